@@ -7,6 +7,7 @@ mod config;
 mod https;
 mod join;
 mod kubeconfig;
+mod local_nodes;
 mod local_server;
 mod manifests;
 mod monitor;
@@ -53,9 +54,13 @@ fn main() -> ExitCode {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
+    // Now, because in a user namespace the defaults would be root's.
+    let named_command = cli.cluster.as_ref().map(|_| paths.command());
     let result = match &cli.command {
         Command::Up { args, forget_flags } => up::run(&paths, args, &invocation, *forget_flags),
         Command::Clusters(args) => clusters::run(&paths, args),
+        Command::Node(action) => local_nodes::command::run(&paths, action),
+        Command::Switch => local_nodes::switch::run(&paths),
         Command::With(args) => {
             return with::run(&paths, args, &invocation).map_or_else(|e| failed(&e), exit_code);
         }
@@ -110,8 +115,10 @@ fn main() -> ExitCode {
     };
     match result.and_then(|()| output::finish()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if cli.cluster.is_some() => failed(&address_remedies(&error, &paths)),
-        Err(error) => failed(&error),
+        Err(error) => match named_command {
+            Some(skiff) => failed(&address_remedies(&error, &skiff)),
+            None => failed(&error),
+        },
     }
 }
 
@@ -155,6 +162,7 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
         cli.command,
         Command::Up { .. }
             | Command::Down(_)
+            | Command::Node(_)
             | Command::Install(_)
             | Command::Uninstall(_)
             | Command::Server(_)
@@ -168,6 +176,7 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
         !(starts_or_stops || enters_namespaces) || std::env::var_os(exec::MARKER).is_none(),
         "this command needs the host's namespaces: run it outside `skiff exec`"
     );
+    local_nodes::command::check_allowed(&cli.command, paths)?;
     if starts_or_stops || matches!(cli.command, Command::Status(_)) {
         process::check_records(&paths.run)?;
     }
@@ -229,9 +238,9 @@ fn exit_with_usage(error: &clap::Error) -> ! {
 }
 
 /// Adds a cluster's name to the commands that an error advises. Without it they would stop or reset the unnamed cluster.
-fn address_remedies(error: &anyhow::Error, paths: &Paths) -> anyhow::Error {
-    let address =
-        |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{} {verb}", paths.command()));
+/// It works on the text, because most such errors come from crates and processes that know no cluster names.
+fn address_remedies(error: &anyhow::Error, skiff: &str) -> anyhow::Error {
+    let address = |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{skiff} {verb}"));
     anyhow::Error::msg(
         ["down", "server", "volume"]
             .into_iter()

@@ -26,7 +26,10 @@ use skiff_control::{
 };
 use tokio::sync::watch;
 
-use crate::{cli::KubeconfigArgs, cluster, commands::server, join, local_server::LocalServer, paths::Paths};
+use crate::{
+    cli::KubeconfigArgs, cluster, commands::server, join, local_nodes, local_server::LocalServer,
+    paths::Paths,
+};
 
 const USER: &str = "kubernetes-admin";
 /// Age at which the administrator's certificate, valid for 90 days, is renewed.
@@ -49,7 +52,12 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs, cluster: Option<&str>) -> Resul
     let text = current(paths, &read(paths)?, args.server.as_deref().or(shared.as_deref()))?;
     if args.merge {
         let default = cluster.map_or("skiff".into(), |name| format!("skiff-{name}"));
-        return merge::run(paths, &text, args.context.as_ref().unwrap_or(&default));
+        return merge::run(
+            paths,
+            &text,
+            args.context.as_ref().unwrap_or(&default),
+            args.server.is_some(),
+        );
     }
     crate::output::write(format_args!("{text}"));
     Ok(())
@@ -61,7 +69,7 @@ pub fn refresh_merged(paths: &Paths) -> Result<()> {
     merge::stale_contexts(paths, &own)
         .iter()
         .flatten()
-        .try_for_each(|name| merge::run(paths, &own, name))
+        .try_for_each(|name| merge::run(paths, &own, name, false))
 }
 
 /// Returns the path of the administrator's kubeconfig, after selecting a context that answers.
@@ -260,6 +268,10 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
+    // That of one of several nodes on this machine is in another network namespace; the switch does its job.
+    if local_nodes::attachment(paths).is_some() {
+        return local_nodes::machine_port(paths);
+    }
     let path = paths.forwarder();
     let file = File::open(&path).ok()?;
     match file.try_lock_shared() {
@@ -286,6 +298,8 @@ pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
     local: ServerEndpoint,
+    /// With several nodes on this machine, the port of its loopback that is the only way to their servers.
+    switch_port: Option<u16>,
     me: u64,
     issued: (SystemTime, pki::Identity),
     written: String,
@@ -305,6 +319,7 @@ impl Updater {
                 name: cluster::host_name()?,
                 url: local_url(address),
             },
+            switch_port: local_nodes::machine_port(paths),
             me: identity.id,
             written: String::new(),
         };
@@ -341,7 +356,10 @@ impl Updater {
     }
 
     fn write(&mut self, members: &[Record]) -> Result<()> {
-        let (servers, current) = places(&self.local, self.me, members, forwarder(&self.paths));
+        let (servers, current) = match self.switch_port {
+            Some(port) => (vec![forwarder_place(port)], CLUSTER.into()),
+            None => places(&self.local, self.me, members, forwarder(&self.paths)),
+        };
         let text = pki::kubeconfig(&self.pki.ca_pem(), &servers, &current, USER, &self.issued.1);
         if text != self.written {
             write_private(&self.paths.admin_kubeconfig(), &text)?;
