@@ -1,6 +1,6 @@
 #!/bin/sh
 # Makes the image of hello.yaml from this machine's static busybox and imports it, so that the example needs no registry.
-# Run it on every node, as the user who runs skiff.
+# Run it on a server, as the user who runs skiff.
 set -eu
 busybox=$(command -v busybox) || busybox=
 if [ -z "$busybox" ] || ldd "$busybox" >/dev/null 2>&1; then

@@ -102,7 +102,7 @@ fn main() -> ExitCode {
         }
         Command::Manual { dir } => manual::run(dir),
         Command::Snapshot(args) => snapshot::run(&paths, args),
-        Command::Image(args) => image::run(&paths, args),
+        Command::Image(args) => image::run(&paths, args, cli.data_dir.is_some() || cli.cluster.is_some()),
         Command::Volume(args) => volume::run(&paths, args),
         Command::Oci { .. } => unreachable!("taken before parsing"),
         Command::Completion { shell } => {

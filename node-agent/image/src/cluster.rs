@@ -13,7 +13,7 @@ use crate::{
     parse, peers,
 };
 
-/// The longest silence of a holder, which includes the wait in its queue.
+/// The longest silence of a holder.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The sources of an image's blobs: this store, and then other nodes.
@@ -117,6 +117,7 @@ impl<'a> Holders<'a> {
                 Ok(done) => return Ok(done),
                 Err(error) => text += &format!("; this node: {:#}", anyhow::Error::new(error)),
             }
+            let _ = self.store.scrub_blob(digest).await;
         }
         let nodes = self.nodes.lock().clone();
         for node in nodes {
@@ -125,6 +126,7 @@ impl<'a> Holders<'a> {
                 Ok(done) => return Ok(done),
                 Err(error) => text += &format!("; {node}: {:#}", anyhow::Error::new(error)),
             }
+            peers.request_scrub(&node, digest);
             self.nodes.lock().sort_by_key(|other| *other == node);
         }
         Err(io::Error::new(io::ErrorKind::NotFound, text))

@@ -5,7 +5,10 @@ use std::{io, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_image_protocol::{Turn, is_digest};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     BlobKey, Chunks, ImageStore, Progress,
@@ -19,17 +22,22 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const STALL_TIMEOUT_PER_PEER: Duration = Duration::from_secs(5);
 /// The most peers that are tried for a blob before the registry.
 const MAX_PEERS: usize = 4;
+/// How long a node waits for its turn at a busy peer.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+const BUSY_DELAY: Duration = Duration::from_secs(1);
 
 /// The other nodes of the cluster.
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
     /// Announces that this node is getting a blob, and returns its source. `failed` is the previous one.
     async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn;
-    /// Reads a blob of `node` from `offset` on.
+    /// Reads a blob of `node` from `offset` on. `ResourceBusy` means that it serves too many others.
     async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks>;
+    /// Asks `node` to [scrub](ImageStore::scrub_blob) a blob, and does not wait.
+    fn request_scrub(&self, node: &str, digest: &str);
 }
 
-/// Like [`Peers::read`], but fails after a silence of `limit`.
+/// Like [`Peers::read`], but waits for a busy peer, and fails after a silence of `limit`.
 pub async fn read(
     peers: &dyn Peers,
     node: &str,
@@ -37,7 +45,15 @@ pub async fn read(
     offset: u64,
     limit: Duration,
 ) -> io::Result<Chunks> {
-    let chunks = timeout(limit, peers.read(node, blob, offset)).await??;
+    let begin = Instant::now();
+    let chunks = loop {
+        match timeout(limit, peers.read(node, blob, offset)).await? {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && begin.elapsed() < BUSY_TIMEOUT => {
+                sleep(skiff_backoff::jittered(BUSY_DELAY)).await
+            }
+            chunks => break chunks?,
+        }
+    };
     let timed = stream::try_unfold(chunks, move |mut chunks| async move {
         Ok(timeout(limit, chunks.try_next())
             .await??

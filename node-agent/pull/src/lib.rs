@@ -112,12 +112,20 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let (store, reference) = (puller.images.clone(), name.clone());
     let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;
     let found = found.map_err(|error| fail(&error, ""))?;
-    let limit = if found.is_some() && has_run(pod, container) {
+    let is_restart = found.is_some() && has_run(pod, container);
+    let limit = if is_restart {
         RESTART_RESOLVE_TIMEOUT
     } else {
         RESOLVE_TIMEOUT
     };
-    let resolution = Cluster(puller.node.clone()).resolve(&full_name, limit).await;
+    let resolution = Cluster(puller.node.clone())
+        .resolve(&full_name, limit)
+        .await
+        .map(|resolution| match resolution {
+            // As with a registry, the removal of a tag stops only new pods.
+            Resolution::Removed if is_restart => Resolution::Unknown,
+            other => other,
+        });
     let is_current = matches!((&found, &resolution), (Some(image), Ok(Resolution::Found { id, digest, .. })) if image.id == *id || image.has_digest(digest));
     let local = found
         .as_ref()

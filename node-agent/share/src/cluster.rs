@@ -81,6 +81,15 @@ impl Peers for Cluster {
         turn.unwrap_or(Turn::Alone)
     }
 
+    fn request_scrub(&self, node: &str, digest: &str) {
+        let (transfers, node) = (self.0.transfers.clone(), node.to_owned());
+        if let Ok(request) = Request::post(format!("/images/scrub/{digest}")).body(transfer::empty()) {
+            tokio::spawn(async move {
+                tokio::time::timeout(OPTIONAL_TIMEOUT, transfers.send(&node, request)).await
+            });
+        }
+    }
+
     async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks> {
         if node == self.0.name {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no usable copy"));
@@ -91,6 +100,9 @@ impl Peers for Cluster {
             .transfers
             .send(node, request.map_err(io::Error::other)?)
             .await?;
+        if response.status() == http::StatusCode::TOO_MANY_REQUESTS {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
         if !response.status().is_success() {
             return Err(io::Error::other(format!("it answered {}", response.status())));
         }

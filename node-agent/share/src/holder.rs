@@ -1,4 +1,4 @@
-//! Serves `/images` on transfer streams. Peers may only read blobs; all else is for servers.
+//! Serves `/images` on transfer streams. Peers may only read blobs and have them checked; all else is for servers.
 
 use std::{
     io::{self, ErrorKind},
@@ -65,6 +65,7 @@ impl Holder {
                     streamed(blob.chunks(offset)),
                 ))
             }
+            ("POST", ["scrub", digest]) => json(store.scrub_blob(digest).await?),
             _ if *from != Caller::Server => Err(ErrorKind::PermissionDenied.into()),
             ("HEAD", ["pushed", digest, _]) => {
                 let key = BlobKey::pushed(digest)?;
@@ -97,19 +98,19 @@ impl Holder {
                 store.copy_blobs(&blobs, sources).await?;
                 json(store.on_disk(move |store| store.pin(&id, &blobs)).await?)
             }
-            ("DELETE", &["pins", id]) => {
-                let id = id.to_owned();
-                json(store.on_disk(move |store| store.unpin(&id)).await?)
+            ("DELETE", ["pins"]) => {
+                let ids: Vec<_> = parse(body).await?;
+                json(store.on_disk(move |store| store.unpin(&ids)).await?)
             }
-            ("POST", ["prune"]) => json(self.prune(parse(body).await?).await?),
+            ("PUT", ["prune"]) => json(self.prune(parse(body).await?).await?),
             _ => Err(ErrorKind::InvalidInput.into()),
         }
     }
 
     async fn prune(&self, Prune { all, pins }: Prune) -> io::Result<Pruned> {
-        self.forget_stale_tags().await.map_err(io::Error::other)?;
         let keep =
             (self.in_use)().ok_or_else(|| io::Error::other("the agent has not listed its pods yet"))?;
+        self.forget_stale_tags(&keep).await.map_err(io::Error::other)?;
         let prune = move |store: &ImageStore| {
             let mut pruned = store.prune(all, &keep).map_err(io::Error::other)?;
             pruned.bytes += store.remove_abandoned(Some(&pins))?;
@@ -119,13 +120,15 @@ impl Holder {
     }
 
     /// Untags the images whose tags the cluster has moved or removed since a pod here last asked.
-    async fn forget_stale_tags(&self) -> Result<(), skiff_image::Error> {
+    async fn forget_stale_tags(&self, in_use: &[String]) -> Result<(), skiff_image::Error> {
         for image in self.store.on_disk(ImageStore::list).await? {
             for (tag, origin) in image.origins.clone() {
                 let is_stale = origin == Origin::Cluster
                     && match self.cluster.resolve(&tag, RESOLVE_TIMEOUT).await {
                         Ok(Resolution::Found { digest, .. }) => !image.has_digest(&digest),
-                        Ok(Resolution::Removed) => true,
+                        Ok(Resolution::Removed) => !in_use
+                            .iter()
+                            .any(|name| skiff_image::name(name).is_ok_and(|name| name == tag)),
                         Ok(Resolution::Unknown) | Err(_) => false,
                     };
                 if is_stale {

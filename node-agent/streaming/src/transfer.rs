@@ -2,7 +2,13 @@
 //!
 //! A node dials its peer's relay port, or else goes through a server. The first segment of a request's path selects the [`Handler`].
 
-use std::{collections::HashMap, convert::Infallible, io, sync::Weak, time::Duration};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use http::{Request, Response, StatusCode};
@@ -10,16 +16,14 @@ use hyper::{body::Incoming, client, server, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use skiff_names::peer::TRANSFER_PROTOCOL;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 pub use crate::response::{Body, empty, json_response};
 use crate::{Duplex, tunnel};
 
-/// The most streams of other nodes that are served at once. More wait.
+/// The most streams of other nodes that are served at once. More get 429.
 const MAX_PEER_STREAMS: usize = 64;
+const MAX_STREAMS_PER_PEER: usize = 16;
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long streams to a node go through a server after a direct dial has timed out.
 const DETOUR_PERIOD: Duration = Duration::from_secs(30);
@@ -54,7 +58,8 @@ pub struct Transfers {
     dialer: Mutex<Option<Weak<dyn DirectDialer>>>,
     detours: Mutex<HashMap<String, Instant>>,
     handlers: Mutex<HashMap<&'static str, Weak<dyn Handler>>>,
-    room: Semaphore,
+    /// The node of each stream that is being served.
+    served: Mutex<Vec<Weak<str>>>,
 }
 
 impl Transfers {
@@ -65,7 +70,7 @@ impl Transfers {
             dialer: Mutex::default(),
             detours: Mutex::default(),
             handlers: Mutex::default(),
-            room: Semaphore::new(MAX_PEER_STREAMS),
+            served: Mutex::default(),
         }
     }
 
@@ -106,25 +111,46 @@ impl Transfers {
         Ok(Box::new(relayed.map_err(io::Error::other)?))
     }
 
+    /// Takes a place for a stream of `node`, until the result is dropped.
+    fn admit(&self, node: &str) -> Option<Arc<str>> {
+        let mut served = self.served.lock();
+        served.retain(|place| place.strong_count() > 0);
+        let own = served
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|other| **other == *node)
+            .count();
+        let has_room = served.len() < MAX_PEER_STREAMS && own < MAX_STREAMS_PER_PEER;
+        has_room
+            .then(|| Arc::from(node))
+            .inspect(|place| served.push(Arc::downgrade(place)))
+    }
+
     /// Serves a stream to its end.
     pub async fn serve(&self, from: Caller, stream: Box<dyn Duplex>) {
-        let _permit = match from {
-            Caller::Server => None,
-            Caller::Node(_) => self.room.acquire().await.ok(),
+        let place = match &from {
+            Caller::Server => Some("".into()),
+            Caller::Node(node) => self.admit(node),
         };
+        let is_admitted = place.is_some();
         let from = &from;
         let service = service_fn(|request: Request<Incoming>| {
             let subject = request.uri().path().split('/').nth(1).unwrap_or_default();
             let handler = self.handlers.lock().get(subject).and_then(Weak::upgrade);
             async move {
                 Ok::<_, Infallible>(match handler {
+                    _ if !is_admitted => {
+                        json_response(StatusCode::TOO_MANY_REQUESTS, &"too many streams".into())
+                    }
                     Some(handler) => handler.answer(from, request).await,
                     None => json_response(StatusCode::NOT_IMPLEMENTED, &"unknown subject".into()),
                 })
             }
         });
         let mut http = server::conn::http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        http.keep_alive(is_admitted)
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT);
         if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(?from, %error, "a transfer stream failed");
         }

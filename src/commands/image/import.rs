@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_image::{Archive, Import, Progress, Upload};
+use skiff_image_protocol::Listed;
 
 use super::{
-    Target,
-    push::push,
+    push::{MissingBlob, push},
     remote::{self, Remote},
     source::Source,
+    target::Target,
 };
 use crate::{
     output::{amount, error_chain, say},
@@ -39,8 +40,11 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
             for upload in archive.uploads()? {
                 match send(target, remote, &upload).await {
                     Ok(()) => pushed.push(upload),
-                    Err(error) if may_stay(target, &upload, &error) => stays(&error),
-                    Err(error) => return Err(error).context("push the image to the cluster"),
+                    Err(error) if may_stay(target, remote, &upload, &error).await => stays(&error),
+                    Err(error) => {
+                        return Err(error)
+                            .context("push the image to the cluster (--local keeps it on this machine)");
+                    }
                 }
             }
         }
@@ -89,19 +93,37 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
         false => remote.config.cluster_url.to_string(),
     };
     eprintln!(
-        "skiff: sent {} to {cluster}; every node can run the image, which is kept on {}",
+        "skiff: sent {} to {cluster}; its nodes get the image from {}",
         amount(pushed.sent),
         pushed.nodes
     );
+    if let count @ 1.. = pushed.outdated_nodes {
+        eprintln!(
+            "skiff: warning: nodes that run an earlier release ({count}) ignore it; upgrade them, or import it there"
+        );
+    }
     Ok(())
 }
 
-/// Whether a failed push leaves the import on this machine, as releases without cluster images did: the cluster has no quorum or no
-/// node, or a worker's kubeconfig may not push.
-fn may_stay(target: &Target, upload: &Upload, error: &anyhow::Error) -> bool {
-    let status = remote::status(error);
-    target.store.is_some()
-        && (!upload.is_verifiable() || status == Some(503) || status == Some(403) && !target.is_server)
+/// Whether a failed push leaves the import on this machine, as releases without cluster images did. It does not where the user may
+/// push, and other nodes would go on running the tag's old image.
+async fn may_stay(target: &Target, remote: &Remote, upload: &Upload, error: &anyhow::Error) -> bool {
+    let is_shared =
+        |image: &Listed| image.nodes.len() > 1 && image.names.iter().any(|name| upload.names.contains(name));
+    match remote::status(error) {
+        _ if target.store.is_none() => false,
+        Some(403) => !target.is_server,
+        status
+            if matches!(status, Some(503 | 507)) || error.is::<MissingBlob>() || !upload.is_verifiable() =>
+        {
+            !remote::list(&remote.client)
+                .await
+                .unwrap_or_default()
+                .iter()
+                .any(is_shared)
+        }
+        _ => false,
+    }
 }
 
 fn stays(reason: &anyhow::Error) {

@@ -4,10 +4,10 @@ use std::io::Read as _;
 
 use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, header};
+use http::{Method, Response, header};
 use kube::client::Body;
 use skiff_image::{Progress, Section, Upload};
-use skiff_image_protocol::{NODES_HEADER, REGISTRY, repository};
+use skiff_image_protocol::{NODES_HEADER, OUTDATED_HEADER, REGISTRY, repository};
 
 use super::remote::{Remote, manifest_path};
 
@@ -22,6 +22,15 @@ pub struct Pushed {
     pub sent: u64,
     /// The nodes that hold the image.
     pub nodes: String,
+    pub outdated_nodes: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("neither the archive nor the cluster has {0}")]
+pub struct MissingBlob(String);
+
+fn number(response: &Response<Body>, header: &str) -> Option<u64> {
+    response.headers().get(header)?.to_str().ok()?.parse().ok()
 }
 
 /// Sends the missing blobs, then the manifests, and the names last.
@@ -30,16 +39,16 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
     let (blobs, mut missing) = (format!("{REGISTRY}/{}/blobs", repository(first)), Vec::new());
     for (digest, file) in &upload.blobs {
         // A refused HEAD has no message, so the upload reports the reason.
-        if remote
+        let found = remote
             .send(Method::HEAD, &format!("{blobs}/{digest}"), Body::empty())
-            .await
-            .is_err()
-        {
-            missing.push((
-                digest,
-                file.clone()
-                    .with_context(|| format!("the archive lacks {digest}"))?,
-            ));
+            .await;
+        match (
+            file,
+            found.ok().and_then(|found| number(&found, "content-length")),
+        ) {
+            (Some(file), size) if size != Some(file.length()) => missing.push((digest, file.clone())),
+            (None, None) => return Err(MissingBlob(digest.clone()).into()),
+            _ => {}
         }
     }
     let mut pushed = Pushed {
@@ -59,6 +68,7 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
             let response = remote
                 .send(Method::PUT, &manifest_path(name), bytes.clone().into())
                 .await?;
+            pushed.outdated_nodes = number(&response, OUTDATED_HEADER).unwrap_or(0);
             pushed.nodes = response
                 .headers()
                 .get(NODES_HEADER)

@@ -37,24 +37,8 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Connects with a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context.
-    pub async fn connect(paths: &Paths, file: Option<&Path>) -> Result<Self> {
-        let config = match file {
-            Some(file) => current_context(Kubeconfig::read_from(file)?).await?,
-            None if paths.admin_kubeconfig().exists() && !paths.is_node_only() => {
-                kubeconfig::admin_config(paths).await?
-            }
-            None => {
-                let config = Kubeconfig::read()
-                    .ok()
-                    .context("there is no kubeconfig of a user")?;
-                let config = current_context(config).await?;
-                check_is_skiff(&config)
-                    .await
-                    .context("kubectl's current context")?;
-                config
-            }
-        };
+    /// Checks that the server answers, and takes these credentials.
+    pub async fn connect(config: Config) -> Result<Self> {
         let remote = Self::new(config)?;
         let url = &remote.config.cluster_url;
         match timeout(API_TIMEOUT, remote.send(Method::GET, REGISTRY, Body::empty())).await {
@@ -135,6 +119,43 @@ pub fn manifest_path(name: &str) -> String {
         "{REGISTRY}/{repository}/manifests/{}",
         name.get(repository.len() + 1..).unwrap_or_default()
     )
+}
+
+/// Finds a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context. That context must
+/// be of a node's own cluster. Elsewhere `~/.kube/config` does not count if the user has chosen a data directory.
+pub async fn choose(paths: &Paths, file: Option<&Path>, has_data_dir: bool) -> Result<Config> {
+    if let Some(file) = file {
+        return current_context(Kubeconfig::read_from(file)?).await;
+    }
+    if is_server(paths) {
+        return kubeconfig::admin_config(paths).await;
+    }
+    let is_node = paths.node_kubeconfig().exists();
+    let found = if has_data_dir && !is_node {
+        Kubeconfig::from_env().ok().flatten()
+    } else {
+        Kubeconfig::read().ok()
+    };
+    let config = current_context(found.context("there is no kubeconfig of a user")?).await?;
+    if is_node {
+        let own = current_context(Kubeconfig::read_from(paths.node_kubeconfig())?)
+            .await?
+            .root_cert
+            .unwrap_or_default();
+        ensure!(
+            config.root_cert.iter().flatten().any(|root| own.contains(root)),
+            "kubectl's current context is not this node's cluster"
+        );
+    } else {
+        check_is_skiff(&config)
+            .await
+            .context("kubectl's current context")?;
+    }
+    Ok(config)
+}
+
+pub fn is_server(paths: &Paths) -> bool {
+    paths.admin_kubeconfig().exists() && !paths.is_node_only()
 }
 
 async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {

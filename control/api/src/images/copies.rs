@@ -52,8 +52,11 @@ pub(super) fn is_at_risk(app: &App, image: &Image) -> bool {
 /// Pins an image on one more node, and returns that node.
 pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
     let sources = available(app, image);
+    if sources.is_empty() {
+        return None;
+    }
     let mut targets = holders::candidates(app).ok()?;
-    targets.retain(|node| !sources.is_empty() && !sources.contains(node));
+    targets.retain(|node| !sources.contains(node));
     let pin = Pin {
         blobs: image.blobs.iter().cloned().collect(),
         sources,
@@ -108,8 +111,12 @@ async fn repair(app: &App, at_risk: &Gauge, failed: &mut BTreeSet<(String, usize
     let mut images = catalog::images(app.registry.store())?;
     images.retain(|image| is_at_risk(app, image));
     at_risk.set(images.len() as i64);
+    if images.is_empty() {
+        return Ok(());
+    }
+    let ready = holders::candidates(app)?.len();
     for image in images {
-        let attempt = (image.pin.clone(), holders::candidates(app)?.len());
+        let attempt = (image.pin.clone(), ready);
         if failed.contains(&attempt) {
             continue;
         }
@@ -173,18 +180,32 @@ async fn audit(app: &App) -> Result<(), Status> {
 /// Unpins deleted images on the nodes that answer, and returns the bytes freed.
 pub(super) async fn empty_trash(app: &App) -> Result<u64, Status> {
     let (store, mut freed) = (app.registry.store(), 0);
-    for (pin, Trash(nodes)) in catalog::list::<Trash>(store, "")? {
-        let (path, mut left) = (format!("/images/pins/{pin}"), BTreeSet::new());
-        for node in &nodes {
-            if holders::is_ready(app, node)
-                && !app.unreachable_holders.contains(node)
-                && let Ok(bytes) = ask::<u64>(app, node, (Method::DELETE, &path), &(), REQUEST_TIMEOUT).await
-            {
-                freed = bytes.saturating_add(freed);
-            } else if holders::exists(app, node) {
-                left.insert(node.clone());
-            }
+    let trash = catalog::list::<Trash>(store, "")?;
+    let mut pins = BTreeMap::<_, Vec<_>>::new();
+    for (pin, Trash(nodes)) in &trash {
+        nodes
+            .iter()
+            .for_each(|node| pins.entry(node).or_default().push(pin));
+    }
+    let mut pending = BTreeSet::new();
+    for (node, pins) in pins {
+        if holders::is_ready(app, node)
+            && let Ok(bytes) = ask::<u64>(
+                app,
+                node,
+                (Method::DELETE, "/images/pins"),
+                &pins,
+                REQUEST_TIMEOUT,
+            )
+            .await
+        {
+            freed = bytes.saturating_add(freed);
+        } else if holders::exists(app, node) {
+            pending.insert(node.clone());
         }
+    }
+    for (pin, Trash(nodes)) in trash {
+        let left = &nodes & &pending;
         let update = catalog::update(store, |edit| {
             if left.is_empty() {
                 edit.delete::<Trash>(&pin);

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Method, Response, header, response::Builder};
+use http_body_util::{BodyExt as _, Limited};
 use serde_json::json;
-use skiff_image_protocol::NODES_HEADER;
+use skiff_image_protocol::{NODES_HEADER, OUTDATED_HEADER};
 
 use super::{
     catalog::{self, Name},
     copies,
-    holders::{Link, MAX_TRIED},
+    holders::{self, Link, MAX_TRIED},
     push, remove,
     route::{self, Operation},
 };
@@ -21,6 +22,7 @@ use crate::{
     storage::meta,
 };
 
+const BLOB_TYPE: &str = "application/octet-stream";
 const DIGEST_HEADER: &str = "docker-content-digest";
 
 pub(super) async fn answer(
@@ -55,7 +57,8 @@ pub(super) async fn answer(
                 body::media_type(&head.headers),
             )
             .await?;
-            let created = created(&call.info.path, "/manifests/", &image.digest);
+            let created = created(&call.info.path, "/manifests/", &image.digest)
+                .header(OUTDATED_HEADER, holders::count_outdated(app)?);
             empty(created.header(NODES_HEADER, copies::available(app, &image).join(",")))
         }
         Operation::DeleteManifest(name) => {
@@ -64,13 +67,15 @@ pub(super) async fn answer(
         }
         Operation::ReadBlob(digest) => {
             // The best node also has the uploads that no manifest refers to yet.
-            let mut nodes = vec![Link::to_best(app, &user).await?.node];
+            let best = Link::to_best(app, &user).await?.node;
+            if let Ok(found) = read(app, &call, vec![best], &digest, BLOB_TYPE).await {
+                return Ok(found);
+            }
             let images = catalog::images(app.registry.store())?;
             let having = images
                 .iter()
                 .filter(|image| image.blobs.iter().any(|blob| blob.digest == digest));
-            nodes.extend(copies::holders_of(app, having));
-            read(app, &call, nodes, &digest, "application/octet-stream").await
+            read(app, &call, copies::holders_of(app, having), &digest, BLOB_TYPE).await
         }
         Operation::StartUpload => {
             let mut link = Link::to_best(app, &user).await?;
@@ -144,9 +149,19 @@ async fn read(
         if let Some(length) = found.headers().get(header::CONTENT_LENGTH) {
             response = response.header(header::CONTENT_LENGTH, length);
         }
-        return response
-            .body(Body::Incoming(found.into_body()))
-            .map_err(Status::internal);
+        if media_type == BLOB_TYPE || call.request.method() == Method::HEAD {
+            return response
+                .body(Body::Incoming(found.into_body()))
+                .map_err(Status::internal);
+        }
+        // A client that asks by tag has no digest to verify.
+        let manifest = Limited::new(found.into_body(), body::LIMIT)
+            .collect()
+            .await
+            .map(|body| body.to_bytes());
+        if let Some(manifest) = manifest.ok().filter(|bytes| push::sha256(bytes) == digest) {
+            return response.body(Body::full(manifest)).map_err(Status::internal);
+        }
     }
     Err(Status::new(
         404,
@@ -156,7 +171,7 @@ async fn read(
 }
 
 /// Passes one step of an upload on to its node.
-async fn upload(call: Call, mut link: Link, id: &str) -> Result<Response<Body>, Status> {
+async fn upload(call: Call, mut link: Link<'_>, id: &str) -> Result<Response<Body>, Status> {
     let (head, body) = call.request.into_parts();
     let digest = match (&head.method, call.query.get("digest")) {
         (&Method::PUT, digest) | (&Method::POST, digest @ Some(_)) => {

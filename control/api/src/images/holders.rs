@@ -1,6 +1,6 @@
 //! The nodes that hold blobs: which to use, and requests to them over transfer streams.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
@@ -23,6 +23,8 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// For the requests that move no blob. A node whose disk hangs still accepts streams.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node that did not answer is tried last.
 const PENALTY: Duration = Duration::from_secs(30);
 /// The most nodes that one request tries.
@@ -80,12 +82,29 @@ pub(super) fn node_count(app: &App) -> usize {
     app.registry.store().count(&key::prefix("", "nodes", None))
 }
 
+fn nodes(app: &App) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
+    let entries = catalog::entries(app.registry.store(), key::prefix("", "nodes", None))?;
+    Ok(entries
+        .into_iter()
+        .filter_map(|entry| app.registry.parse(&entry).ok()))
+}
+
+/// Whether a node runs a release without cluster images.
+fn is_outdated(node: &Value) -> bool {
+    matches!(
+        meta::text(node, "status.nodeInfo.containerRuntimeVersion"),
+        "skiff://0.1.0" | "skiff://0.2.0"
+    )
+}
+
+pub(super) fn count_outdated(app: &App) -> Result<usize, Status> {
+    Ok(nodes(app)?.filter(|node| is_outdated(node)).count())
+}
+
 /// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers are.
 pub(super) fn candidates(app: &App) -> Result<Vec<String>, Status> {
-    let entries = catalog::entries(app.registry.store(), key::prefix("", "nodes", None))?;
-    let nodes = entries.iter().filter_map(|entry| app.registry.parse(entry).ok());
-    let mut nodes: Vec<_> = nodes
-        .filter(|node| has_condition(node, "Ready", "True"))
+    let mut nodes: Vec<_> = nodes(app)?
+        .filter(|node| has_condition(node, "Ready", "True") && !is_outdated(node))
         .collect();
     nodes.sort_by_cached_key(|node| {
         (
@@ -99,14 +118,15 @@ pub(super) fn candidates(app: &App) -> Result<Vec<String>, Status> {
 }
 
 /// A transfer stream to a node.
-pub(super) struct Link {
+pub(super) struct Link<'a> {
+    unreachable: &'a Unreachable,
     pub node: String,
     sender: http1::SendRequest<Body>,
 }
 
-impl Link {
+impl<'a> Link<'a> {
     /// Connects within the share of `user`, which is empty for the server's own work.
-    pub async fn open(app: &App, node: &str, user: &str) -> Result<Self, Status> {
+    pub async fn open(app: &'a App, node: &str, user: &str) -> Result<Self, Status> {
         let connect = async {
             let stream = app.dialer.node_for(node, &Holder::Transfers(user.into())).await?;
             upgrade(stream)
@@ -120,13 +140,14 @@ impl Link {
         app.unreachable_holders
             .note(node, sender.as_ref().is_err_and(|status| status.code != 429));
         Ok(Self {
+            unreachable: &app.unreachable_holders,
             node: node.into(),
             sender: sender?,
         })
     }
 
     /// Connects to the best node that answers.
-    pub async fn to_best(app: &App, user: &str) -> Result<Self, Status> {
+    pub async fn to_best(app: &'a App, user: &str) -> Result<Self, Status> {
         let deadline = Instant::now() + TUNNEL_GRACE;
         loop {
             let mut failure = None;
@@ -137,14 +158,14 @@ impl Link {
                 }
             }
             if failure.is_none() || Instant::now() >= deadline {
-                let reason = failure.unwrap_or_else(|| "none is ready".into());
+                let reason = failure.unwrap_or_else(|| "none of this release is ready".into());
                 return Err(Status::unavailable(format!("no node can hold images: {reason}")));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Sends a request. The node's refusal becomes an error with its code.
+    /// Sends a request; only PUT and PATCH may take long. The node's refusal becomes an error with its code.
     pub async fn send(
         &mut self,
         method: Method,
@@ -158,7 +179,18 @@ impl Link {
             .map_err(Status::internal)?;
         let broken = |error: hyper::Error| failed(&self.node, &error);
         self.sender.ready().await.map_err(broken)?;
-        let response = self.sender.send_request(request).await.map_err(broken)?;
+        let limit = if matches!(*request.method(), Method::PUT | Method::PATCH) {
+            Duration::MAX
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        let response = timeout(limit, self.sender.send_request(request))
+            .await
+            .map_err(|late| {
+                self.unreachable.note(&self.node, true);
+                failed(&self.node, &late)
+            })?;
+        let response = response.map_err(broken)?;
         let code = response.status();
         if code.is_success() {
             return Ok(response);

@@ -10,8 +10,6 @@ mod remove;
 mod route;
 mod sources;
 
-use std::time::Duration;
-
 use http::Response;
 use rand::seq::SliceRandom as _;
 use skiff_image_protocol::{Listed, Resolution};
@@ -29,9 +27,6 @@ use crate::{
     response::{Body, json},
     status::Status,
 };
-
-/// After this long without a quorum, names are resolved from this member's state, so that containers still restart.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers an authorized request.
 pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
@@ -53,7 +48,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
 
 async fn resolve(app: &App, name: &str) -> Result<Resolution, Status> {
     let store = app.registry.store();
-    let _ = tokio::time::timeout(BARRIER_TIMEOUT, app.registry.fresh(None)).await;
+    app.registry.fresh(None).await?;
     let Some((name, image)) = catalog::lookup(store, name)? else {
         return Ok(Resolution::Unknown);
     };

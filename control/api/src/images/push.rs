@@ -43,6 +43,10 @@ fn invalid(reason: impl ToString) -> Status {
     Status::new(400, "MANIFEST_INVALID", reason.to_string())
 }
 
+pub(super) fn sha256(bytes: &[u8]) -> String {
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+}
+
 /// Stores a manifest or an index under `name`.
 pub(super) async fn put(
     app: &App,
@@ -91,7 +95,7 @@ fn describe(
     bytes: &[u8],
     media_type: &str,
 ) -> Result<(Image, BTreeSet<String>), Status> {
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(bytes)));
+    let digest = sha256(bytes);
     if name.split_once('@').is_some_and(|(_, given)| given != digest) {
         return Err(Status::new(
             400,
@@ -169,7 +173,7 @@ fn describe(
 }
 
 /// Pins an image on the node that took its uploads. Blobs that the client skipped, or sent while another node was best, are copied.
-async fn pin_first(app: &App, link: &mut Link, image: &Image) -> Result<(), Status> {
+async fn pin_first(app: &App, link: &mut Link<'_>, image: &Image) -> Result<(), Status> {
     let images = catalog::images(app.registry.store())?;
     let mut sources = copies::holders_of(
         app,

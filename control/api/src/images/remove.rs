@@ -84,14 +84,7 @@ pub(super) async fn prune(app: &App, all: bool) -> Result<Pruned, Status> {
             .collect(),
     };
     let on_node = |node: String| async move {
-        holders::ask::<Pruned>(
-            app,
-            &node,
-            (Method::POST, "/images/prune"),
-            request,
-            PRUNE_TIMEOUT,
-        )
-        .await
+        holders::ask::<Pruned>(app, &node, (Method::PUT, "/images/prune"), request, PRUNE_TIMEOUT).await
     };
     let mut results = stream::iter(holders::candidates(app)?)
         .map(on_node)

@@ -9,7 +9,7 @@ mod tests;
 use std::{
     fs::File,
     io::{self, Write as _},
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::PathBuf,
     sync::{Arc, Weak},
     time::SystemTime,
@@ -25,14 +25,14 @@ use skiff_image_protocol::{is_digest, is_id};
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 
-use crate::{ImageStore, manifest::sha256};
+use crate::{ImageStore, layer::Hashing, manifest::sha256};
 
 pub(crate) const DIRECTORIES: [&str; 3] = [PULLED, PUSHED, pins::PINS];
 const PULLED: &str = "blobs/pulled";
 const PUSHED: &str = "blobs/pushed";
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Blobs leave this much of the disk free, or a twentieth of it if that is less. A server may share the disk.
-const RESERVE_BYTES: u64 = 1 << 30;
+/// Blobs leave this much of the disk free, or a tenth of it if that is less: twice the default eviction threshold.
+const RESERVE_BYTES: u64 = 2 << 30;
 
 /// The bytes of a blob.
 pub type Chunks = BoxStream<'static, io::Result<Bytes>>;
@@ -164,7 +164,7 @@ impl BlobWriter {
 
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         rustix::fs::fstatvfs(&self.file).is_ok_and(|disk| {
-            let reserve = RESERVE_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
+            let reserve = RESERVE_BYTES.min(disk.f_blocks / 10 * disk.f_frsize);
             disk.f_bavail * disk.f_frsize >= bytes.saturating_add(reserve)
         })
     }
@@ -229,6 +229,25 @@ impl ImageStore {
         let file = File::open(self.blob_path(key))?;
         file.set_modified(SystemTime::now())?;
         Ok(file.metadata()?.len())
+    }
+
+    /// Deletes a blob of cluster images if it no longer has its digest, so that the leader or a push replaces it.
+    pub async fn scrub_blob(&self, digest: &str) -> io::Result<()> {
+        let (key, busy) = (BlobKey::pushed(digest)?, self.busy("scrub"));
+        let alone = busy.lock_owned().await;
+        self.on_disk(move |store| {
+            let (path, _alone) = (store.blob_path(&key), alone);
+            let file = File::open(&path)?;
+            let mut content = Hashing::new(&file);
+            io::copy(&mut content, &mut io::sink())?;
+            // An upload may have replaced it meanwhile.
+            if content.finish().0 != key.id && file.metadata()?.nlink() > 0 {
+                tracing::warn!(?path, "deleting a corrupt blob");
+                std::fs::remove_file(path)?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     fn blob_path(&self, key: &BlobKey) -> PathBuf {

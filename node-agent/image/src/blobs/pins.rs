@@ -57,18 +57,22 @@ impl ImageStore {
         })
     }
 
-    /// Removes a pin, and those of its blobs that no other pin has and no push has asked for since. Returns the bytes freed.
-    pub fn unpin(&self, id: &str) -> io::Result<u64> {
-        let (path, _lock) = (self.pin_path(id)?, self.lock_pins()?);
-        let pinned_at = match path.metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-            metadata => metadata?.modified()?,
-        };
-        let own = read(&path).unwrap_or_default().blobs;
-        std::fs::remove_file(path)?;
-        self.remove_unpinned(|hex, used| {
-            is_old(used) || used <= pinned_at && own.iter().any(|blob| blob.digest.ends_with(hex))
-        })
+    /// Removes pins, and those of their blobs that no other pin has and no push has asked for since. Returns the bytes freed.
+    pub fn unpin(&self, ids: &[String]) -> io::Result<u64> {
+        let (mut last_pinned, _lock) = (BTreeMap::new(), self.lock_pins()?);
+        for id in ids {
+            let path = self.pin_path(id)?;
+            let pinned_at = match path.metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata?.modified()?,
+            };
+            for blob in read(&path).unwrap_or_default().blobs {
+                let last = last_pinned.entry(blob.digest).or_insert(pinned_at);
+                *last = pinned_at.max(*last);
+            }
+            std::fs::remove_file(path)?;
+        }
+        self.remove_unpinned(|digest, used| is_old(used) || Some(&used) <= last_pinned.get(digest))
     }
 
     /// Returns the pins whose blobs are all here, each with their number.
@@ -94,7 +98,8 @@ impl ImageStore {
             pinned.extend(pin?.blobs.into_iter().map(|blob| blob.digest));
         }
         self.remove_files(PUSHED, |hex, used| {
-            !pinned.contains(&format!("sha256:{hex}")) && is_due(hex, used)
+            let digest = format!("sha256:{hex}");
+            !pinned.contains(&digest) && is_due(&digest, used)
         })
     }
 

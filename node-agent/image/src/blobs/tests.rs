@@ -35,7 +35,7 @@ fn a_blob_stays_while_a_pin_or_a_push_needs_it() {
     store
         .touch_blob(&BlobKey::pushed(&asked_for.digest).unwrap())
         .unwrap();
-    assert_eq!(store.unpin("a").unwrap(), 2);
+    assert_eq!(store.unpin(&["a".into()]).unwrap(), 2);
     assert_eq!(store.whole_pins().unwrap(), [("b".to_owned(), 1)].into());
 }
 

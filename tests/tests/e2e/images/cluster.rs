@@ -4,7 +4,8 @@ use std::fs;
 
 use anyhow::Result;
 use rustix::process::Signal;
-use skiff_tests::{Lan, User, eventually, run};
+use serde_json::json;
+use skiff_tests::{Lan, User, eventually, run, shell_pod};
 
 use super::{build, corrupt, fails_to_pull, join, runs, start, stored};
 use crate::{has, same};
@@ -12,7 +13,8 @@ use crate::{has, same};
 skiff_tests::cases! {
     ordinary:
         a_tag_means_one_digest_on_every_node,
-        an_image_outlives_its_holders;
+        an_image_outlives_its_holders,
+        containers_restart_without_the_tag_and_without_a_server;
 }
 
 const APP: &str = "example.test/app:v1";
@@ -26,7 +28,7 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
     let everywhere = |version| nodes.iter().try_for_each(|node| runs(&ns, node, APP, version));
     has(
         &server.skiff(import("one")?).stderr,
-        &[" MB", "kept on host-2, host-3"],
+        &[" MB", "from host-2, host-3"],
     )?;
     everywhere("one")?;
 
@@ -60,20 +62,25 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
         &nodes[2].skiff("image list").ok()?,
         &["host-2,host-3", "(replaced)", "<local>"],
     )?;
-    from_laptop(&second)?.ok()?;
+    run(nodes[0].skiff_command(&*second)?.env("KUBECONFIG", &kubeconfig))?.ok()?;
     runs(&ns, &nodes[2], APP, "two")?;
 
+    let delete = |words: &str| from_laptop(&format!("image {words} --kubeconfig {}", kubeconfig.display()));
     let layers = || {
         nodes
             .iter()
             .map(|node| Ok(stored(node, "layers")?.len()))
             .sum::<Result<usize>>()
     };
-    has(&from_laptop("image prune")?.ok()?, &["images: 2"])?;
+    has(&delete("prune")?.ok()?, &["images: 2"])?;
     same((layers()?, stored(&nodes[1], "blobs/pushed")?.len()), (6, 4))?;
-    from_laptop(&format!("image remove {APP}"))?.ok()?;
+    has(
+        &from_laptop(&format!("image remove {APP}"))?.fails(1)?,
+        &["--kubeconfig"],
+    )?;
+    delete(&format!("remove {APP}"))?.ok()?;
     fails_to_pull(&ns, &nodes[0], APP, "example.test")?;
-    from_laptop("image prune")?.ok()?;
+    delete("prune")?.ok()?;
     same((layers()?, stored(&nodes[1], "blobs/pushed")?.len()), (0, 0))
 }
 
@@ -82,9 +89,8 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     let (server, [first]) = start(&lan, user, &[])?;
     // The tag `latest` has the policy Always.
     let (ns, image) = (server.namespace()?, "example.test/app");
-    server
-        .skiff(["image", "import", "--name", image, &build(&server, "one")?])
-        .ok()?;
+    let import = ["image", "import", "--name", image, &build(&server, "one")?];
+    server.skiff(import).ok()?;
     let listed = |nodes| eventually("the copies", || has(&server.skiff("image list").ok()?, &[nodes]));
     let second = join(&lan, &server, &[])?;
     listed("host-2,host-3\n")?;
@@ -105,5 +111,36 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     third.join(&server, "")?;
     listed("host-3,host-4\n")?;
     corrupt(&second, "blobs/pushed")?;
-    runs(&ns, &second, image, "one")
+    runs(&ns, &second, image, "one")?;
+    same(stored(&second, "blobs/pushed")?.len(), 0)?;
+    server.skiff(import).ok()?;
+    same(stored(&second, "blobs/pushed")?.len(), 4)
+}
+
+fn containers_restart_without_the_tag_and_without_a_server(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let (server, [node]) = start(&lan, user, &[])?;
+    let (ns, layout) = (server.namespace()?, build(&server, "one")?);
+    for name in ["removed", "offline"] {
+        let image = format!("example.test/{name}");
+        server
+            .skiff(["image", "import", "--name", &image, &layout])
+            .ok()?;
+        let script = format!("echo >>/home/{name}; until rm /home/{name}.exit 2>&-; do sleep 0.1; done");
+        let mut pod = shell_pod(name, &image, &script);
+        pod["spec"]["restartPolicy"] = "Always".into();
+        pod["spec"]["volumes"] = json!([{"name": "home", "hostPath": {"path": node.home()}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "home", "mountPath": "/home"}]);
+        ns.apply(&[pod])?;
+        ns.wait_ready(name)?;
+    }
+    let restarts = |name: &str| {
+        fs::write(node.home().join(format!("{name}.exit")), "")?;
+        eventually("the restart", || same(fs::read(node.home().join(name))?.len(), 2))
+    };
+    server.skiff("image remove example.test/removed").ok()?;
+    server.skiff("image prune --all").ok()?;
+    restarts("removed")?;
+    server.signal("server", Signal::STOP)?;
+    restarts("offline").and(server.signal("server", Signal::CONT))
 }

@@ -68,7 +68,7 @@ pub(crate) fn accept(mut call: Call) -> Result<Response<Body>, Status> {
 /// Whether this is a read of objects on a member that falls behind.
 pub(crate) fn should_relay(app: &App, call: &Call) -> bool {
     let store = app.registry.store();
-    call.info.is_resource
+    (call.info.is_resource || call.info.path.starts_with(skiff_image_protocol::IMAGES))
         && call.info.subresource != "proxy"
         && call.request.method() == Method::GET
         && !store.is_alone()

@@ -1,0 +1,114 @@
+//! Decides whether an image command acts on a cluster, on this machine's store, or on both.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_image::ImageStore;
+
+use super::remote::{self, Remote};
+use crate::{
+    cli::{ImageArgs, ImageCommand},
+    cluster::{self, FixedSettings},
+    commands::server,
+    paths::Paths,
+};
+
+/// The places that a command acts on. It has at least one.
+pub struct Target {
+    /// The cluster, or the reason to leave it out.
+    pub remote: Result<Remote>,
+    /// This machine's store, unless the machine is only a client.
+    pub store: Option<ImageStore>,
+    /// Whether the cluster is that of this machine's server.
+    pub is_server: bool,
+    /// See [`Paths::command`].
+    pub command: String,
+}
+
+/// The inputs of that decision.
+pub struct Scope<'a> {
+    pub paths: &'a Paths,
+    pub args: &'a ImageArgs,
+    pub has_data_dir: bool,
+}
+
+impl Scope<'_> {
+    fn is_member(&self) -> bool {
+        self.args.kubeconfig.is_none()
+            && (remote::is_server(self.paths) || self.paths.node_kubeconfig().exists())
+    }
+
+    async fn choose(&self) -> Result<kube::Config> {
+        let Self {
+            paths,
+            args,
+            has_data_dir,
+        } = *self;
+        ensure!(!args.local, "--local was given");
+        let deletes = matches!(
+            args.command,
+            ImageCommand::Remove { .. } | ImageCommand::Prune { .. }
+        );
+        ensure!(
+            !deletes || self.is_member() || args.kubeconfig.is_some(),
+            "it belongs to no cluster, and --kubeconfig names none"
+        );
+        remote::choose(paths, args.kubeconfig.as_deref(), has_data_dir).await
+    }
+
+    pub async fn connect(&self) -> Result<Remote> {
+        Remote::connect(self.choose().await?).await
+    }
+
+    pub fn with_target(&self, act: impl AsyncFnOnce(&Target) -> Result<()>) -> Result<()> {
+        let (is_member, command) = (self.is_member(), self.paths.command());
+        // The store opens only in a process with a single thread, so this has a runtime of its own.
+        let config = single_threaded(self.choose())?;
+        let is_local = is_member || config.is_err() && self.args.kubeconfig.is_none();
+        let store = is_local.then(|| self.open_store()).transpose()?;
+        server::runtime()?.block_on(async {
+            let remote = match async { Remote::connect(config?).await }.await {
+                Err(error) if !is_local => {
+                    return Err(error).context("use the cluster (--local leaves it out)");
+                }
+                remote => remote,
+            };
+            let is_server = is_member && remote::is_server(self.paths);
+            act(&Target {
+                remote,
+                store,
+                is_server,
+                command,
+            })
+            .await
+        })
+    }
+
+    /// Opens the agent's store, whether or not the agent runs. For an ordinary user it enters the agent's user namespace, where the
+    /// owners of the layers' files are mapped.
+    pub fn open_store(&self) -> Result<ImageStore> {
+        let Self { paths, args, .. } = *self;
+        paths.create()?;
+        let node = crate::cli::NodeArgs {
+            insecure_registry: args.insecure_registry.clone(),
+            registry_mirror: args.registry_mirror.clone(),
+            ..Default::default()
+        };
+        // The image store does not depend on the cluster's address ranges.
+        skiff_node_agent::open_images(&cluster::agent_config(paths, &node, &FixedSettings::default()))
+    }
+}
+
+/// Runs a future, and returns when the threads that resolved host names for it have left the process.
+fn single_threaded<T>(work: impl Future<Output = T>) -> Result<T> {
+    let done = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work);
+    // A join returns a moment before the kernel has removed the thread.
+    let deadline = std::time::Instant::now() + Duration::from_secs(1);
+    while std::fs::read_dir("/proc/self/task")?.count() > 1 && std::time::Instant::now() < deadline {
+        std::thread::yield_now();
+    }
+    Ok(done)
+}
