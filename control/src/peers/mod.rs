@@ -373,10 +373,11 @@ impl TunnelLocations {
     /// Opens a stream to a node that is connected to another member. Tries the cached member first, then all others.
     pub(crate) async fn open(&self, peers: &Arc<Peers>, node: &str) -> Option<BoxStream> {
         let known = self.0.lock().get(node).copied();
-        // Followers exchange no messages, so to each other they are connected but never alive.
+        // Followers exchange no messages, so to each other they are connected but never alive. For the same reason, one reconnects
+        // late after this member has lost power.
         let mut candidates: Vec<u64> = peers.others();
-        candidates.retain(|id| Some(*id) != known && peers.is_connected(*id));
-        candidates.sort_by_key(|id| !peers.is_alive(*id));
+        candidates.retain(|id| Some(*id) != known);
+        candidates.sort_by_cached_key(|id| (!peers.is_alive(*id), !peers.is_connected(*id)));
         for id in known.into_iter().chain(candidates) {
             match peers.open_node(id, node).await {
                 Ok(stream) => {
@@ -418,6 +419,25 @@ mod tests {
             version: Version::default(),
         }]);
         peers
+    }
+
+    #[tokio::test]
+    async fn a_member_that_has_not_reconnected_is_still_asked_for_a_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let (peers, other) = (
+            two(dir.path()),
+            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        );
+        // Without its Raft stream, only the search dials this address.
+        peers.by_id.lock()[&OTHER].stop.cancel();
+        peers.by_id.lock()[&OTHER]
+            .address
+            .send_replace(other.local_addr().unwrap());
+        let tunnels = TunnelLocations::default();
+        tokio::select! {
+         accepted = other.accept() => drop(accepted.unwrap()),
+         _ = tunnels.open(&peers, "node") => panic!("no member was asked"),
+        }
     }
 
     /// Returns the other member's end of a stream on which it has sent a message.
