@@ -20,6 +20,9 @@ pub enum RequestError {
     /// The request failed.
     #[error(transparent)]
     Api(#[from] kube::Error),
+    /// The server refused it. kube's own text would dump the whole `Status`.
+    #[error("{}", .0.message)]
+    Refused(Box<kube::core::Status>),
     /// It took too long.
     #[error("no API server answered in time")]
     Timeout(#[from] tokio::time::error::Elapsed),
@@ -34,9 +37,7 @@ impl Cluster {
     pub async fn resolve(&self, name: &str, limit: Duration) -> Result<Resolution, RequestError> {
         match self.ask(Method::GET, &format!("names/{name}"), limit).await {
             // A server of 0.2.0 or earlier.
-            Err(RequestError::Api(kube::Error::Api(status))) if matches!(status.code, 403 | 404) => {
-                Ok(Resolution::Unknown)
-            }
+            Err(RequestError::Refused(status)) if matches!(status.code, 403 | 404) => Ok(Resolution::Unknown),
             // No cluster image has a name that a URL cannot hold.
             Err(RequestError::Api(kube::Error::HttpError(_))) => Ok(Resolution::Unknown),
             result => result,
@@ -63,7 +64,10 @@ impl Cluster {
     ) -> Result<T, RequestError> {
         let request = Request::builder().method(method).uri(format!("{IMAGES}/{path}"));
         let request = request.body(Vec::new()).map_err(kube::Error::HttpError)?;
-        Ok(tokio::time::timeout(limit, self.0.client.request(request)).await??)
+        match tokio::time::timeout(limit, self.0.client.request(request)).await? {
+            Err(kube::Error::Api(status)) => Err(RequestError::Refused(status)),
+            result => Ok(result?),
+        }
     }
 }
 

@@ -170,3 +170,44 @@ impl Archive {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Progress,
+        testing::{Blobs, entry, layer},
+    };
+
+    #[test]
+    fn an_upload_has_the_platforms_that_the_archive_has_whole() {
+        let (dir, mut blobs) = (tempfile::tempdir().unwrap(), Blobs::default());
+        let platforms = ["amd64", "arm64", "s390x", "riscv64"].map(|architecture| {
+            let mut image = blobs.image("sh", &[layer(&[entry(architecture, "")])]);
+            image["platform"]["architecture"] = architecture.into();
+            image
+        });
+        let digest = |descriptor: &Value| descriptor["digest"].as_str().unwrap().to_owned();
+        blobs.0.remove(&sha256(&layer(&[entry("s390x", "")])));
+        blobs.0.remove(&digest(&platforms[3]));
+        let index = blobs.index(&platforms);
+        blobs.write_layout(dir.path(), &index);
+        let upload = |name: &str| {
+            let archive = Archive::open(dir.path(), None, Some(name), dir.path(), &Progress::default());
+            archive.unwrap().uploads().unwrap().remove(0)
+        };
+        let nested = upload("r.test/a:1");
+        let manifests: Vec<_> = nested
+            .manifests
+            .iter()
+            .map(|(digest, _)| digest.clone())
+            .collect();
+        assert_eq!(manifests, [&platforms[0], &platforms[1], &index].map(digest));
+        assert!(nested.is_verifiable() && !upload(&format!("r.test/a@{}", sha256(b""))).is_verifiable());
+
+        // The platforms as entries of `index.json` itself.
+        std::fs::write(dir.path().join("index.json"), &blobs.0[&digest(&index)]).unwrap();
+        let flat = upload("r.test/a:1");
+        assert_eq!((flat.manifests.len(), flat.blobs.len()), (3, 4));
+    }
+}
