@@ -63,7 +63,13 @@ pub enum NodeAction {
         timeout: u64,
     },
     /// Disconnect nodes and kill their processes, without notice to the cluster
-    Kill(NodeList),
+    Kill {
+        #[command(flatten)]
+        list: NodeList,
+        /// Then mark them NotReady and delete their pods, so that these are replaced at once
+        #[arg(long)]
+        evict: bool,
+    },
     /// Drop all packets between these nodes and the others
     Partition(NodeList),
     /// End all partitions

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use skiff_node_agent::lan;
 
-use super::{Layout, Node, NodeId, options, remove, start, state::State, stop, switch};
+use super::{Layout, Node, NodeId, objects, options, remove, start, state::State, stop, switch};
 use crate::{
     cli::{Command, FormatArgs, NodeAction, ServerAction, UpArgs},
     monitor,
@@ -37,9 +37,8 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
             let nodes = layout.select(cluster, &list.nodes)?;
             stop::shut_down(cluster, &mut state, &nodes, seconds(timeout)).map(|()| report(&nodes, "stopped"))
         }),
-        NodeAction::Kill(list) => change(cluster, |layout, mut state| {
-            let nodes = layout.select(cluster, &list.nodes)?;
-            stop::kill(cluster, &mut state, &nodes).map(|()| report(&nodes, "killed"))
+        NodeAction::Kill { list, evict } => change(cluster, |layout, state| {
+            kill(cluster, &layout, state, &list.nodes, *evict)
         }),
         NodeAction::Partition(list) => change(cluster, |layout, state| {
             partition(cluster, state, &layout.select(cluster, &list.nodes)?)
@@ -114,6 +113,25 @@ fn start_nodes(
     let nodes = layout.select(cluster, ids)?;
     let is_ready = start::start(cluster, layout, state, &nodes, timeout)?;
     report(&nodes, if is_ready { "ready" } else { "started" });
+    Ok(())
+}
+
+fn kill(cluster: &Paths, layout: &Layout, mut state: State, ids: &[NodeId], evict: bool) -> Result<()> {
+    let nodes = layout.select(cluster, ids)?;
+    state
+        .topology
+        .hosts
+        .retain(|number, _| !ids.contains(&NodeId(*number)));
+    ensure!(
+        !evict || start::has_quorum(cluster, layout, &state),
+        "--evict needs a quorum of the servers on the other nodes; nothing was killed"
+    );
+    stop::kill(cluster, &mut state, &nodes)?;
+    report(&nodes, "killed");
+    if evict {
+        objects::with_client(cluster, async |client| objects::evict(client, ids).await)
+            .context("evict the pods")?;
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 pub mod command;
 mod layout;
 mod node;
+mod objects;
 pub mod options;
 mod remove;
 pub mod start;

@@ -3,27 +3,25 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use k8s_openapi::api::core::v1 as core;
-use kube::{
-    Api, ResourceExt as _,
-    api::{DeleteParams, ListParams, Preconditions},
-};
 
-use super::{DIR, Layout, Node, NodeId, state::State, stop};
+use super::{
+    DIR, Layout, Node, NodeId,
+    objects::{self, with_client},
+    state::State,
+    stop,
+};
 use crate::{
     cli::DownArgs,
     commands::{
         down, members,
         purge::{Consent, Policies},
-        server, volume,
+        volume,
     },
-    kubeconfig,
     output::{self, say},
     paths::Paths,
 };
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
-const API_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes a node. Repeating it finishes an interrupted removal.
 pub(super) fn run(
@@ -54,7 +52,7 @@ pub(super) fn run(
         return Err(error);
     }
     stop::shut_down(cluster, &mut state, &nodes, SHUTDOWN_TIMEOUT)?;
-    with_client(cluster, async |client| delete_objects(client, id).await)
+    with_client(cluster, async |client| objects::delete(client, id).await)
         .context("delete the Node and its pods")?;
     let skiff = node.paths.command();
     skiff_node_agent::map_ids()?;
@@ -88,46 +86,11 @@ fn ask(node: &Node, yes: bool) -> Result<Consent> {
 
 /// Returns the ID of the node's server, if it is a member.
 fn find_member(cluster: &Paths, id: NodeId) -> Result<Option<u64>> {
-    let answer = with_client(cluster, async |client| members::ask(&client).await)?;
+    let answer = with_client(cluster, members::ask)?;
     let mut members = answer["members"].as_array().into_iter().flatten();
     Ok(members
         .find(|member| member["name"] == id.to_string())
         .and_then(|member| member["id"].as_u64()))
-}
-
-/// Deletes the Node, and its pods, which the control plane would keep for a while in case they still run.
-async fn delete_objects(client: kube::Client, id: NodeId) -> Result<()> {
-    let unless_gone = |deleted| match deleted {
-        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-        other => other,
-    };
-    let nodes = Api::<core::Node>::all(client.clone());
-    unless_gone(
-        nodes
-            .delete(&id.to_string(), &DeleteParams::default())
-            .await
-            .map(drop),
-    )?;
-    let bound = ListParams::default().fields(&format!("spec.nodeName={id}"));
-    for pod in Api::<core::Pod>::all(client.clone()).list(&bound).await? {
-        // A replacement on another node may have the same name.
-        let same = Preconditions {
-            uid: pod.uid(),
-            resource_version: None,
-        };
-        let now = DeleteParams::default().grace_period(0).preconditions(same);
-        let pods = Api::<core::Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
-        unless_gone(pods.delete(&pod.name_any(), &now).await.map(drop))?;
-    }
-    Ok(())
-}
-
-/// Runs requests without threads, which would keep the process from entering a user namespace.
-fn with_client<T>(cluster: &Paths, work: impl AsyncFnOnce(kube::Client) -> Result<T>) -> Result<T> {
-    server::local_runtime()?.block_on(async {
-        let answered = tokio::time::timeout(API_TIMEOUT, work(kubeconfig::client(cluster).await?)).await;
-        answered.context("the API server does not answer")?
-    })
 }
 
 /// The share of `skiff down` in the data of all nodes but the first.

@@ -17,6 +17,7 @@ use crate::{has, same};
 skiff_tests::cases! {
     own: a_cluster_outlives_its_first_server_and_its_switch;
     ordinary: nodes_reach_the_hosts_loopback_and_pods_do_not,
+        the_work_of_a_killed_server_moves_to_the_others,
         volumes_go_with_their_node_only_by_consent,
         a_refused_or_interrupted_start_loses_nothing;
 }
@@ -90,6 +91,53 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
     host.skiff("node remove 2").ok()?;
     ensure!(!host.skiff("status").ok()?.contains("node-2"));
     host.skiff("exec -- kubectl get node node-3").ok().map(drop)
+}
+
+fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.up(format!("--servers 3 {}", registry_flag(&host)?)).ok()?;
+    host.kubectl("cordon node-2 node-3").ok()?;
+    for (version, kind) in [
+        ("apps/v1", "StatefulSet"),
+        ("apps/v1", "DaemonSet"),
+        ("batch/v1", "Job"),
+    ] {
+        let labels = json!({"kind": kind});
+        let pod = json!({"containers": [{"name": "web", "image": host.image("v1")?}]});
+        let mut spec = json!({"template": {"metadata": {"labels": labels}, "spec": pod}});
+        match kind {
+            "Job" => spec["template"]["spec"]["restartPolicy"] = "Never".into(),
+            _ => spec["selector"] = json!({"matchLabels": labels}),
+        }
+        let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "web"}, "spec": spec});
+        host.kubectl_with_input("apply -f -", object.to_string()).ok()?;
+    }
+    let running_on = |node: &str, count: usize| {
+        eventually("the pods", || {
+            let pods = host.kubectl(format!(
+                "get pods -o name --field-selector status.phase=Running,spec.nodeName={node}"
+            ));
+            same(pods.ok()?.lines().count(), count)
+        })
+    };
+    running_on("node-1", 3)?;
+    host.kubectl("uncordon node-2").ok()?;
+
+    has(&host.skiff("node kill 1 2 --evict").fails(1)?, &["quorum"])?;
+    same(&*states(&host)?, "running running running")?;
+    host.skiff("node kill 1 --evict").ok()?;
+    has(&host.skiff("status").fails(1)?, &["not ready: node-1"])?;
+    running_on("node-2", 3)?;
+    running_on("node-1", 1)?;
+
+    host.skiff("node start 1").ok()?;
+    eventually("the taints to go", || {
+        same(
+            &*host.kubectl("get node node-1 -o jsonpath={.spec.taints}").ok()?,
+            "",
+        )
+    })
 }
 
 /// Answers queries with 127.0.0.1, until a datagram is empty. Source: RFC 1035, section 4.1.

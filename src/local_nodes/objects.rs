@@ -1,0 +1,128 @@
+//! Changes the API objects of a node whose processes have ended, so that the cluster need not wait for its timeouts.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::core::v1::{Node, Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use kube::{
+    Api, Client, ResourceExt as _,
+    api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions},
+    runtime::wait::await_condition,
+};
+use serde_json::json;
+
+use super::NodeId;
+use crate::{commands::server, kubeconfig, paths::Paths};
+
+const API_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+
+/// Repeats idempotent requests until they succeed, because the servers may be electing a leader. Starts no thread, which would keep the
+/// process from entering a user namespace.
+pub(super) fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
+    server::local_runtime()?.block_on(async {
+        let client = kubeconfig::client(cluster).await?;
+        let mut last = anyhow!("the API server does not answer");
+        let attempts = async {
+            loop {
+                match work(&client).await {
+                    Ok(answer) => return answer,
+                    Err(error) => last = error,
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::time::timeout(API_TIMEOUT, attempts)
+            .await
+            .map_err(|_| last)
+    })
+}
+
+/// Deletes the Node, and its pods, which the control plane would keep for a while in case they still run.
+pub(super) async fn delete(client: &Client, id: NodeId) -> Result<()> {
+    let nodes = Api::<Node>::all(client.clone());
+    unless_gone(nodes.delete(&id.to_string(), &DeleteParams::default()).await)?;
+    delete_pods(client, id, |_| true).await
+}
+
+/// Marks the Nodes unreachable, and deletes the pods that would be evicted from them in time. An agent's next report makes its Node
+/// ready again. The out-of-service taint would have to be removed, which a node that starts without a quorum cannot do.
+pub(super) async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
+    let nodes = Api::<Node>::all(client.clone());
+    let unknown = Patch::Strategic(json!({"status": {"conditions": [{
+        "type": "Ready",
+        "status": "Unknown",
+        "reason": "NodeStatusUnknown",
+        "message": "Killed by `skiff node kill --evict`.",
+        "lastTransitionTime": Time(Timestamp::now()),
+    }]}}));
+    // All are tainted first, or a replacement could be scheduled to one of them.
+    for name in ids.iter().map(NodeId::to_string) {
+        unless_gone(nodes.patch_status(&name, &PatchParams::default(), &unknown).await)?;
+        let tainted = await_condition(nodes.clone(), &name, |node: Option<&Node>| {
+            node.is_none_or(is_unreachable)
+        });
+        tainted.await.with_context(|| format!("watch {name}"))?;
+    }
+    for id in ids {
+        delete_pods(client, *id, is_evictable).await?;
+    }
+    Ok(())
+}
+
+fn is_unreachable(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == UNREACHABLE)
+}
+
+/// Whether a pod leaves an unreachable node at some time. A DaemonSet's does not.
+fn is_evictable(pod: &Pod) -> bool {
+    let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
+    let covers = |field: &Option<String>, value| ["", value].contains(&field.as_deref().unwrap_or_default());
+    let limits: Vec<_> = tolerations
+        .filter(|it| covers(&it.key, UNREACHABLE) && covers(&it.effect, "NoExecute") && covers(&it.value, ""))
+        .map(|it| it.toleration_seconds)
+        .collect();
+    pod.metadata.deletion_timestamp.is_some() || limits.is_empty() || limits.iter().any(Option::is_some)
+}
+
+async fn delete_pods(client: &Client, id: NodeId, is_due: fn(&Pod) -> bool) -> Result<()> {
+    let bound = ListParams::default().fields(&format!("spec.nodeName={id}"));
+    let found = Api::<Pod>::all(client.clone()).list(&bound).await?;
+    for pod in found.into_iter().filter(is_due) {
+        let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+        // A replacement on another node may have the same name.
+        let (name, uid) = (pod.name_any(), pod.uid());
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        // A Job keeps its finalizer on a pod until that has ended, which no agent will report.
+        if !pod.finalizers().is_empty() && !matches!(phase, Some("Succeeded" | "Failed")) {
+            let disrupted =
+                json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"});
+            let failed =
+                json!({"metadata": {"uid": uid}, "status": {"phase": "Failed", "conditions": [disrupted]}});
+            unless_gone(
+                pods.patch_status(&name, &PatchParams::default(), &Patch::Strategic(failed))
+                    .await,
+            )?;
+        }
+        let same = Preconditions {
+            uid,
+            resource_version: None,
+        };
+        let now = DeleteParams::default().grace_period(0).preconditions(same);
+        unless_gone(pods.delete(&name, &now).await)?;
+    }
+    Ok(())
+}
+
+fn unless_gone<T>(answer: kube::Result<T>) -> kube::Result<()> {
+    match answer {
+        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+        other => other.map(drop),
+    }
+}
