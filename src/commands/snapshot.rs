@@ -99,8 +99,12 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     })
 }
 
-/// Opens the store in the data directory, including entries that are only in the log; `None` while a server has it open.
+/// Opens the store in the data directory, including entries that are only in the log; `None` while a server has it open, or one
+/// on another node of this machine serves.
 fn stopped(paths: &Paths) -> Result<Option<Offline>> {
+    if crate::local_nodes::command::serving_server(paths)?.is_some() {
+        return Ok(None);
+    }
     let id = Identity::load(&paths.data)?.map_or(Identity::first().id, |known| known.id);
     let dir = paths.data.join("store");
     anyhow::ensure!(dir.exists(), "{dir:?} does not exist: there is nothing to save");

@@ -12,7 +12,7 @@ use skiff_node_agent::lan;
 
 use super::{Layout, Node, NodeId, objects, options, remove, start, state::State, stop, switch};
 use crate::{
-    cli::{Command, FormatArgs, NodeAction, ServerAction, UpArgs},
+    cli::{Command, FormatArgs, NodeAction, ServerAction, SnapshotCommand, UpArgs},
     monitor,
     output::{aligned, say},
     paths::Paths,
@@ -64,6 +64,14 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
 
 /// Refuses the commands that would start or remove a part of one of several nodes without the others knowing.
 pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
+    let restores = match command {
+        Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),
+        _ => matches!(command, Command::Restore(_)),
+    };
+    ensure!(
+        !restores || !Layout::exists(&paths.data) || Layout::load(paths)?.servers() == 1,
+        "the other servers of this cluster would keep their state: restore a backup under a new --name"
+    );
     let bypasses = match command {
         Command::Server(server) => matches!(
             server.action,
@@ -246,4 +254,18 @@ pub fn serving_node(cluster: &Paths) -> Result<Option<NodeId>> {
         .into_iter()
         .map(NodeId)
         .find(|id| Node::new(cluster, *id).process("agent").is_some()))
+}
+
+/// Returns the directories of a server that runs and is not cut off; `None` in a cluster of one node.
+pub fn serving_server(cluster: &Paths) -> Result<Option<Paths>> {
+    let servers = State::load(cluster)?
+        .unwrap_or_default()
+        .topology
+        .serving_servers();
+    let mut nodes = servers
+        .into_iter()
+        .map(|number| Node::new(cluster, NodeId(number)));
+    Ok(nodes
+        .find(|node| node.process("server").is_some())
+        .map(|node| node.paths))
 }

@@ -90,9 +90,6 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
     }
     if id != NodeId::FIRST {
         server.manifests = None;
-        if let Some(dir) = &mut server.backups.backup_dir {
-            dir.push(id.to_string());
-        }
         if let Some(log) = server
             .audit_log_path
             .as_mut()

@@ -75,7 +75,9 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let scratch = scratch(paths)?;
     let snapshot = scratch.path().join(SNAPSHOT);
     let summary = snapshots::take(paths, &snapshot)?;
-    let manifest = Manifest::encode(cluster, &Pki::open(&paths.pki())?)?;
+    // The first of several nodes may have missed a rotation.
+    let server = crate::local_nodes::command::serving_server(paths)?;
+    let manifest = Manifest::encode(cluster, &Pki::open(&server.as_ref().unwrap_or(paths).pki())?)?;
     let is_encrypted = encryptor.is_some();
     output::save(&target, |file| {
         let mut snapshot = File::open(&snapshot)?;

@@ -96,7 +96,14 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
 fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(format!("--servers 3 {}", registry_flag(&host)?)).ok()?;
+    let backups = tempfile::tempdir()?;
+    user.own(backups.path())?;
+    let dir = backups.path().display();
+    host.up(format!(
+        "--servers 3 --backup-interval 1s --backup-dir {dir} {}",
+        registry_flag(&host)?
+    ))
+    .ok()?;
     host.kubectl("cordon node-2 node-3").ok()?;
     for (version, kind) in [
         ("apps/v1", "StatefulSet"),
@@ -130,6 +137,20 @@ fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
     has(&host.skiff("status").fails(1)?, &["not ready: node-1"])?;
     running_on("node-2", 3)?;
     running_on("node-1", 1)?;
+
+    host.kubectl("create quota late").ok()?;
+    has(
+        &host.skiff(format!("backup {dir}/manual")).ok()?,
+        &["resourcequotas"],
+    )?;
+    has(
+        &host.skiff(format!("restore {dir}/manual")).fails(1)?,
+        &["other servers"],
+    )?;
+    let log = host.data_dir().join("nodes/node-2/logs/server.log");
+    eventually("a scheduled backup", || {
+        has(&fs::read_to_string(&log)?, &["saved a backup"])
+    })?;
 
     host.skiff("node start 1").ok()?;
     eventually("the taints to go", || {
