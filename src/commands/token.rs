@@ -67,6 +67,11 @@ fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
     if !kind.print_join_command {
         return Ok(String::new());
     }
+    ensure!(
+        !crate::local_nodes::Layout::exists(&paths.data),
+        "other machines cannot join a cluster of several nodes on this machine: use `{} node add`",
+        paths.command()
+    );
     let server =
         LocalServer::load(paths).context("the server's address is unknown, because it is not running")?;
     ensure!(

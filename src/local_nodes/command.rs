@@ -77,6 +77,10 @@ pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
             server.action,
             None | Some(ServerAction::Remove { .. } | ServerAction::Reset { .. })
         ),
+        // Only the volumes that a removal has kept are purged through a node's own directory.
+        Command::Down(_) | Command::Uninstall(_) => {
+            !Layout::exists(&paths.data) && paths.node_kubeconfig().exists()
+        }
         _ => matches!(command, Command::Agent(_) | Command::Install(_)),
     };
     ensure!(

@@ -18,6 +18,11 @@ pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
         ("--node-ip", node.node_ip.is_some()),
         ("--kubelet-address", node.kubelet.config().address.is_some()),
         ("--egress masquerade", node.egress == Egress::Masquerade),
+        // All clients have the router's address, so it would trust none of them, or all.
+        (
+            "--ingress-trusted-proxy",
+            !node.ingress.config().trusted_proxies.is_empty(),
+        ),
         ("--advertise", server.advertise.is_some()),
         ("--virtual-ip", server.virtual_ip.is_some()),
         ("--load-balancer-pool", server.load_balancer_pool.is_some()),

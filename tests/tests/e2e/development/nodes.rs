@@ -311,6 +311,10 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
         &host.up("--nodes 2 --node-name a").fails(1)?,
         &["--node-name does not work"],
     )?;
+    has(
+        &host.up("--nodes 2 --ingress-trusted-proxy 10.0.0.0/8").fails(1)?,
+        &["does not work"],
+    )?;
     has(&host.skiff("node add").fails(1)?, &["--nodes"])?;
     let taken = host.inside(|| TcpListener::bind("127.0.0.1:6443"))?;
     has(&host.up("--nodes 2").fails(1)?, &["in use"])?;
@@ -336,6 +340,14 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     has(&host.up("--nodes 2").fails(1)?, &["node remove"])?;
     has(&host.up("--max-pods 9").fails(1)?, &["already running"])?;
     has(&host.skiff("server reset --yes").fails(1)?, &["several nodes"])?;
+    has(&host.skiff("token --print-join-command").fails(1)?, &["node add"])?;
+    let (data, run) = (host.data_dir().join("nodes/node-2"), host.run_dir().join("n2"));
+    let purge = format!(
+        "down --purge --data-dir {} --run-dir {}",
+        data.display(),
+        run.display()
+    );
+    has(&host.skiff(purge).fails(1)?, &["several nodes"])?;
 
     host.skiff("with --nodes 2 -- kubectl get node node-2").ok()?;
     same(named.list()?.len(), 0)
