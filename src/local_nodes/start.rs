@@ -4,6 +4,7 @@ use std::{
     collections::btree_map::Entry,
     fs,
     net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -204,8 +205,13 @@ impl Starter<'_> {
         let options = options::of_node(&self.args, self.layout, node.id);
         if !node.is_running() {
             let args = UpArgs::of(&options)?;
-            if let Some(dir) = &args.node.volume_dir {
-                volume::store(&node.paths).use_dir(dir)?;
+            if let Some(dir) = args
+                .node
+                .volume_dir
+                .clone()
+                .or_else(|| self.remembered_volume_dir(node))
+            {
+                volume::store(&node.paths).use_dir(&dir)?;
             }
             if self.is_server(node.id) {
                 monitor::prepare(&node.paths, &args, &node.id.to_string())?;
@@ -215,6 +221,15 @@ impl Starter<'_> {
             }
         }
         Launch::node(&node.paths, &options)?.recorded().map(Some)
+    }
+
+    /// Returns a new node's part of the `--volume-dir` of an earlier start, which only the nodes of that time have recorded.
+    fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
+        let first = volume::store(self.cluster).current_dir().ok()?;
+        // It does not exist while its disk is not mounted.
+        let is_usable = first.ends_with(NodeId::FIRST.to_string()) && first.exists();
+        (is_usable && !volume::store(&node.paths).may_have_volumes())
+            .then(|| first.with_file_name(node.id.to_string()))
     }
 
     fn wait_for_server(&self, node: &Node, launch: Option<Launch>) -> Result<()> {

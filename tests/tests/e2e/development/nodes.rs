@@ -18,6 +18,7 @@ skiff_tests::cases! {
     own: a_cluster_outlives_its_first_server_and_its_switch;
     ordinary: nodes_reach_the_hosts_loopback_and_pods_do_not,
         the_work_of_a_killed_server_moves_to_the_others,
+        a_later_node_gets_the_remembered_volume_dir,
         volumes_go_with_their_node_only_by_consent,
         a_refused_or_interrupted_start_loses_nothing;
 }
@@ -298,6 +299,20 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
     );
     host.skiff("down --purge --yes").ok()?;
     ensure!(!host.data_dir().exists());
+    Ok(())
+}
+
+fn a_later_node_gets_the_remembered_volume_dir(user: User) -> Result<()> {
+    let disk = tempfile::tempdir()?;
+    user.own(disk.path())?;
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.up(format!("--nodes 2 --volume-dir {}", disk.path().display()))
+        .ok()?;
+    host.down().ok()?;
+    host.up("").ok()?;
+    host.skiff("node add").ok()?;
+    ensure!(disk.path().join("node-3/skiff-volumes.json").exists());
     Ok(())
 }
 
