@@ -32,20 +32,23 @@ pub(super) struct Server {
 type Servers = watch::Receiver<Vec<Server>>;
 
 pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers: Servers) {
-    let accept = |client: TcpStream, _| match DESCRIPTORS.take(Pool::Forwarder, Holder::Process, 2) {
-        Ok(permit) => {
-            tokio::spawn(forward(client, Arc::clone(&router), servers.clone()).map(|()| drop(permit)));
-        }
-        Err(_) => abort(&client),
+    let accept = |client: TcpStream, from: SocketAddr| {
+        let is_local = from.ip().to_canonical().is_loopback();
+        // Separate pools, so that a flood from the network locks out neither the user nor other machines.
+        let (pool, holder) = match is_local {
+            true => (Pool::Forwarder, Holder::Process),
+            false => (Pool::HostTcp, Holder::outside(from.ip())),
+        };
+        let Ok(permit) = DESCRIPTORS.take(pool, holder, 2) else {
+            return abort(&client);
+        };
+        tokio::spawn(forward(client, is_local, Arc::clone(&router), servers.clone()).map(|()| drop(permit)));
     };
     accept_all(listener, &SpareDescriptor::default(), || (), accept).await;
 }
 
 /// Closes the connection when its server leaves the list, so that a watch does not stay with one that is dead or cut off.
-async fn forward(client: TcpStream, router: Arc<Namespace>, mut servers: Servers) {
-    let is_local = client
-        .peer_addr()
-        .is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+async fn forward(client: TcpStream, is_local: bool, router: Arc<Namespace>, mut servers: Servers) {
     let candidates = servers.borrow().clone();
     let Some((address, server)) = dial(candidates, &router, is_local).await else {
         return abort(&client);
