@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use skiff_node_agent::lan;
 
-use super::{Layout, Node, NodeId, options, remove, start, state::State, stop, switch};
+use super::{Layout, Node, NodeId, objects, options, remove, start, state::State, stop, switch};
 use crate::{
-    cli::{Command, FormatArgs, NodeAction, ServerAction, UpArgs},
+    cli::{Command, FormatArgs, NodeAction, ServerAction, SnapshotCommand, UpArgs},
     monitor,
     output::{aligned, say},
     paths::Paths,
@@ -37,9 +37,8 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
             let nodes = layout.select(cluster, &list.nodes)?;
             stop::shut_down(cluster, &mut state, &nodes, seconds(timeout)).map(|()| report(&nodes, "stopped"))
         }),
-        NodeAction::Kill(list) => change(cluster, |layout, mut state| {
-            let nodes = layout.select(cluster, &list.nodes)?;
-            stop::kill(cluster, &mut state, &nodes).map(|()| report(&nodes, "killed"))
+        NodeAction::Kill { list, evict } => change(cluster, |layout, state| {
+            kill(cluster, &layout, state, &list.nodes, *evict)
         }),
         NodeAction::Partition(list) => change(cluster, |layout, state| {
             partition(cluster, state, &layout.select(cluster, &list.nodes)?)
@@ -65,11 +64,23 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
 
 /// Refuses the commands that would start or remove a part of one of several nodes without the others knowing.
 pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
+    let restores = match command {
+        Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),
+        _ => matches!(command, Command::Restore(_)),
+    };
+    ensure!(
+        !restores || !Layout::exists(&paths.data) || Layout::load(paths)?.servers() == 1,
+        "the other servers of this cluster would keep their state: restore a backup under a new --name"
+    );
     let bypasses = match command {
         Command::Server(server) => matches!(
             server.action,
             None | Some(ServerAction::Remove { .. } | ServerAction::Reset { .. })
         ),
+        // Only the volumes that a removal has kept are purged through a node's own directory.
+        Command::Down(_) | Command::Uninstall(_) => {
+            !Layout::exists(&paths.data) && paths.node_kubeconfig().exists()
+        }
         _ => matches!(command, Command::Agent(_) | Command::Install(_)),
     };
     ensure!(
@@ -114,6 +125,25 @@ fn start_nodes(
     let nodes = layout.select(cluster, ids)?;
     let is_ready = start::start(cluster, layout, state, &nodes, timeout)?;
     report(&nodes, if is_ready { "ready" } else { "started" });
+    Ok(())
+}
+
+fn kill(cluster: &Paths, layout: &Layout, mut state: State, ids: &[NodeId], evict: bool) -> Result<()> {
+    let nodes = layout.select(cluster, ids)?;
+    state
+        .topology
+        .hosts
+        .retain(|number, _| !ids.contains(&NodeId(*number)));
+    ensure!(
+        !evict || start::has_quorum(cluster, layout, &state),
+        "--evict needs a quorum of the servers on the other nodes; nothing was killed"
+    );
+    stop::kill(cluster, &mut state, &nodes)?;
+    report(&nodes, "killed");
+    if evict {
+        objects::with_client(cluster, async |client| objects::evict(client, ids).await)
+            .context("evict the pods")?;
+    }
     Ok(())
 }
 
@@ -228,4 +258,18 @@ pub fn serving_node(cluster: &Paths) -> Result<Option<NodeId>> {
         .into_iter()
         .map(NodeId)
         .find(|id| Node::new(cluster, *id).process("agent").is_some()))
+}
+
+/// Returns the directories of a server that runs and is not cut off; `None` in a cluster of one node.
+pub fn serving_server(cluster: &Paths) -> Result<Option<Paths>> {
+    let servers = State::load(cluster)?
+        .unwrap_or_default()
+        .topology
+        .serving_servers();
+    let mut nodes = servers
+        .into_iter()
+        .map(|number| Node::new(cluster, NodeId(number)));
+    Ok(nodes
+        .find(|node| node.process("server").is_some())
+        .map(|node| node.paths))
 }

@@ -18,6 +18,11 @@ pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
         ("--node-ip", node.node_ip.is_some()),
         ("--kubelet-address", node.kubelet.config().address.is_some()),
         ("--egress masquerade", node.egress == Egress::Masquerade),
+        // All clients have the router's address, so it would trust none of them, or all.
+        (
+            "--ingress-trusted-proxy",
+            !node.ingress.config().trusted_proxies.is_empty(),
+        ),
         ("--advertise", server.advertise.is_some()),
         ("--virtual-ip", server.virtual_ip.is_some()),
         ("--load-balancer-pool", server.load_balancer_pool.is_some()),
@@ -90,9 +95,6 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
     }
     if id != NodeId::FIRST {
         server.manifests = None;
-        if let Some(dir) = &mut server.backups.backup_dir {
-            dir.push(id.to_string());
-        }
         if let Some(log) = server
             .audit_log_path
             .as_mut()

@@ -17,6 +17,8 @@ use crate::{has, same};
 skiff_tests::cases! {
     own: a_cluster_outlives_its_first_server_and_its_switch;
     ordinary: nodes_reach_the_hosts_loopback_and_pods_do_not,
+        the_work_of_a_killed_server_moves_to_the_others,
+        a_later_node_gets_the_remembered_volume_dir,
         volumes_go_with_their_node_only_by_consent,
         a_refused_or_interrupted_start_loses_nothing;
 }
@@ -90,6 +92,74 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
     host.skiff("node remove 2").ok()?;
     ensure!(!host.skiff("status").ok()?.contains("node-2"));
     host.skiff("exec -- kubectl get node node-3").ok().map(drop)
+}
+
+fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    let backups = tempfile::tempdir()?;
+    user.own(backups.path())?;
+    let dir = backups.path().display();
+    host.up(format!(
+        "--servers 3 --backup-interval 1s --backup-dir {dir} {}",
+        registry_flag(&host)?
+    ))
+    .ok()?;
+    host.kubectl("cordon node-2 node-3").ok()?;
+    for (version, kind) in [
+        ("apps/v1", "StatefulSet"),
+        ("apps/v1", "DaemonSet"),
+        ("batch/v1", "Job"),
+    ] {
+        let labels = json!({"kind": kind});
+        let pod = json!({"containers": [{"name": "web", "image": host.image("v1")?}]});
+        let mut spec = json!({"template": {"metadata": {"labels": labels}, "spec": pod}});
+        match kind {
+            "Job" => spec["template"]["spec"]["restartPolicy"] = "Never".into(),
+            _ => spec["selector"] = json!({"matchLabels": labels}),
+        }
+        let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "web"}, "spec": spec});
+        host.kubectl_with_input("apply -f -", object.to_string()).ok()?;
+    }
+    let running_on = |node: &str, count: usize| {
+        eventually("the pods", || {
+            let pods = host.kubectl(format!(
+                "get pods -o name --field-selector status.phase=Running,spec.nodeName={node}"
+            ));
+            same(pods.ok()?.lines().count(), count)
+        })
+    };
+    running_on("node-1", 3)?;
+    host.kubectl("uncordon node-2").ok()?;
+
+    has(&host.skiff("node kill 1 2 --evict").fails(1)?, &["quorum"])?;
+    same(&*states(&host)?, "running running running")?;
+    host.skiff("node kill 1 --evict").ok()?;
+    has(&host.skiff("status").fails(1)?, &["not ready: node-1"])?;
+    running_on("node-2", 3)?;
+    running_on("node-1", 1)?;
+
+    host.kubectl("create quota late").ok()?;
+    has(
+        &host.skiff(format!("backup {dir}/manual")).ok()?,
+        &["resourcequotas"],
+    )?;
+    has(
+        &host.skiff(format!("restore {dir}/manual")).fails(1)?,
+        &["other servers"],
+    )?;
+    let log = host.data_dir().join("nodes/node-2/logs/server.log");
+    eventually("a scheduled backup", || {
+        has(&fs::read_to_string(&log)?, &["saved a backup"])
+    })?;
+
+    host.skiff("node start 1").ok()?;
+    eventually("the taints to go", || {
+        same(
+            &*host.kubectl("get node node-1 -o jsonpath={.spec.taints}").ok()?,
+            "",
+        )
+    })
 }
 
 /// Answers queries with 127.0.0.1, until a datagram is empty. Source: RFC 1035, section 4.1.
@@ -232,6 +302,20 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
     Ok(())
 }
 
+fn a_later_node_gets_the_remembered_volume_dir(user: User) -> Result<()> {
+    let disk = tempfile::tempdir()?;
+    user.own(disk.path())?;
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.up(format!("--nodes 2 --volume-dir {}", disk.path().display()))
+        .ok()?;
+    host.down().ok()?;
+    host.up("").ok()?;
+    host.skiff("node add").ok()?;
+    ensure!(disk.path().join("node-3/skiff-volumes.json").exists());
+    Ok(())
+}
+
 fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
@@ -241,6 +325,10 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     has(
         &host.up("--nodes 2 --node-name a").fails(1)?,
         &["--node-name does not work"],
+    )?;
+    has(
+        &host.up("--nodes 2 --ingress-trusted-proxy 10.0.0.0/8").fails(1)?,
+        &["does not work"],
     )?;
     has(&host.skiff("node add").fails(1)?, &["--nodes"])?;
     let taken = host.inside(|| TcpListener::bind("127.0.0.1:6443"))?;
@@ -267,6 +355,14 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     has(&host.up("--nodes 2").fails(1)?, &["node remove"])?;
     has(&host.up("--max-pods 9").fails(1)?, &["already running"])?;
     has(&host.skiff("server reset --yes").fails(1)?, &["several nodes"])?;
+    has(&host.skiff("token --print-join-command").fails(1)?, &["node add"])?;
+    let (data, run) = (host.data_dir().join("nodes/node-2"), host.run_dir().join("n2"));
+    let purge = format!(
+        "down --purge --data-dir {} --run-dir {}",
+        data.display(),
+        run.display()
+    );
+    has(&host.skiff(purge).fails(1)?, &["several nodes"])?;
 
     host.skiff("with --nodes 2 -- kubectl get node node-2").ok()?;
     same(named.list()?.len(), 0)
