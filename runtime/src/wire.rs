@@ -17,7 +17,7 @@ use serde::{Serialize, de::DeserializeOwned};
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy.
-const MAX_FDS: usize = 16;
+const MAX_FDS: usize = 18;
 
 /// A connected pair of sockets, both close-on-exec.
 pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {

@@ -123,7 +123,7 @@ impl Spawner {
 
 impl Launched {
     /// Moves the spawner into the caller's user, mount, network and UTS namespaces, and waits until it is there. The spawner keeps the
-    /// descriptors in `hold` (at most 12; a lock, for example) open until it exits; supervisors do not.
+    /// descriptors in `hold` (at most 14; a lock, for example) open until it exits; supervisors do not.
     ///
     /// # Errors
     /// If the spawner has exited or cannot join.
