@@ -226,10 +226,17 @@ impl Starter<'_> {
     /// Returns a new node's part of the `--volume-dir` of an earlier start, which only the nodes of that time have recorded.
     fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
         let first = volume::store(self.cluster).current_dir().ok()?;
-        // It does not exist while its disk is not mounted.
-        let is_usable = first.ends_with(NodeId::FIRST.to_string()) && first.exists();
-        (is_usable && !volume::store(&node.paths).may_have_volumes())
-            .then(|| first.with_file_name(node.id.to_string()))
+        if !first.ends_with(NodeId::FIRST.to_string()) || volume::store(&node.paths).may_have_volumes() {
+            return None;
+        }
+        if !first.exists() {
+            eprintln!(
+                "skiff: warning: {first:?} is missing; {} keeps its volumes in the data directory",
+                node.id
+            );
+            return None;
+        }
+        Some(first.with_file_name(node.id.to_string()))
     }
 
     fn wait_for_server(&self, node: &Node, launch: Option<Launch>) -> Result<()> {

@@ -101,10 +101,7 @@ impl Scope<'_> {
 
 /// Runs a future, and returns when the threads that resolved host names for it have left the process.
 fn single_threaded<T>(work: impl Future<Output = T>) -> Result<T> {
-    let done = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(work);
+    let done = server::local_runtime()?.block_on(work);
     // A join returns a moment before the kernel has removed the thread.
     let deadline = std::time::Instant::now() + Duration::from_secs(1);
     while std::fs::read_dir("/proc/self/task")?.count() > 1 && std::time::Instant::now() < deadline {

@@ -49,12 +49,9 @@ pub(super) fn is_at_risk(app: &App, image: &Image) -> bool {
     !image.is_dangling() && available(app, image).len() < holders::node_count(app).clamp(1, WANTED)
 }
 
-/// Pins an image on one more node, and returns that node.
+/// Pins an image on one more node, and returns that node. It tries even without a source: a renamed node still has the blobs.
 pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
     let sources = available(app, image);
-    if sources.is_empty() {
-        return None;
-    }
     let mut targets = holders::candidates(app).ok()?;
     targets.retain(|node| !sources.contains(node));
     let pin = Pin {
