@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Maximum message size; a container's configuration is some tens of kilobytes.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy.
+/// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy, or those of the spawner's `join`.
 const MAX_FDS: usize = 18;
 
 /// A connected pair of sockets, both close-on-exec.
