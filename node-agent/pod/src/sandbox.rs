@@ -179,14 +179,14 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
             }
             break;
         }
-    } else {
-        cleanup::retry(context, Some(pod), || async {
-            let dir = dirs.run.clone();
-            let stopped = blocking(move || supervisors::clean_after_crash(&dir));
-            stopped.await.map_err(volume::Error::Remove)
-        })
-        .await;
     }
+    // Also with a handle, whose supervisor may have been killed just now.
+    cleanup::retry(context, Some(pod), || async {
+        let dir = dirs.run.clone();
+        let stopped = blocking(move || supervisors::stop_remains(&dir));
+        stopped.await.map_err(volume::Error::Remove)
+    })
+    .await;
     context.traffic.detach(pod).await;
     // The logs and `pod.json` stay until the object is gone.
     cleanup::retry(context, Some(pod), || volume::tear_down(&dirs)).await;

@@ -108,7 +108,18 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
 /// Removes what a supervisor that was killed has left: its cgroups, and the containers that outlived it. One that changes its user, as
 /// many databases do, loses its parent-death signal, and would run beside its successor on the same volumes.
 pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
-    if dir.join("state.json").exists() && !supervisor::is_listening(dir) {
+    // A dying supervisor may close its clients' sockets before its listener, so only an answer shows that it runs.
+    if dir.join("state.json").exists()
+        && supervisor::Pod::adopt(dir).is_err_and(|error| error.kind() != io::ErrorKind::Unsupported)
+    {
+        stop_remains(dir)?;
+    }
+    Ok(())
+}
+
+/// Like [`clean_after_crash`], and also stops a supervisor that runs.
+pub(crate) fn stop_remains(dir: &Path) -> io::Result<()> {
+    if dir.join("state.json").exists() {
         stop(dir, pid(dir))?;
     }
     Ok(())
