@@ -1,7 +1,8 @@
 //! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods' status
 //! (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the NodeRestriction admission.
 
-pub use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
+pub use skiff_ingress_rules::challenges;
+use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
 
 pub use skiff_names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
 
@@ -51,7 +52,11 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             true
         }
         ("", "configmaps", "")
-            if (what.namespace, what.name) == (custom_dns::NAMESPACE, custom_dns::CONFIG_MAP) =>
+            if matches!(
+                (what.namespace, what.name),
+                (custom_dns::NAMESPACE, custom_dns::CONFIG_MAP)
+                    | (challenges::NAMESPACE, challenges::CONFIG_MAP)
+            ) =>
         {
             read
         }
@@ -292,11 +297,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_reads_the_custom_dns_and_nothing_beside_it() {
+    fn a_node_reads_the_shared_config_maps_and_nothing_beside_them() {
         for (verb, resource, namespace, name, expected) in [
             ("watch", "configmaps", "kube-system", "coredns-custom", true),
             ("patch", "configmaps", "kube-system", "coredns-custom", false),
             ("list", "configmaps", "", "coredns-custom", false),
+            ("get", "configmaps", "kube-system", "skiff-acme-challenges", true),
+            (
+                "patch",
+                "configmaps",
+                "kube-system",
+                "skiff-acme-challenges",
+                false,
+            ),
             ("list", "configmaps", "kube-system", "", false),
             ("get", "secrets", "kube-system", "coredns-custom", false),
         ] {

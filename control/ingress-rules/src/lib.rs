@@ -3,6 +3,7 @@
 //! Each module is one rule. Start at [`class::is_built_in`] in `class.rs`, which decides whether an Ingress is served at all.
 
 pub mod annotations;
+pub mod challenges;
 pub mod claims;
 pub mod class;
 pub mod secret_changes;

@@ -344,6 +344,16 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "acme-controller",
+        &[
+            "R @ core : events namespaces nodes",
+            "create R update @ core : secrets",
+            "create get patch @ core : configmaps",
+            "R @ networking.k8s.io : ingressclasses ingresses",
+            "R @ gateway.networking.k8s.io : gatewayclasses gateways grpcroutes httproutes listenersets tlsroutes",
+        ],
+    ),
+    (
         "endpoint-controller",
         &[
             "R @ core : pods services",
