@@ -1,8 +1,8 @@
 //! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods' status
 //! (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the NodeRestriction admission.
 
-pub use skiff_ingress_rules::challenges;
-use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
+use skiff_ingress_rules::challenges;
+pub use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
 
 pub use skiff_names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
 
