@@ -432,11 +432,7 @@ impl PodNetwork {
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
         let (new, families) = (Arc::clone(rules), self.config.families());
-        let translated = self.translation.is_some();
-        let applied = self
-            .node
-            .run(move || policy::apply(&new, families, translated))
-            .await;
+        let applied = self.node.run(move || policy::apply(&new, families)).await;
         applied.map_err(|source| Error::new("enter the node namespace", source))??;
         Ok(())
     }

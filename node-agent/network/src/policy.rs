@@ -197,27 +197,28 @@ pub fn without(whole: IpNet, parts: &[IpNet]) -> Vec<AddressRange> {
 }
 
 /// Replaces the rules in the calling thread's namespace, with a table for each of `families`. Without rules there is no table, and
-/// no connection tracking for it. `translated`: whether the kernel translates connections to services, see [`crate::Translation`].
-pub(crate) fn apply(
-    rules: &Rules,
-    families: &[Family],
-    translated: bool,
-) -> Result<(), crate::netlink::Refused> {
+/// no connection tracking for it.
+pub(crate) fn apply(rules: &Rules, families: &[Family]) -> Result<(), crate::netlink::Refused> {
     let (with, without): (Vec<Family>, Vec<Family>) = families
         .iter()
         .partition(|family| rules.keys().any(|address| Family::of(*address) == **family));
     for family in without {
         nftables::remove(TABLE, family)?;
     }
-    let tables: Vec<Table<'_>> = with
-        .into_iter()
-        .map(|family| table(rules, family, translated))
-        .collect();
-    nftables::replace(&tables)
+    let replace = |resetting: &[Family]| {
+        let tables = with
+            .iter()
+            .map(|family| table(rules, *family, resetting.contains(family)));
+        nftables::replace(&tables.collect::<Vec<_>>())
+    };
+    // Each family's `reject` is a kernel module. Without it, the rules must still be enforced.
+    replace(families)
+        .or_else(|_| replace(&[Family::V4]))
+        .or_else(|_| replace(&[]))
 }
 
-/// The rules about addresses of a family.
-fn table(rules: &Rules, family: Family, translated: bool) -> Table<'static> {
+/// The rules about addresses of a family. With `resets`, a denied TCP connection is refused instead of ignored.
+fn table(rules: &Rules, family: Family, resets: bool) -> Table<'static> {
     let mut chains = Vec::new();
     let mut sets = Vec::new();
     // Most pods have the same rules as others, and a starting pod waits for the whole table.
@@ -244,13 +245,8 @@ fn table(rules: &Rules, family: Family, translated: bool) -> Table<'static> {
             let name = chain_name(direction, *address);
             forward.push(own_packets.jump(&name));
             shared.insert((direction, allowed), name.clone());
-            // Denied connections to a translated service are refused, as the proxy refuses them.
-            let reset = (translated && family == Family::V4).then(|| {
-                Rule::new()
-                    .protocol(libc::IPPROTO_TCP as u8)
-                    .of_marked_connection()
-                    .reset()
-            });
+            // Only SYNs: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
+            let reset = resets.then(|| Rule::new().opens_connection().reset());
             let rules = allowed
                 .iter()
                 .flat_map(|allow| allowing(allow, family, is_egress, &mut sets))

@@ -1,4 +1,4 @@
-//! The parts of nftables that only holding SYNs needs.
+//! The parts of nftables for holding and refusing SYNs.
 
 use super::{
     Chain, Changes, End, Family, NETWORK_HEADER, NOT_EQUAL, REGISTER, Rule, TRANSPORT_HEADER, Table, fill,
@@ -12,6 +12,14 @@ const META_IIF: u32 = 4;
 const TABLE_IS_OWNED: u32 = 2;
 
 impl Rule {
+    /// Matches the first packet of a TCP handshake.
+    pub fn opens_connection(self) -> Self {
+        const SYN: u8 = 0x02;
+        const RST: u8 = 0x04;
+        const ACK: u8 = 0x10;
+        self.tcp_flags(SYN | RST | ACK, SYN)
+    }
+
     /// Matches packets that came in by any interface but this one.
     pub fn not_in_by(self, index: u32) -> Self {
         self.with(

@@ -212,12 +212,6 @@ impl Rule {
         self.load_connection(CT_MARK).with("meta", mark)
     }
 
-    /// Matches packets of connections that have any mark.
-    pub fn of_marked_connection(self) -> Self {
-        self.load_connection(CT_MARK)
-            .compare_as(NOT_EQUAL, &0_u32.to_ne_bytes())
-    }
-
     /// Translates the connection's destination to `to`.
     pub fn translate_to(self, to: SocketAddrV4) -> Self {
         const DESTINATION: u32 = 1;

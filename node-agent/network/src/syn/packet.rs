@@ -12,9 +12,10 @@ const V6_EXTENSIONS: [u8; 3] = [0, 43, 60];
 const TCP_HEADER_BYTES: usize = 20;
 
 /// Bits of TCP's flags.
-pub(super) const SYN: u8 = 0x02;
-pub(super) const RST: u8 = 0x04;
-pub(super) const ACK: u8 = 0x10;
+#[cfg(test)]
+const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
+const ACK: u8 = 0x10;
 
 /// Identifies one call of connect(2): its retransmitted SYNs have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, io, net::IpAddr};
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use super::packet::{ACK, RST, SYN};
 use crate::{
     LINK_LOCAL,
     link::LOOPBACK,
@@ -83,7 +82,7 @@ impl Groups {
 }
 
 fn syn() -> Rule {
-    Rule::new().tcp_flags(SYN | ACK | RST, SYN)
+    Rule::new().opens_connection()
 }
 
 /// The table that holds SYNs which the node namespace forwards to listeners of hosts. The kernel deletes it when this value's

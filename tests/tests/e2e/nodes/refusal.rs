@@ -74,6 +74,18 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
     for policy in [deny_all("here", "Egress"), deny_all("there", "Ingress")] {
         ns.apply(&[policy])?;
         eventually("the policy", || expect(&ns, &open, false))?;
+        for address in ns
+            .kubectl("get pod there -o jsonpath={.status.podIPs[*].ip}")
+            .ok()?
+            .split_whitespace()
+        {
+            let said = inside(
+                &ns,
+                "here",
+                &format!("busybox nc -w 10 {address} 8080 -e true 2>&1; true"),
+            )?;
+            crate::has(&said, &["refused"])?;
+        }
         ns.kubectl("delete networkpolicy deny").ok()?;
         eventually("the end of the policy", || expect(&ns, &open, true))?;
     }
