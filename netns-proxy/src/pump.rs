@@ -192,6 +192,11 @@ fn carry_urgent(from: &mut End<'_>, to: &mut End<'_>) -> io::Result<bool> {
 }
 
 impl Direction {
+    /// Whether end of file was passed on.
+    pub fn is_closed(&self) -> bool {
+        matches!(self.state, State::Closed)
+    }
+
     /// Moves as many bytes as possible and adds their count to `moved`.
     pub fn pump(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<Progress> {
         for _ in 0..TURNS {

@@ -5,6 +5,7 @@ use std::{
     future::poll_fn,
     io,
     os::fd::AsFd,
+    pin::pin,
     sync::atomic::{AtomicU64, Ordering},
     task::{Context, Poll},
     time::Duration,
@@ -51,13 +52,13 @@ fn now(stream: &impl AsFd, asked: PollFlags) -> PollFlags {
 }
 
 /// A stream with its unconsumed readiness.
-struct WatchedStream {
-    stream: TcpStream,
+struct WatchedStream<'a> {
+    stream: &'a TcpStream,
     ready: Readiness,
 }
 
-impl WatchedStream {
-    fn new(stream: TcpStream) -> Self {
+impl<'a> WatchedStream<'a> {
+    fn new(stream: &'a TcpStream) -> Self {
         Self {
             stream,
             ready: Self::unknown(),
@@ -109,8 +110,8 @@ impl WatchedStream {
 /// Moves as many bytes as possible in one direction.
 fn pump(
     direction: &mut Direction,
-    from: &mut WatchedStream,
-    to: &mut WatchedStream,
+    from: &mut WatchedStream<'_>,
+    to: &mut WatchedStream<'_>,
     moved: &AtomicU64,
 ) -> io::Result<Progress> {
     let before = (from.ready, to.ready);
@@ -136,7 +137,11 @@ fn pump(
 /// # Errors
 /// The first failure of either stream, such as `ConnectionReset`.
 pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> io::Result<()> {
-    let (mut first, mut second) = (WatchedStream::new(first), WatchedStream::new(second));
+    let (mut first_failure, mut second_failure) = (
+        pin!(first.ready(Interest::ERROR)),
+        pin!(second.ready(Interest::ERROR)),
+    );
+    let (mut first, mut second) = (WatchedStream::new(&first), WatchedStream::new(&second));
     let (mut forward, mut back) = (Direction::default(), Direction::default());
     let outcome = poll_fn(|cx| {
         while first.refresh(cx)? | second.refresh(cx)? {
@@ -152,6 +157,12 @@ pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> i
                 cx.waker().wake_by_ref();
                 break;
             }
+        }
+        // A stream is not read after its end of file, so no call would return its error while the other side is silent.
+        if forward.is_closed() && first_failure.as_mut().poll(cx).is_ready()
+            || back.is_closed() && second_failure.as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Ok(()));
         }
         Poll::Pending
     })
@@ -194,9 +205,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_client_that_vanishes_after_its_half_close_ends_the_relay_of_a_silent_server() {
+        for is_remote in [false, true] {
+            let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
+            let task = tokio::spawn(async move {
+                match is_remote {
+                    true => crate::remote::relay(&near, Box::new(far), &ByteCounts::default()).await,
+                    false => relay(near, far, &ByteCounts::default()).await,
+                }
+            });
+            client.shutdown().await.unwrap();
+            assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+            abort(&client);
+            drop(client);
+            assert!(tokio::time::timeout(Duration::from_secs(10), task).await.is_ok());
+        }
+    }
+
+    #[tokio::test]
     async fn what_comes_while_the_last_is_used_up_is_not_forgotten() {
         let ((mut client, server), (mut other, witness)) = (pair().await, pair().await);
-        let mut watched = WatchedStream::new(server);
+        let mut watched = WatchedStream::new(&server);
         let empty = watched.ready;
         client.write_all(b"a").await.unwrap();
         watched.stream.readable().await.unwrap();

@@ -9,7 +9,7 @@ use std::{
     io,
     net::SocketAddr,
     os::fd::AsFd as _,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::atomic::{AtomicU64, Ordering},
     task::{Context, Poll, ready},
 };
@@ -101,11 +101,15 @@ pub async fn relay(near: &TcpStream, mut far: Box<dyn RemoteStream>, moved: &Byt
     let (mut forward, mut back) = (Direction::Copying, Direction::Copying);
     // Urgent bytes stay in their place, where the mark tells them from the others.
     SockRef::from(near).set_out_of_band_inline(true)?;
+    let mut failure = pin!(near.ready(Interest::ERROR));
     let outcome = poll_fn(|cx| {
         let one = poll_forward(cx, &mut forward, near, &mut far, &moved.forward)?;
         let other = poll_back(cx, &mut back, &mut far, near, &moved.back)?;
         if one.is_ready() && other.is_ready() {
             Poll::Ready(Ok(()))
+        } else if one.is_ready() && failure.as_mut().poll(cx).is_ready() {
+            // The socket is not read after its end of file, so no call would return its error while the stream is silent.
+            Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
         } else {
             Poll::Pending
         }

@@ -21,6 +21,8 @@ pub(super) struct Pair {
     client: OwnedFd,
     backend: OwnedFd,
     ready: [Readiness; 2],
+    /// Whether each socket has reported an error, such as a failed keepalive.
+    has_failed: [bool; 2],
     forward: Direction,
     back: Direction,
     /// The backend has sent something.
@@ -41,6 +43,7 @@ impl Pair {
             client,
             backend,
             ready: [ready(true), ready(false)],
+            has_failed: [false; 2],
             forward: Direction::default(),
             back: Direction::default(),
             answered: false,
@@ -58,6 +61,7 @@ impl Pair {
 
     /// Records an event.
     pub fn note(&mut self, side: Side, flags: EventFlags) {
+        self.has_failed[side as usize] |= flags.contains(EventFlags::ERR);
         let ready = &mut self.ready[side as usize];
         let urgent = flags.contains(EventFlags::PRI);
         let ending = EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR | EventFlags::PRI;
@@ -89,6 +93,9 @@ impl Pair {
         add(&metrics.sent, sent);
         Ok(match (forward?, back?) {
             (Progress::Closed, Progress::Closed) => Progress::Closed,
+            // A socket is not read after its end of file, so no call would return its error while the other side is silent.
+            (Progress::Closed, _) if self.has_failed[Side::Client as usize] => Progress::Closed,
+            (_, Progress::Closed) if self.has_failed[Side::Backend as usize] => Progress::Closed,
             (Progress::Again, _) | (_, Progress::Again) => Progress::Again,
             _ => Progress::Blocked,
         })

@@ -33,6 +33,35 @@ async fn resets_and_half_closes_pass_in_both_directions() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_connection_ends_when_one_side_vanishes_after_its_half_close_and_the_other_is_silent() -> Result<()>
+{
+    let (proxy, listener, to) = served().await?;
+    for is_client in [true, false] {
+        let client = TcpStream::connect(to).await?;
+        let (server, _) = timeout(SOON, listener.accept()).await??;
+        let (mut gone, mut silent) = if is_client {
+            (client, server)
+        } else {
+            (server, client)
+        };
+        gone.shutdown().await?;
+        ensure!(timeout(SOON, silent.read(&mut [0])).await?? == 0);
+        ensure!(proxy.report().await[0].in_flight == 1);
+        // As its kernel answers a keepalive once it has forgotten the connection.
+        skiff_netns_proxy::relay::abort(&gone);
+        drop(gone);
+        let ended = async {
+            while proxy.report().await[0].in_flight > 0 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(SOON, ended).await?;
+        ensure!(!proxy.report().await[0].backends[0].failing);
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfers_to_a_backend_that_is_killed_are_reset_and_the_others_go_on() -> Result<()> {
     const CONNECTIONS: usize = 20;

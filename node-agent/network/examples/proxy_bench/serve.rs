@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::Result;
+use tokio::io::AsyncReadExt as _;
 
 use crate::{Kind, SECOND};
 
@@ -42,24 +43,23 @@ pub fn run() -> Result<()> {
         echo_datagrams(port)?;
     }
     let idle = TcpListener::bind((Ipv4Addr::UNSPECIFIED, Kind::Idle as u16))?;
-    thread::spawn(move || {
-        let mut kept = Vec::new();
-        while let Ok((stream, _)) = idle.accept() {
-            // Closed connections are dropped when the next round begins.
-            if kept.len() > 1024 && peer_is_gone(&kept[0]) {
-                kept.clear();
-            }
-            kept.push(stream);
-        }
-    });
+    idle.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
+    thread::spawn(move || runtime.block_on(keep_idle(idle)));
     println!("ready");
     io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())
 }
 
-fn peer_is_gone(mut stream: &TcpStream) -> bool {
-    let _ = stream.set_nonblocking(true);
-    matches!(stream.read(&mut [0; 16]), Ok(0)) || matches!(stream.read(&mut [0; 1]), Ok(0))
+/// Keeps each connection until its client closes it. Left half-closed, they would use up the proxy's descriptors.
+async fn keep_idle(listener: TcpListener) -> io::Result<()> {
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    loop {
+        let (mut stream, _) = listener.accept().await?;
+        tokio::spawn(async move { stream.read_u8().await });
+    }
 }
 
 fn ports(kind: Kind) -> [u16; 2] {
