@@ -14,7 +14,10 @@ use rustix::net::{SocketAddrAny, SocketFlags};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::debug;
 
-use crate::exposition::Exposition;
+use crate::{
+    exposition::Exposition,
+    succession::{self, Phase},
+};
 
 /// A spare file descriptor. With none left, it lets a pending connection be accepted and closed; otherwise the client
 /// would hang and the loop would spin on the still readable listener.
@@ -98,14 +101,31 @@ pub fn is_exhaustion(error: &io::Error) -> bool {
     )
 }
 
-/// Whether a connect failed for lack of descriptors, memory or source ports, which says nothing about the server.
+/// Whether a connect failed for lack of descriptors, a share of them, epoll watches (`ENOSPC`), memory or source ports, which says
+/// nothing about the server.
 pub fn is_local_failure(error: &io::Error) -> bool {
-    is_exhaustion(error) || matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EADDRINUSE))
+    is_exhaustion(error)
+        || error.kind() == io::ErrorKind::QuotaExceeded
+        || matches!(
+            error.raw_os_error(),
+            Some(libc::EADDRNOTAVAIL | libc::EADDRINUSE | libc::ENOSPC | libc::EAGAIN)
+        )
+}
+
+/// Like [`accept_unshared`], but begins only when the predecessor of this process has stopped accepting.
+pub async fn accept_all(
+    listener: TcpListener,
+    reserve: &SpareDescriptor,
+    shed: impl Fn(),
+    serve: impl Fn(TcpStream, SocketAddr),
+) {
+    succession::reached(Phase::Serving).await;
+    accept_unshared(listener, reserve, shed, serve).await;
 }
 
 /// Accepts forever and hands each connection to `serve`; calls `shed` for each one that had to be reset for lack of
 /// descriptors. Cancelled by dropping; connections handed out live on.
-pub async fn accept_all(
+pub async fn accept_unshared(
     listener: TcpListener,
     reserve: &SpareDescriptor,
     shed: impl Fn(),
@@ -135,5 +155,26 @@ pub async fn accept_all(
                 tokio::task::yield_now().await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_shortage_is_told_from_a_failure_of_the_server() {
+        let is_local = |number| is_local_failure(&io::Error::from_raw_os_error(number));
+        assert!(is_local_failure(&crate::budget::OverBudget.into()));
+        assert!(
+            [libc::EMFILE, libc::ENOSPC, libc::EADDRNOTAVAIL]
+                .into_iter()
+                .all(is_local)
+        );
+        assert!(
+            ![libc::ECONNREFUSED, libc::ETIMEDOUT, libc::EHOSTUNREACH]
+                .into_iter()
+                .any(is_local)
+        );
     }
 }

@@ -242,6 +242,12 @@ impl Budget {
         self.0.lock().held_by(pool, holder)
     }
 
+    /// Returns how many descriptors connections and flows hold.
+    pub fn held_by_traffic(&self) -> usize {
+        let held = self.0.lock().held;
+        held.iter().sum::<usize>() - held[Pool::Listeners as usize] - held[Pool::Cache as usize]
+    }
+
     /// Returns the size, and the use and refusals of each pool.
     pub fn metrics(&self) -> Exposition {
         let mut ledger = self.0.lock();

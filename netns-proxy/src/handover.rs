@@ -5,9 +5,8 @@
 //! notices and drops it, without a message.
 
 use std::{
-    collections::HashMap,
-    io::{self, IoSlice},
-    mem::MaybeUninit,
+    collections::{HashMap, HashSet},
+    io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
     os::{
         fd::{AsFd, OwnedFd},
@@ -17,17 +16,23 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
+use rustix::net::Shutdown;
 use tokio::{
     io::Interest,
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
 };
 use tracing::info;
 
-use crate::netns::Namespace;
+use crate::{
+    netns::Namespace,
+    succession::{self, Phase, sockets},
+};
 
 /// How long an unclaimed socket is kept after the services are known: pods' ports may be set a little later.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// How long a keeper may leave its messages unread.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sockets inherited from the previous proxy, and the keeper that stores sockets for the next one.
 #[derive(Debug, Default)]
@@ -39,6 +44,29 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Adds the [`sockets`] of a predecessor that still runs, and gives the keeper the listeners that it lacks. Blocks.
+    pub fn inherit(&mut self, passed: Vec<(String, OwnedFd)>) {
+        let kept: HashSet<_> = self
+            .found
+            .iter()
+            .map(|(_, socket)| sockets::file_id(socket))
+            .collect();
+        let mut keeper = self
+            .keeper
+            .as_ref()
+            .filter(|keeper| keeper.set_write_timeout(Some(KEEPER_TIMEOUT)).is_ok());
+        for (name, socket) in passed {
+            match name.parse() {
+                Err(_) => sockets::inherit(name, socket),
+                Ok(_) if kept.contains(&sockets::file_id(&socket)) => {}
+                Ok(namespace) => {
+                    keeper = keeper.filter(|keeper| send(keeper, namespace, &socket).is_ok());
+                    self.found.push((name, socket));
+                }
+            }
+        }
+    }
+
     /// Closes the sockets of all other namespaces, so that no socket keeps a namespace alive.
     pub fn retain(&mut self, namespaces: &[u64]) {
         let is_known = |name: &str| name.parse().is_ok_and(|id| namespaces.contains(&id));
@@ -65,9 +93,11 @@ impl Handover {
     }
 }
 
-/// Stops listening for all holders of the socket. Connections in its backlog are reset.
+/// Stops listening for all holders of the socket, unless it is a successor's by now. Connections in its backlog are reset.
 pub(crate) fn close(socket: impl AsFd) {
-    let _ = rustix::net::shutdown(socket, Shutdown::Both);
+    if succession::phase() < Phase::Draining {
+        let _ = rustix::net::shutdown(socket, Shutdown::Both);
+    }
 }
 
 /// The unclaimed inherited sockets, by namespace and address.
@@ -89,6 +119,7 @@ impl Listeners {
             // A socket that was shut down just before the exit still reports its address, which another socket may have taken since.
             let listens = rustix::net::sockopt::socket_acceptconn(&socket).unwrap_or(false);
             if let (true, Ok(namespace), Ok(address)) = (listens, name.parse(), socket.local_addr()) {
+                sockets::offer(name, &socket);
                 found.insert((namespace, address), socket);
             }
         }
@@ -116,6 +147,7 @@ impl Listeners {
             return Ok(found);
         }
         let listener = namespace.listener(address, foreign).await?;
+        sockets::offer(id.to_string(), &listener);
         if let Some(keeper) = &self.keeper
             && let Ok(listener) = listener.try_clone()
         {
@@ -140,8 +172,14 @@ impl Listeners {
             })
     }
 
+    /// Closes this process's copies of the unclaimed sockets.
+    pub fn release(&self) {
+        self.found.lock().clear();
+    }
+
     /// Closes the unclaimed sockets after a grace period.
     pub async fn close_unwanted(&self) {
+        succession::reached(Phase::Serving).await;
         if !self.found.lock().is_empty() {
             tokio::time::sleep(GRACE).await;
         }
@@ -168,23 +206,15 @@ fn take(found: &mut InheritedListeners, namespace: u64, address: SocketAddr) -> 
     taken
 }
 
+fn send(keeper: impl AsFd, namespace: u64, socket: impl AsFd) -> io::Result<()> {
+    let message = format!("FDSTORE=1\nFDNAME={namespace}");
+    sockets::send(keeper, &message, socket)
+}
+
 /// Sends sockets to the keeper for as long as it accepts them.
 async fn store(keeper: tokio::net::UnixDatagram, mut sockets: UnboundedReceiver<(u64, TcpListener)>) {
     while let Some((namespace, socket)) = sockets.recv().await {
-        let message = format!("FDSTORE=1\nFDNAME={namespace}");
-        let send = || {
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-            let mut control = SendAncillaryBuffer::new(&mut space);
-            let sockets = [socket.as_fd()];
-            control.push(SendAncillaryMessage::ScmRights(&sockets));
-            let text = [IoSlice::new(message.as_bytes())];
-            Ok(rustix::net::sendmsg(
-                &keeper,
-                &text,
-                &mut control,
-                SendFlags::NOSIGNAL,
-            )?)
-        };
+        let send = || send(&keeper, namespace, &socket);
         if let Err(error) = keeper.async_io(Interest::WRITABLE, send).await {
             info!(%error, "listeners will no longer be handed over to the next agent");
             return;

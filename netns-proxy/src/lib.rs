@@ -27,6 +27,7 @@ pub mod relay;
 pub mod remote;
 pub mod share;
 mod source;
+pub mod succession;
 pub mod udp;
 mod worker;
 
@@ -305,6 +306,20 @@ impl Proxy {
     /// claimed until it returns.
     pub async fn close_unwanted(&self) {
         self.environment.listeners.close_unwanted().await;
+    }
+
+    /// Closes this process's copies of all listeners, and its UDP flows, once it is [draining](succession::Phase::Draining).
+    pub async fn release(&self) {
+        for port in self
+            .services
+            .lock()
+            .await
+            .values_mut()
+            .flat_map(HashMap::values_mut)
+        {
+            port.close_listeners(&self.environment).await;
+        }
+        self.environment.listeners.release();
     }
 
     /// Returns the counters of every port, ordered by service.

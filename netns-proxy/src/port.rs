@@ -22,6 +22,7 @@ use crate::{
     netns::Namespace,
     parking::Parking,
     predial::ClientKey,
+    succession::Task,
     udp,
     worker::{BackendConnection, ListenerId, Workers},
 };
@@ -240,10 +241,7 @@ impl Environment {
 
 enum Listener {
     Tcp(ListenerId),
-    Udp {
-        task: AbortOnDropHandle<()>,
-        flows: Arc<udp::Flows>,
-    },
+    Udp { task: Task, flows: Arc<udp::Flows> },
 }
 
 impl Listener {
@@ -252,8 +250,7 @@ impl Listener {
         match self {
             Self::Tcp(listening) => environment.workers.unlisten(listening).await,
             Self::Udp { task, flows } => {
-                task.abort();
-                let _ = task.await;
+                task.cancel().await;
                 flows.close().await;
             }
         }
@@ -431,11 +428,8 @@ impl RunningPort {
                 let flows = Arc::new(udp::Flows::new(place == ListenerScope::Node));
                 let mut socket = udp::listen(namespace, address, place == ListenerScope::External).await?;
                 socket.inside = place == ListenerScope::Node;
-                let task = tokio::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
-                Ok(Listener::Udp {
-                    task: AbortOnDropHandle::new(task),
-                    flows,
-                })
+                let task = Task::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
+                Ok(Listener::Udp { task, flows })
             }
         }
     }
@@ -450,6 +444,11 @@ impl RunningPort {
         if let Some(carrier) = &environment.carrier {
             carrier.carry(&self.shared, Vec::new()).await;
         }
+        self.close_listeners(environment).await;
+    }
+
+    /// Closes the listeners, and leaves the kernel's translation as it is.
+    pub async fn close_listeners(&mut self, environment: &Environment) {
         for key in self.listeners.keys().copied().collect::<Vec<_>>() {
             self.close_listener(environment, key).await;
         }

@@ -35,6 +35,7 @@ use crate::{
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, SlotLimiter},
+    succession::{self, Phase, in_runtime, sockets},
 };
 
 /// How long a flow lives without a datagram in either direction.
@@ -73,7 +74,8 @@ pub(crate) async fn listen(
     address: SocketAddr,
     foreign: bool,
 ) -> io::Result<ServiceSocket> {
-    let socket = UdpSocket::from_std(namespace.udp(address, foreign).await?)?;
+    let socket = sockets::udp_socket(namespace, address, foreign).await?;
+    let socket = in_runtime(|| UdpSocket::from_std(socket))?;
     let wildcard = address.ip().is_unspecified();
     match address {
         SocketAddr::V4(_) if wildcard => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
@@ -281,11 +283,18 @@ enum Received {
     Nothing,
 }
 
-/// Serves a listener forever.
+/// Serves a listener while it is this process's turn. A datagram that was read is still forwarded.
 pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<Flows>) {
     let socket = Arc::new(socket);
+    succession::reached(Phase::Serving).await;
+    let mut draining = std::pin::pin!(succession::reached(Phase::Draining));
     loop {
-        if let Err(error) = socket.socket.readable().await {
+        let readable = tokio::select! {
+            biased;
+            () = &mut draining => return,
+            readable = socket.socket.readable() => readable,
+        };
+        if let Err(error) = readable {
             debug!(service = %port.service, %error, "UDP listener broke");
             return;
         }

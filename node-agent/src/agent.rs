@@ -11,7 +11,7 @@ use skiff_node_client::NodeContext;
 use skiff_pod::{Dependencies, Pods, cgroup, saved::Saved};
 use skiff_runtime::spawner::Spawner;
 use skiff_tasks::Tasks;
-use skiff_traffic::Traffic;
+use skiff_traffic::{DataPath, Traffic};
 use skiff_volume::Volumes;
 use tokio::{
     io::{Interest, unix::AsyncFd},
@@ -22,28 +22,46 @@ use tracing::info;
 use crate::{
     Stage,
     config::Config,
-    descriptors, displaced,
+    displaced,
     endpoint::{kubelet::KubeletSocket, stream::Streams},
     enter::Entered,
     fatal, host, host_command,
     node::{Reporter, configz, eviction, images::ImageCollector, shutdown},
+    restart::{Predecessor, Signals},
 };
+
+/// The pods and sockets of the previous agent.
+pub(crate) struct Inherited {
+    pub saved: Vec<Saved>,
+    pub handover: Handover,
+    pub predecessor: Option<Predecessor>,
+}
+
+/// The parts of an agent that is to retire instead of exiting.
+pub(crate) struct Retiring {
+    pub path: DataPath,
+    pub signals: Signals,
+    /// Holds the forwarder's lock.
+    pub port_file: std::fs::File,
+}
 
 /// Runs the agent until SIGTERM or SIGINT, which leave the pods running, or until SIGPWR, which terminates them.
 pub(crate) async fn run(
-    config: Config,
+    config: &Config,
     entered: Entered,
     cgroups: cgroup::Support,
     spawner: Spawner,
-    saved: Vec<Saved>,
-    mut handover: Handover,
+    inherited: Inherited,
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    descriptors::raise();
+) -> anyhow::Result<Option<Retiring>> {
+    let Inherited {
+        saved,
+        mut handover,
+        predecessor,
+    } = inherited;
     let traffic_config = config.traffic(entered);
     skiff_traffic::release_inherited(&traffic_config, &mut handover);
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = Signals::new(config.restart)?;
     let mut power_off = signal(SignalKind::from_raw(libc::SIGPWR))?;
     #[expect(
         deprecated,
@@ -113,7 +131,7 @@ pub(crate) async fn run(
         pods.clone(),
         traffic.clone(),
         volumes,
-        configz::render(&config, kubelet.port()),
+        configz::render(config, kubelet.port()),
     ));
     kubelet.serve(Arc::clone(&node), Arc::clone(&streams), &tasks);
     tasks.spawn(skiff_streaming::tunnel::run(
@@ -121,7 +139,10 @@ pub(crate) async fn run(
         streams,
         tasks.stop_token(),
     ));
-    host_command::start(&config, Arc::clone(&node), traffic.clone(), &tasks);
+    host_command::start(config, Arc::clone(&node), traffic.clone(), &tasks);
+    if let Some(predecessor) = predecessor {
+        tasks.spawn(predecessor.replace());
+    }
     reached(Stage::Running)?;
 
     let shut_down = async {
@@ -129,10 +150,17 @@ pub(crate) async fn run(
         shutdown::run(&node, &pods).await;
     };
     let outcome = tokio::select! {
-        () = shut_down => Ok(()),
-        () = displaced::confirmed(&node.client, &node.unauthorized) => Err(displaced::leave(&config, &pods, &traffic, &tasks).await),
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = shut_down => reached(Stage::Left),
+        () = displaced::confirmed(&node.client, &node.unauthorized) => Err(displaced::leave(config, &pods, &traffic, &tasks).await),
+        retires = signals.next() => match traffic.data_path().filter(|_| retires && !*pods.is_shutting_down().borrow()) {
+            // Without `tasks.stop()`, so that load balancer addresses stay on this node.
+            Some(path) => {
+                info!("node agent restarting; pods and connections go on");
+                let port_file = node.port_file().try_clone()?;
+                return Ok(Some(Retiring { path, signals, port_file }));
+            }
+            None => Ok(()),
+        },
         // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
         _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner exited")),
     };
@@ -141,5 +169,5 @@ pub(crate) async fn run(
     }
     tasks.stop();
     running_traffic.finish().await;
-    outcome
+    outcome.map(|()| None)
 }

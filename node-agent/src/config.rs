@@ -56,6 +56,8 @@ pub struct Config {
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
+    /// How the agent hands over to the next one.
+    pub restart: crate::RestartConfig,
     /// Where the built-in Ingress listens.
     pub ingress: IngressConfig,
     /// Where the kubelet endpoint listens.

@@ -7,11 +7,14 @@ use std::{
     time::Duration,
 };
 
+use skiff_netns_proxy::succession::{self, Phase};
 use skiff_tasks::Tasks;
 use tracing::error;
 
 use crate::log;
 
+/// The name of the threads of the runtime that ends when the process retires.
+pub(crate) const CONTROL_THREAD: &str = "agent";
 /// `EX_SOFTWARE` of sysexits.h.
 const EXIT_CODE: i32 = 70;
 /// How long logging may delay the exit.
@@ -26,6 +29,10 @@ static ENDING: OnceLock<i32> = OnceLock::new();
 pub(crate) fn exit_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
+        // A task that comes back from a blocking call finds its runtime gone, which must not end the drain.
+        if succession::phase() >= Phase::Retired && thread.name() == Some(CONTROL_THREAD) {
+            return;
+        }
         exit(|| {
             let backtrace =
                 Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
@@ -48,6 +55,9 @@ pub(crate) fn ending_with(code: i32) {
 /// Ends the process if an essential task returns. Cancelling it is harmless.
 pub(crate) async fn exit_with_essential(tasks: Tasks) {
     let task = tasks.essential_ended().await;
+    if succession::phase() >= Phase::Retired {
+        return;
+    }
     exit(|| {
         error!(
             task,

@@ -21,6 +21,7 @@ pub mod host_command;
 pub mod lan;
 mod log;
 mod node;
+mod restart;
 mod stats;
 
 /// The volumes that a node stores for the built-in provisioner.
@@ -30,7 +31,7 @@ pub mod volumes {
 
 use std::path::PathBuf;
 
-pub use skiff_netns_proxy::{Handover, dns::name_servers};
+pub use skiff_netns_proxy::{Handover, dns::name_servers, succession::sockets};
 pub use skiff_node_client::tls;
 pub use skiff_pod::is_namespaced;
 pub use skiff_pod_network::{DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature, virtual_ip};
@@ -52,21 +53,27 @@ pub use self::{
         overlay::{OverlayError, check_overlay},
         taint::Taint,
     },
+    restart::RestartConfig,
 };
 
-/// A startup stage that the agent has reached.
+/// A stage that the agent has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The agent holds the lock of its run directory.
     Locked,
     /// All its parts run; the Node may not be ready yet. It is reported within the async runtime.
     Running,
+    /// It has stopped acting on the node, and waits for a successor.
+    Retired,
+    /// The node's pods are gone for good, after a shutdown or the loss of its name.
+    Left,
 }
 
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
 /// started: it launches the spawner, as an ordinary user moves the process into a user and mount namespace (or into those of
 /// pods that are still running), and only then starts the async runtime. The program's `main` must begin with
-/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running; on SIGPWR they are terminated first. `reached` is
+/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM, which may begin a drain ([`RestartConfig`]), and on SIGINT pods keep
+/// running; on SIGPWR they are terminated first. `reached` is
 /// called at each stage; if it fails, the agent exits.
 pub fn main(config: Config, handover: Handover, reached: &dyn Fn(Stage) -> anyhow::Result<()>) -> i32 {
     let result = start(config, handover, reached);
@@ -98,6 +105,7 @@ fn start(
     let lock = lock_run_dir(&config.run_dir)?;
     reached(Stage::Locked)?;
     if let Some(displaced) = Displaced::read(&config.data_dir, &config.key)? {
+        reached(Stage::Left)?;
         return displaced.idle(&config, lock, handover, reached);
     }
     let volumes = volumes::Store::new(&config.dirs());
@@ -115,7 +123,9 @@ fn start(
     if let Some(lan) = &config.lan {
         lan.enter()?;
     }
-    let entered = enter::enter(&config.run_dir)?;
+    let entered = enter::enter_after(&config.run_dir, config.restart.predecessor)?;
+    descriptors::raise();
+    let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover);
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
     let namespaces = ["/proc/self/ns/net".into(), node].map(|path: PathBuf| path.metadata());
@@ -131,20 +141,41 @@ fn start(
     fatal::exit_on_panic();
     // An error only means that another part of the process was first.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut control = tokio::runtime::Builder::new_multi_thread();
+    control
         .worker_threads(2)
-        .max_blocking_threads(skiff_tasks::offload::MAX_THREADS)
-        .thread_keep_alive(std::time::Duration::from_secs(2))
-        .thread_name("agent")
-        .enable_all()
-        .build()
-        .context("start the async runtime")?;
-    let result = runtime.block_on(agent::run(
-        config, entered, cgroups, spawner, saved, handover, reached,
-    ));
-    fatal::ending_with(i32::from(result.is_err()));
-    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
-    result
+        .max_blocking_threads(skiff_tasks::offload::MAX_THREADS);
+    let runtimes = restart::Runtimes::start(control, 2).context("start the async runtime")?;
+    let spawner_process = spawner.pidfd().try_clone_to_owned()?;
+    let inherited = agent::Inherited {
+        saved,
+        handover,
+        predecessor,
+    };
+    let running = agent::run(&config, entered, cgroups, spawner, inherited, reached);
+    let retiring = match runtimes.control.block_on(running) {
+        Ok(Some(retiring)) => retiring,
+        ended => return runtimes.end(ended.map(drop)),
+    };
+    runtimes.retire(
+        &retiring.path,
+        &config.run_dir,
+        config.restart,
+        retiring.signals,
+        || {
+            end_child(&spawner_process);
+            reached(Stage::Retired)?;
+            Ok(vec![retiring.port_file, lock])
+        },
+    )
+}
+
+/// Kills and reaps a child, which may have exited.
+fn end_child(pidfd: &impl std::os::fd::AsFd) {
+    use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
+
+    let _ = pidfd_send_signal(pidfd, Signal::KILL);
+    let _ = waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED);
 }
 
 /// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released by the last process

@@ -27,6 +27,7 @@ fn main() {
         server_ports: Vec::new(),
         egress: None,
         userspace_proxy: false,
+        restart: Default::default(),
         ingress: Default::default(),
         kubelet: Default::default(),
         allowed_unsafe_sysctls: Vec::new(),

@@ -526,6 +526,9 @@ pub struct NodeArgs {
     /// How long a pressure condition stays after its cause has gone [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub eviction_pressure_transition_period: Option<std::time::Duration>,
+    /// How long open connections go on after a restart or an upgrade of the agent; 0s turns graceful restarts off [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub drain_timeout: Option<std::time::Duration>,
     /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = registry)]
     pub insecure_registry: Vec<String>,

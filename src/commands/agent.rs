@@ -8,7 +8,7 @@ use crate::{
     cluster::{self, FixedSettings},
     join,
     local_server::LocalServer,
-    monitor::{notify, process},
+    monitor::{notify, process, retired, service},
     paths::Paths,
 };
 
@@ -17,6 +17,9 @@ const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(
 
 /// Joins if necessary, then runs the agent and returns its exit code.
 pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<i32> {
+    if service::is_main_process() {
+        return service::run(paths, || args.token.mask());
+    }
     if !process::has_monitor(&paths.run) {
         crate::monitor::scope::enter();
     }
@@ -72,6 +75,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     let mut config = cluster::agent_config(paths, &args.node, &fixed);
     config.key = joined.key;
     config.node_name = name;
+    config.restart = retired::config(&paths.run, "agent", args.node.drain_timeout);
     config.node_ip = node_ip;
     config
         .server_ports
@@ -79,6 +83,11 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     crate::commands::server::start_logging_to(|| skiff_node_agent::LogWriter);
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Locked => process::register(&paths.run, "agent"),
+        Stage::Retired => retired::record_current(&paths.run, "agent"),
+        Stage::Left => {
+            retired::end_all(&paths.run, "agent");
+            Ok(())
+        }
         Stage::Running => {
             tokio::spawn(super::heap::trim_after_bursts());
             // The monitor waits for the server's readiness, not the agent's.

@@ -55,6 +55,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
             process.end(monitor::STOP_TIMEOUT);
         }
     }
+    monitor::retired::end_all(&paths.run, "agent");
     let _locks = lock_stopped(paths)?;
     // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
     if uninstall {

@@ -165,7 +165,9 @@ impl Starter<'_> {
             return Ok(false);
         }
         for (node, agent) in nodes.iter().zip(agents) {
-            let since = (!agent.is_some_and(|agent| agent.is_alive())).then_some(begun);
+            let since = agent
+                .is_none_or(|agent| monitor::retired::has_left(&node.paths.run, "agent", agent))
+                .then_some(begun);
             up::wait_for_node(
                 self.cluster,
                 &node.paths,
@@ -198,7 +200,9 @@ impl Starter<'_> {
     /// Starts the node's monitor, unless one of this version runs.
     fn launch(&self, node: &Node) -> Result<Option<Launch>> {
         match process::surviving(&node.paths.run, "monitor") {
-            Some(monitor) if monitor.is_outdated() => monitor.end(monitor::STOP_TIMEOUT),
+            Some(monitor) if monitor.is_outdated() => {
+                monitor::make_way(&node.paths.run, monitor, &["agent", "server"])
+            }
             Some(_) => return Ok(None),
             None => {}
         }

@@ -38,6 +38,10 @@ pub(super) fn kill(cluster: &Paths, state: &mut State, nodes: &[Node]) -> Result
 pub fn down(cluster: &Paths) -> Result<()> {
     let nodes = Node::all(cluster);
     end(&nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
+    for agent in nodes.iter().filter_map(|node| node.process("agent")) {
+        // So that SIGTERM begins no drain.
+        agent.signal(Signal::SIGINT);
+    }
     for role in ["agent", "server"] {
         end(&nodes, role, Signal::SIGTERM, monitor::STOP_TIMEOUT);
     }
@@ -51,6 +55,7 @@ pub(super) fn halt(nodes: &[Node]) -> Result<()> {
         end(nodes, role, Signal::SIGKILL, monitor::STOP_TIMEOUT);
     }
     for node in nodes {
+        monitor::retired::end_all(&node.paths.run, "agent");
         down::lock_stopped(&node.paths)?;
     }
     // In children, because each enters the mount namespace of its node's pods.

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use skiff_node_agent::lan::{self, SwitchConfig};
+use skiff_node_agent::{
+    Stage,
+    lan::{self, SwitchConfig},
+};
 
 use super::{Layout, Node, options, state::State};
 use crate::{
@@ -15,13 +18,12 @@ use crate::{
         launch::Launch,
         notify,
         process::{self, Process, SWITCH, SWITCH_MONITOR},
+        retired,
     },
     paths::Paths,
 };
 
 pub const SOCKET: &str = "switch.sock";
-/// The router's files, in the run directory.
-pub const DIR: &str = "switch-network";
 
 /// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must have been saved.
 pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
@@ -30,7 +32,7 @@ pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
         if switch.is_some() && !supervisor.is_outdated() && lan::sync(&cluster.run.join(SOCKET)).is_ok() {
             return Ok(());
         }
-        supervisor.end(monitor::STOP_TIMEOUT);
+        monitor::make_way(&cluster.run, supervisor, &[SWITCH]);
     }
     Launch::switch(cluster)?.recorded()?.wait(Some(timeout))
 }
@@ -40,6 +42,7 @@ pub(super) fn stop(cluster: &Paths) {
     for role in [SWITCH_MONITOR, SWITCH] {
         process::running(&cluster.run, role).for_each(|process| process.end(monitor::STOP_TIMEOUT));
     }
+    retired::end_all(&cluster.run, SWITCH);
 }
 
 /// The switch's process.
@@ -60,7 +63,7 @@ pub fn run(cluster: &Paths) -> Result<()> {
         (ingress.http_port, ingress.https_port) = (None, None);
     }
     let config = SwitchConfig {
-        dir: cluster.run.join(DIR),
+        dir: cluster.run.join(process::SWITCH_DIR),
         socket: cluster.run.join(SOCKET),
         kubeconfig: cluster.admin_kubeconfig(),
         range: layout.range,
@@ -70,9 +73,14 @@ pub fn run(cluster: &Paths) -> Result<()> {
         api_port: layout.api_port,
         api_addresses: options::api_addresses(&args),
         ingress,
+        restart: retired::config(&cluster.run, SWITCH, args.node.drain_timeout),
         node_port_addresses: args.node.node_port_address,
         processes: processes.flatten().collect(),
         agent_dirs: nodes.iter().map(|node| node.paths.run.join("agent")).collect(),
     };
-    match lan::run(config, &|| Ok(state()?.topology), &|| Ok(notify::ready()?))? {}
+    lan::run(config, &|| Ok(state()?.topology), &|stage| match stage {
+        Stage::Running => Ok(notify::ready()?),
+        Stage::Retired => retired::record_current(&cluster.run, SWITCH),
+        Stage::Locked | Stage::Left => Ok(()),
+    })
 }

@@ -1,4 +1,4 @@
-//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit. [`supervise`] is the main loop.
+//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit or retire. [`supervise`] is the main loop.
 //!
 //! It has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed monitor
 //! and adopts the processes that still run. It reports to the waiting `skiff up` on standard output, one line each: `server ready`,
@@ -9,7 +9,9 @@
 pub mod launch;
 pub mod notify;
 pub mod process;
+pub mod retired;
 pub mod scope;
+pub mod service;
 
 use std::{
     collections::BTreeMap,
@@ -89,6 +91,18 @@ pub fn run_for_switch(paths: &Paths) -> Result<()> {
     )
 }
 
+/// Ends a monitor of an earlier version, and makes its children with these roles give way to those of the next one.
+pub fn make_way(run: &Path, monitor: Process, roles: &[&str]) {
+    // Asked to stop, it would end its children with their connections.
+    monitor.signal(Signal::SIGKILL);
+    monitor.wait(STOP_TIMEOUT);
+    for role in roles {
+        if let Some(child) = Process::load(&process::file(run, role)) {
+            retired::retire(run, role, child);
+        }
+    }
+}
+
 /// `adopt` returns the agent, and the child that must serve before the agent starts.
 fn supervise(
     paths: &Paths,
@@ -144,20 +158,21 @@ fn supervise(
             WakeReason::Other => {}
         }
         if let Some(server) = &mut server
-            && server.has_ended()
+            && server.has_ended(paths)
             && !is_serving
         {
             say(&format!("failed {}", last_line(paths, server.role)));
             bail!("the {} exited before it was ready", server.role);
         }
         if let Some(agent) = &mut agent {
-            agent.has_ended();
+            agent.has_ended(paths);
         }
     }
     for child in agent.iter_mut().chain(&mut server) {
         if let Some((process, _)) = child.running.take() {
             process.end(CHILD_STOP_TIMEOUT);
         }
+        retired::end_all(&paths.run, child.role);
         let _ = std::fs::remove_file(process::file(&paths.run, child.role));
     }
     let _ = std::fs::remove_file(&notify_path);
@@ -166,11 +181,11 @@ fn supervise(
 }
 
 impl Child {
-    /// Adopts the child that a previous monitor started, if it still runs. A child of an earlier version is stopped.
+    /// Adopts the child that a previous monitor started, if it still runs. A child of an earlier version is replaced.
     fn adopt(paths: &Paths, role: &'static str, arguments: Vec<String>) -> Self {
         let mut process = Process::load(&process::file(&paths.run, role));
         if let Some(outdated) = process.take_if(|process| process.is_outdated()) {
-            outdated.end(CHILD_STOP_TIMEOUT);
+            retired::retire(&paths.run, role, outdated);
         }
         let running = process.and_then(|p| Some((p, p.pidfd()?)));
         let start_at = running.is_none().then(Instant::now);
@@ -213,6 +228,7 @@ impl Child {
             .arg(self.role)
             .args(&self.arguments)
             .env("NOTIFY_SOCKET", notify)
+            .env(retired::VARIABLE, "1")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
@@ -240,17 +256,13 @@ impl Child {
         Ok(())
     }
 
-    /// Detects the child's exit and schedules its restart.
-    fn has_ended(&mut self) -> bool {
-        if self
+    /// Detects the child's exit or retirement, and schedules its restart.
+    fn has_ended(&mut self, paths: &Paths) -> bool {
+        let left = self
             .running
-            .as_ref()
-            .is_none_or(|(process, _)| process.is_alive())
-        {
-            return false;
-        }
-        self.running = None;
-        if self.started.elapsed() > STABLE_UPTIME {
+            .take_if(|(process, _)| retired::has_left(&paths.run, self.role, *process));
+        let Some((process, _)) = left else { return false };
+        if process.is_alive() || self.started.elapsed() > STABLE_UPTIME {
             self.backoff.reset();
             self.start_at = Some(Instant::now());
         } else {
@@ -488,6 +500,10 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
         .eviction_pressure_transition_period
         .map(|period| period.as_millis());
     out.extend(transition.map(|millis| format!("--eviction-pressure-transition-period={millis}ms")));
+    out.extend(
+        node.drain_timeout
+            .map(|timeout| format!("--drain-timeout={}ms", timeout.as_millis())),
+    );
     out.push(format!("--egress={}", node.egress.name()));
     if node.proxy_mode == crate::cli::ProxyMode::Userspace {
         out.push("--proxy-mode=userspace".to_owned());

@@ -2,18 +2,22 @@
 //! file descriptors to store for the next process.
 
 use std::{
-    io::{self, IoSliceMut},
-    mem::MaybeUninit,
+    io,
     os::{fd::OwnedFd, unix::net::UnixDatagram},
     path::Path,
 };
 
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use skiff_node_agent::sockets;
 
 /// Sends `READY=1` to the supervisor, if it listens.
 pub fn ready() -> io::Result<()> {
+    send("READY=1")
+}
+
+/// Sends a notification to the supervisor, if it listens.
+pub fn send(text: &str) -> io::Result<()> {
     if let Some(socket) = socket()? {
-        socket.send(b"READY=1")?;
+        socket.send(text.as_bytes())?;
     }
     Ok(())
 }
@@ -42,19 +46,17 @@ pub struct Message {
     pub kept: Option<(String, OwnedFd)>,
 }
 
+/// Passes a child's message on to this process's supervisor.
+pub fn forward(message: Message) -> io::Result<()> {
+    if let (Some((name, descriptor)), Some(socket)) = (message.kept, socket()?) {
+        sockets::send(socket, &format!("FDSTORE=1\nFDNAME={name}"), descriptor)?;
+    }
+    if message.is_ready { ready() } else { Ok(()) }
+}
+
 /// Receives the next message. It takes one file descriptor per message, as the agent sends them.
 pub fn receive(socket: &UnixDatagram) -> io::Result<Message> {
-    let mut text = [0; 256];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    let mut buffers = [IoSliceMut::new(&mut text)];
-    let length = rustix::net::recvmsg(socket, &mut buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
-    let descriptors = control.drain().filter_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut received) => received.next(),
-        _ => None,
-    });
-    let descriptor = descriptors.last();
-    let text = String::from_utf8_lossy(&text[..length]);
+    let (text, descriptor) = sockets::receive(socket)?;
     let has = |wanted| text.lines().any(|line| line == wanted);
     let name = text.lines().find_map(|line| line.strip_prefix("FDNAME="));
     Ok(Message {

@@ -49,6 +49,20 @@ impl Process {
         self.pid
     }
 
+    /// Returns its start, in clock ticks after boot.
+    pub fn start_time(self) -> u64 {
+        self.start_time
+    }
+
+    /// Whether this is its `NOTIFY_SOCKET`.
+    pub fn notifies(self, socket: &Path) -> bool {
+        let environment = std::fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
+        let wanted = [b"NOTIFY_SOCKET=", socket.as_os_str().as_encoded_bytes()].concat();
+        environment
+            .split(|byte| *byte == 0)
+            .any(|variable| variable == wanted)
+    }
+
     /// Returns its arguments after the word `command`; empty if it has exited.
     pub fn options(self, command: &str) -> Vec<String> {
         let bytes = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
@@ -118,8 +132,10 @@ impl Process {
         wait_readable(&fd, timeout)
     }
 
-    /// Sends SIGTERM, and SIGKILL after `timeout`.
+    /// Asks it to exit, and sends SIGKILL after `timeout`.
     pub fn end(self, timeout: Duration) {
+        // SIGTERM alone would begin a drain, and SIGINT is ignored by a background job that has no handler for it.
+        self.signal(Signal::SIGINT);
         self.signal(Signal::SIGTERM);
         if !self.wait(timeout) {
             self.signal(Signal::SIGKILL);
@@ -267,9 +283,19 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     files.into_iter().filter_map(|file| Process::load(&file))
 }
 
+/// Returns the path of the calling process's record.
+pub fn own_file(run: &Path, role: &str) -> Option<PathBuf> {
+    let current = Process::current()?;
+    [file(run, role), foreground_file(run, role)]
+        .into_iter()
+        .find(|file| Process::load(file) == Some(current))
+}
+
 /// The roles of skiff's processes.
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
 pub const SWITCH: &str = "switch";
+/// The files of the switch's router, in the run directory.
+pub const SWITCH_DIR: &str = "switch-network";
 pub const SWITCH_MONITOR: &str = "switch-monitor";
 /// The further roles in a cluster with several nodes on this machine.
 pub const SWITCH_ROLES: [&str; 2] = [SWITCH_MONITOR, SWITCH];

@@ -59,7 +59,7 @@ pub const IN_RUN: &[&str] = &[
     "switch-monitor.json",
     crate::monitor::SWITCH_NOTIFY_SOCKET,
     local_nodes::STATE_FILE,
-    local_nodes::switch::DIR,
+    process::SWITCH_DIR,
     local_nodes::switch::SOCKET,
 ];
 

@@ -164,6 +164,14 @@ impl Cluster {
         Ok(fs::rename(staged, installed)?)
     }
 
+    /// Installs a new copy of the binary under test.
+    pub fn install_current(&self) -> Result<()> {
+        let staged = self.dir.path().join("skiff.new");
+        // In a child: a program cannot be executed while another thread's fork still has it open for writing.
+        crate::run(Command::new("cp").arg(self.program.path()).arg(&staged))?.ok()?;
+        Ok(fs::rename(staged, self.dir.path().join(INSTALLED))?)
+    }
+
     /// Makes the programs that are started from here on use this clock.
     pub fn live_by(&self, clock: &Clock) {
         let _ = self.clock.set(clock.clone());

@@ -27,6 +27,7 @@ mod netns;
 mod objects;
 mod process;
 mod registry;
+mod restart;
 mod user;
 
 pub use background::Background;

@@ -17,6 +17,8 @@ pub enum Role {
     Server,
     /// Node agent.
     Agent,
+    /// An agent or a switch that has retired.
+    Draining,
     /// Connects several nodes on one machine.
     Switch,
     /// Forks the supervisors.
@@ -150,10 +152,11 @@ pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
     list
 }
 
-/// The role of a spawner or supervisor, by its name. Its command line does not say which cluster it belongs to.
+/// The role of a process that has changed its name.
 fn runtime_role(pid: i32) -> Option<Role> {
     match fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim() {
         "skiff-spawner" => Some(Role::Spawner),
+        "skiff-draining" => Some(Role::Draining),
         "skiff-spare" => Some(Role::Spare),
         "skiff-pod" => Some(Role::Supervisor),
         _ => None,

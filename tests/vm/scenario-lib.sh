@@ -97,6 +97,9 @@ has_restarted() {
     skiff "$1" status | grep 'skiff-agent.service, active' && are_ready "$1"
 }
 
+takeovers() { on "$1" 'sudo journalctl -b -t skiff-agent | grep -c "took over from" || true'; }
+has_taken_over() { [ "$(takeovers "$1")" -gt "$2" ]; }
+
 ## Provisioning: the calls that vagrant/provisioner.rb makes
 
 # provision N SCRIPT ARGUMENT...

@@ -18,9 +18,11 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpListener, UdpSocket};
-use tokio_util::task::AbortOnDropHandle;
 
-use crate::{Protocol, netns};
+use crate::{
+    Protocol, netns,
+    succession::{Task, in_runtime, sockets},
+};
 
 pub use upstream::name_servers;
 
@@ -89,7 +91,7 @@ pub struct Dns {
     zone: Arc<RwLock<zone::Zone>>,
     listen: SocketAddr,
     server: Arc<server::Server>,
-    tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
+    tasks: Mutex<Vec<Task>>,
 }
 
 impl Dns {
@@ -129,10 +131,10 @@ impl Dns {
 
     fn serve(&self, udp: UdpSocket, tcp: TcpListener) {
         let tasks = [
-            tokio::spawn(Arc::clone(&self.server).serve_udp(udp)),
-            tokio::spawn(Arc::clone(&self.server).serve_tcp(tcp)),
+            Task::serve(Arc::clone(&self.server).serve_udp(udp)),
+            Task::serve(Arc::clone(&self.server).serve_tcp(tcp)),
         ];
-        self.tasks.lock().extend(tasks.map(AbortOnDropHandle::new));
+        self.tasks.lock().extend(tasks);
     }
 
     /// Returns the listen address.
@@ -184,9 +186,10 @@ async fn bind(
     namespace: &netns::Namespace,
     address: SocketAddr,
 ) -> io::Result<(SocketAddr, UdpSocket, TcpListener)> {
-    let udp = UdpSocket::from_std(namespace.udp_socket(address).await?)?;
+    let udp = sockets::udp_socket(namespace, address, false).await?;
+    let udp = in_runtime(|| UdpSocket::from_std(udp))?;
     // TCP uses the same port, even if the kernel chose it.
     let address = udp.local_addr()?;
-    let tcp = TcpListener::from_std(namespace.tcp_listener(address).await?)?;
+    let tcp = sockets::tcp_listener(namespace, address).await?;
     Ok((address, udp, tcp))
 }

@@ -25,7 +25,11 @@ use super::{
     upstream::{Stub, Upstream},
     zone::{Answer, Zone},
 };
-use crate::{budget::Pool, share::SlotLimiter};
+use crate::{
+    budget::Pool,
+    share::SlotLimiter,
+    succession::{self, Phase},
+};
 
 /// Payload limits: without EDNS that of RFC 1035, with EDNS the size that fits into a packet on any path.
 const PLAIN_PAYLOAD: u16 = 512;
@@ -143,6 +147,10 @@ impl Server {
             framed.extend(u16::try_from(bytes.len()).unwrap_or(0).to_be_bytes());
             framed.extend(bytes);
             timeout(IDLE, stream.write_all(&framed)).await??;
+            // The records are no longer updated.
+            if succession::phase() == Phase::Draining {
+                return Ok(());
+            }
         }
     }
 

@@ -46,6 +46,7 @@ use crate::{
     metrics::add,
     netns::Namespace,
     port::Shared,
+    succession::{self, Phase, Task},
 };
 pub(crate) use attempt::BackendConnection;
 use attempt::{Attempt, Client};
@@ -84,6 +85,8 @@ enum Command {
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// The result of asking another node for a connection.
     Opened(Box<Attempt>, io::Result<OwnedFd>),
+    /// Whether it is this process's turn to accept.
+    Accept(bool),
     Stop,
 }
 
@@ -113,6 +116,7 @@ impl Mailbox {
 pub(crate) struct Workers {
     mailboxes: Arc<[Arc<Mailbox>]>,
     next_listener: AtomicU32,
+    _turns: Task,
     shed: Arc<AtomicU64>,
 }
 
@@ -138,6 +142,7 @@ impl Workers {
             mailboxes: Arc::clone(&mailboxes),
             next_listener: AtomicU32::new(0),
             shed: Arc::default(),
+            _turns: Task::spawn(follow_turns(Arc::clone(&mailboxes))),
         };
         for number in 0..count {
             let worker = Worker::new(number, &mailboxes, &reserve, &workers.shed)?;
@@ -205,6 +210,16 @@ impl Workers {
     /// Returns the number of connections closed unserved for lack of descriptors, or of a share of them.
     pub fn shed(&self) -> u64 {
         self.shed.load(Relaxed)
+    }
+}
+
+/// Lets the workers accept after the predecessor of this process, and until its successor.
+async fn follow_turns(mailboxes: Arc<[Arc<Mailbox>]>) {
+    for (phase, accepts) in [(Phase::Serving, true), (Phase::Draining, false)] {
+        succession::reached(phase).await;
+        mailboxes
+            .iter()
+            .for_each(|mailbox| mailbox.post(Command::Accept(accepts)));
     }
 }
 
@@ -292,6 +307,8 @@ struct Worker {
     mailboxes: Arc<[Arc<Mailbox>]>,
     epoll: OwnedFd,
     listeners: HashMap<u32, Arc<Listener>>,
+    /// Whether the listeners are registered with epoll.
+    accepts: bool,
     entries: Slab<(u32, Entry)>,
     generation: u32,
     /// Connects under way, by their deadlines.
@@ -327,6 +344,7 @@ impl Worker {
             mailboxes: Arc::clone(mailboxes),
             epoll,
             listeners: HashMap::new(),
+            accepts: succession::phase() == Phase::Serving,
             entries: Slab::new(),
             generation: 0,
             deadlines: BTreeSet::new(),
@@ -335,7 +353,7 @@ impl Worker {
             away: None,
             reserve: Arc::clone(reserve),
             shed: Arc::clone(shed),
-            runtime: tokio::runtime::Handle::current(),
+            runtime: succession::runtime(),
         })
     }
 
@@ -420,12 +438,15 @@ impl Worker {
         for command in commands {
             match command {
                 Command::Listen { id, listener } => {
-                    let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
-                    let token = Token::Listener(id).data();
-                    if let Err(error) = epoll::add(&self.epoll, &listener.socket, token, flags) {
-                        warn!(%error, "failed to register a listener with epoll");
-                    }
+                    self.register(id, &listener);
                     self.listeners.insert(id, listener);
+                }
+                Command::Accept(accepts) => {
+                    if std::mem::replace(&mut self.accepts, accepts) != accepts {
+                        self.listeners
+                            .iter()
+                            .for_each(|(id, listener)| self.register(*id, listener));
+                    }
                 }
                 Command::Unlisten { id, _done } => {
                     if let Some(listener) = self.listeners.remove(&id) {
@@ -447,6 +468,18 @@ impl Worker {
         true
     }
 
+    /// Adds a listener to epoll while this worker accepts, and else removes it.
+    fn register(&self, id: u32, listener: &Listener) {
+        let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
+        if !self.accepts {
+            let _ = epoll::delete(&self.epoll, &listener.socket);
+        } else if let Err(error) =
+            epoll::add(&self.epoll, &listener.socket, Token::Listener(id).data(), flags)
+        {
+            warn!(%error, "failed to register a listener with epoll");
+        }
+    }
+
     fn accept(&mut self, id: u32) {
         for _ in 0..ACCEPTS {
             let Some(listener) = self.listeners.get(&id) else {
@@ -456,6 +489,11 @@ impl Worker {
             let (client, from) = match rustix::net::acceptfrom_with(&listener.socket, flags) {
                 Ok(accepted) => accepted,
                 Err(rustix::io::Errno::AGAIN) => return,
+                // Another holder of the socket has shut it down.
+                Err(rustix::io::Errno::INVAL) => {
+                    let _ = epoll::delete(&self.epoll, &listener.socket);
+                    return;
+                }
                 Err(error) if is_exhaustion(&error.into()) => match self.reserve.accept(&listener.socket) {
                     ReserveOutcome::Accepted(client, from) => (client, from),
                     ReserveOutcome::Reset => {

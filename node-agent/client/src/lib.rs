@@ -73,7 +73,7 @@ pub struct NodeContext {
     /// The API server that this node joined.
     server: http::Uri,
     /// Locked while the port in this file is the forwarder's.
-    _port_file: File,
+    port_file: File,
 }
 
 impl NodeContext {
@@ -107,7 +107,7 @@ impl NodeContext {
             transfers: Arc::new(Transfers::new(uplink.clone())),
             uplink,
             host_ips: watch::Sender::new(host_ips),
-            _port_file: port_file,
+            port_file,
             client,
             config,
             server,
@@ -115,6 +115,11 @@ impl NodeContext {
         tasks.spawn(identity.run(connector, servers.authorities(), tasks.stop_token()));
         tasks.spawn(servers.follow(context.client.clone(), tasks.stop_token()));
         Ok(context)
+    }
+
+    /// Returns the file that is locked while this agent runs the forwarder.
+    pub fn port_file(&self) -> &File {
+        &self.port_file
     }
 
     /// Returns the path of the node's kubeconfig.

@@ -28,7 +28,12 @@ use std::{
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, RwLock};
 use skiff_netns_proxy::{
-    Predialer, accept::ShedCounter, exposition::Exposition, netns::Namespace, share::SlotLimiter,
+    Predialer,
+    accept::ShedCounter,
+    exposition::Exposition,
+    netns::Namespace,
+    share::SlotLimiter,
+    succession::{self, Phase, Task, in_runtime},
 };
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -36,7 +41,6 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until},
 };
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use crate::{
@@ -116,7 +120,7 @@ impl HoldSockets {
             opened.await.map_err(Refused::of("enter the node namespace"))??;
         let logs = logs
             .into_iter()
-            .map(|log| log.watched())
+            .map(|log| in_runtime(|| log.watched()))
             .collect::<io::Result<_>>();
         Ok(Self {
             groups,
@@ -131,8 +135,8 @@ impl HoldSockets {
 pub(crate) struct Hold {
     gate: Arc<Gate>,
     /// `None` with egress by sockets, where nothing is forwarded to a host.
-    forward: Option<Arc<Mutex<ForwardTable>>>,
-    _readers: Vec<AbortOnDropHandle<()>>,
+    forward: Mutex<Option<Arc<Mutex<ForwardTable>>>>,
+    readers: Mutex<Vec<Task>>,
 }
 
 /// The state that all held handshakes share.
@@ -167,12 +171,25 @@ impl Hold {
             shares: SlotLimiter::new(most, most / 4),
             raw: sockets.raw,
         });
-        let read = |log| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&gate).read(log)));
+        let read = |log| Task::spawn(Arc::clone(&gate).read(log));
         let is_forwarded = gate.egress.borrow().way != EgressMode::Sockets;
         Self {
-            _readers: sockets.logs.into_iter().map(read).collect(),
-            forward: is_forwarded.then(|| Arc::new(Mutex::new(sockets.forward))),
+            readers: Mutex::new(sockets.logs.into_iter().map(read).collect()),
+            forward: Mutex::new(is_forwarded.then(|| Arc::new(Mutex::new(sockets.forward)))),
             gate,
+        }
+    }
+
+    /// Removes the table that holds forwarded SYNs.
+    pub fn stop_forwarding(&self) {
+        self.forward.lock().take();
+    }
+
+    /// Stops reading, and frees the nflog groups.
+    pub async fn release(&self) {
+        let readers = std::mem::take(&mut *self.readers.lock());
+        for reader in readers {
+            reader.cancel().await;
         }
     }
 
@@ -180,7 +197,7 @@ impl Hold {
     pub async fn set_hosts(&self, node: &Namespace, origin: HostAddresses, mut addresses: BTreeSet<IpAddr>) {
         addresses.retain(|address| !self.gate.config.is_inside(*address));
         let before = self.gate.hosts.write().insert(origin, addresses.clone());
-        let Some(table) = self.forward.clone().filter(|_| before != Some(addresses)) else {
+        let Some(table) = self.forward.lock().clone().filter(|_| before != Some(addresses)) else {
             return;
         };
         let gate = Arc::clone(&self.gate);
@@ -281,6 +298,9 @@ impl Gate {
 
     async fn dial(&self, from: SocketAddr, to: SocketAddr) -> Verdict {
         if self.config.service_cidr.contains(to.ip()) {
+            if !is_accepting() {
+                return Verdict::Release(None);
+            }
             return match self.proxy().await {
                 Some(proxy) => proxy.cluster_address(from, to).await.into(),
                 None => Verdict::Ignore,
@@ -297,7 +317,7 @@ impl Gate {
 
     /// Has the proxy that listens at the host address `to` pre-dial, if there may be one.
     async fn dial_host(&self, to: SocketAddr, local_source: Option<IpAddr>) -> Verdict {
-        if !self.hosts.read().values().any(|hosts| hosts.contains(&to.ip())) {
+        if !is_accepting() || !self.hosts.read().values().any(|hosts| hosts.contains(&to.ip())) {
             return Verdict::Release(None);
         }
         match self.proxy().await {
@@ -310,6 +330,11 @@ impl Gate {
         let mut proxy = self.proxy.clone();
         proxy.wait_for(Option::is_some).await.ok()?.clone()
     }
+}
+
+/// Whether this process's proxy would get the connection. Another one could not claim what is dialled here.
+fn is_accepting() -> bool {
+    matches!(succession::phase(), Phase::Serving | Phase::Retired)
 }
 
 /// Awaits `dial` for as long as the client retransmits its SYN. TCP at most doubles the interval, starting at one second, so the

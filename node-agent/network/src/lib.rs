@@ -25,6 +25,7 @@ mod peer_network;
 mod pod;
 pub mod policy;
 mod policy_file;
+mod restart;
 mod routes;
 mod syn;
 mod translate;
@@ -164,6 +165,8 @@ pub struct PodNetwork {
     /// Held while a pod is connected or disconnected.
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
+    /// Notified when a pod has been attached or detached.
+    pods_changed: tokio::sync::Notify,
     egress: tokio::sync::Mutex<Option<Egress>>,
     egress_status: watch::Receiver<EgressStatus>,
     peer_network: peer_network::PeerNetwork,
@@ -246,6 +249,7 @@ impl PodNetwork {
             builders,
             addresses: tokio::sync::Mutex::new(addresses),
             pods,
+            pods_changed: tokio::sync::Notify::new(),
             egress_status: egress.status(),
             peer_network: peer_network::PeerNetwork::new(is_world_routed),
             egress: tokio::sync::Mutex::new(Some(egress)),
@@ -358,6 +362,7 @@ impl PodNetwork {
             // The settings changed for all pods before this one was registered.
             self.rewire_pod(address, &pod).await;
         }
+        self.pods_changed.notify_waiters();
         Ok(both)
     }
 
@@ -373,6 +378,7 @@ impl PodNetwork {
         pod::disconnect(&self.node, address).await?;
         let mut addresses = self.addresses.lock().await;
         addresses.release(pod_uid);
+        self.pods_changed.notify_waiters();
         self.save(&addresses)
     }
 

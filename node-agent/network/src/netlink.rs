@@ -149,6 +149,11 @@ static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
     sender
 });
 
+/// Closes the idle sockets now, with the nflog groups and tables that they own. Blocks.
+pub(crate) fn close_idle() {
+    IDLE.lock().clear();
+}
+
 impl Drop for Netlink {
     fn drop(&mut self) {
         if self.protocol != NETLINK_NETFILTER {

@@ -11,11 +11,9 @@ use std::{
 };
 
 use boringtun::x25519::{PublicKey, StaticSecret};
+use parking_lot::Mutex;
 use skiff_netns_proxy::netns::Namespace;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::OnceCell,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
     Error, PodNetwork, TunnelKind,
@@ -35,7 +33,7 @@ pub fn public_key(secret: [u8; 32]) -> [u8; 32] {
 }
 
 pub(crate) struct PeerNetwork {
-    tunnel: OnceCell<Tunnel>,
+    tunnel: Mutex<Option<Arc<Tunnel>>>,
     /// The MTU of pods' interfaces; 0 for the kernel's default.
     mtu: AtomicU32,
     /// Whether the kernel routes pods' packets to the world, or to other nodes.
@@ -47,10 +45,22 @@ impl PeerNetwork {
     /// `is_world_routed`: packets to the world leave by an interface of the host, not through sockets of this node.
     pub fn new(is_world_routed: bool) -> Self {
         Self {
-            tunnel: OnceCell::new(),
+            tunnel: Mutex::new(None),
             mtu: AtomicU32::new(0),
             is_world_routed,
             has_peers: AtomicBool::new(false),
+        }
+    }
+
+    fn tunnel(&self) -> Option<Arc<Tunnel>> {
+        self.tunnel.lock().clone()
+    }
+
+    /// Closes the tunnel, and waits for its threads.
+    pub fn stop(&self) {
+        let tunnel = self.tunnel.lock().take();
+        if let Some(tunnel) = tunnel {
+            tunnel.stop();
         }
     }
 
@@ -81,16 +91,18 @@ impl PodNetwork {
         towards: Ipv4Addr,
     ) -> Result<(), Error> {
         let mtu = self.mtu_to(&[towards]).await?;
-        let start = || Tunnel::start(&self.node, socket, secret, mtu, self.config.families());
-        self.peer_network.tunnel.get_or_try_init(start).await?;
+        if self.peer_network.tunnel().is_none() {
+            let tunnel = Tunnel::start(&self.node, socket, secret, mtu, self.config.families()).await?;
+            *self.peer_network.tunnel.lock() = Some(Arc::new(tunnel));
+        }
         self.peer_network.mtu.store(mtu, Ordering::Relaxed);
         self.rewire().await;
         Ok(())
     }
 
     /// How packets get into the tunnel; none while it is not open.
-    pub fn tunnel_kind(&self) -> Option<&TunnelKind> {
-        self.peer_network.tunnel.get().map(Tunnel::kind)
+    pub fn tunnel_kind(&self) -> Option<TunnelKind> {
+        self.peer_network.tunnel().as_deref().map(Tunnel::kind).cloned()
     }
 
     /// Sets the other nodes. The MTU of pods follows the smallest path MTU to any of them.
@@ -98,7 +110,7 @@ impl PodNetwork {
     /// # Errors
     /// `NotConnected` while the tunnel is not open; the kernel's errors.
     pub async fn set_peers(&self, peers: &[Peer]) -> Result<(), Error> {
-        let tunnel = self.peer_network.tunnel.get().ok_or_else(|| {
+        let tunnel = self.peer_network.tunnel().ok_or_else(|| {
             Error::new(
                 "set the peers of the tunnel",
                 std::io::ErrorKind::NotConnected.into(),
@@ -137,7 +149,7 @@ impl PodNetwork {
 
     /// Tells every peer this node's current address at once. Call it when the host's address has changed.
     pub fn handshake_peers(&self) {
-        if let Some(tunnel) = self.peer_network.tunnel.get() {
+        if let Some(tunnel) = self.peer_network.tunnel() {
             tunnel.greet();
         }
     }
@@ -145,8 +157,8 @@ impl PodNetwork {
     /// The peers, with the time since each one's last handshake; none: never, or too long ago to count.
     pub fn handshakes(&self) -> Vec<(Peer, Option<Duration>)> {
         self.peer_network
-            .tunnel
-            .get()
+            .tunnel()
+            .as_deref()
             .map(Tunnel::handshakes)
             .unwrap_or_default()
     }
@@ -154,8 +166,8 @@ impl PodNetwork {
     /// Names of the peers that UDP does not reach and that [`PodNetwork::carry`] does nothing for yet.
     pub fn unreached_peers(&self) -> Vec<String> {
         self.peer_network
-            .tunnel
-            .get()
+            .tunnel()
+            .as_deref()
             .map(Tunnel::unreached)
             .unwrap_or_default()
     }
@@ -163,8 +175,8 @@ impl PodNetwork {
     /// Names of the peers whose packets are carried by a stream now.
     pub fn carried_peers(&self) -> Vec<String> {
         self.peer_network
-            .tunnel
-            .get()
+            .tunnel()
+            .as_deref()
             .map(Tunnel::carried)
             .unwrap_or_default()
     }
@@ -180,11 +192,7 @@ impl PodNetwork {
         stream: impl AsyncRead + AsyncWrite,
         until_direct: bool,
     ) -> std::io::Result<()> {
-        let tunnel = self
-            .peer_network
-            .tunnel
-            .get()
-            .ok_or(std::io::ErrorKind::NotFound)?;
+        let tunnel = self.peer_network.tunnel().ok_or(std::io::ErrorKind::NotFound)?;
         tunnel.carry(peer, stream, until_direct).await
     }
 

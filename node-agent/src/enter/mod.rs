@@ -62,6 +62,12 @@ pub(crate) enum Error {
 
 /// Enters the agent's namespaces. `run_dir` tells which pods still run.
 pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
+    enter_after(run_dir, None)
+}
+
+/// Like [`enter`], for an agent whose `predecessor` may still run. That keeps the node namespace alive, and with it root's link and
+/// routes on the host, so root joins it even without pods.
+pub(crate) fn enter_after(run_dir: &Path, predecessor: Option<u32>) -> Result<Entered, Error> {
     // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
@@ -70,6 +76,7 @@ pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
             join(pid, root)?;
             info!(pid, "joined the namespaces of running pods");
         }
+        None if root && predecessor.is_some_and(|pid| join(pid, root).is_ok()) => {}
         None if root => {
             unshare(CloneFlags::CLONE_NEWNS).map_err(|source| Error::Unshare {
                 what: "a mount namespace",

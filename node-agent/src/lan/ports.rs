@@ -5,7 +5,7 @@ use std::{
     convert::Infallible,
     net::{IpAddr, Ipv4Addr},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -19,7 +19,9 @@ use kube::{
 };
 use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
-use skiff_netns_proxy::{self as proxy, Backend, Dialer, Protocol, Proxy, netns::Namespace};
+use skiff_netns_proxy::{
+    self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
+};
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
@@ -56,19 +58,28 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Returns only if the proxy cannot start.
-    pub async fn run(mut self) -> Result<Infallible> {
+    /// Puts the proxy into `slot` when it is needed. Returns only if it cannot start.
+    pub async fn run(
+        mut self,
+        slot: &OnceLock<Arc<Proxy>>,
+        handover: Handover,
+        loading: Loading,
+    ) -> Result<Infallible> {
         let (sender, mut demand) = watch::channel(Demand::default());
         tokio::spawn(follow(Arc::clone(&self.config), sender));
-        // The proxy's threads are not needed before.
         demand.changed().await?;
+        let has_inherited = !handover.found.is_empty();
+        let needs_proxy = |demand: &Demand| has_inherited || *demand != Demand::default();
+        let mut loading = needs_proxy(&demand.borrow()).then_some(loading);
+        demand.wait_for(needs_proxy).await?;
         let proxy = Proxy::start(proxy::Config {
             node: Arc::clone(&self.router),
             host: self.machine,
             dialer: Arc::new(RouterDialer(self.router)),
             translator: None,
-            handover: proxy::Handover::default(),
+            handover,
         })?;
+        let proxy = slot.get_or_init(|| Arc::new(proxy));
         let config = &self.config;
         loop {
             let Demand {
@@ -91,6 +102,10 @@ impl Publisher {
                         error.address, error.source
                     ));
                 }
+            }
+            if loading.take().is_some() {
+                let proxy = Arc::clone(proxy);
+                tokio::spawn(async move { proxy.close_unwanted().await });
             }
             let must_retry = !errors.is_empty();
             self.errors.send_replace(errors);
@@ -151,17 +166,24 @@ async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) ->
         pin!(watcher(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
     let (ingresses, writer) = reflector::store::<Ingress>();
     let mut ingress_events = pin!(watcher(Api::all(client), watcher::Config::default()).reflect(writer));
+    let (mut ports, mut has_ingress, mut is_first) = (None::<Ports>, None, true);
     loop {
-        let mut next = demand.borrow().clone();
         tokio::select! {
             event = service_events.try_next() => if is_complete(event?) {
-                next.node_ports = services.state().iter().flat_map(|service| node_ports(service)).collect();
+                ports = Some(services.state().iter().flat_map(|service| node_ports(service)).collect());
             },
             event = ingress_events.try_next() => if is_complete(event?) {
-                next.has_ingress = !ingresses.is_empty();
+                has_ingress = Some(!ingresses.is_empty());
             },
         }
-        demand.send_if_modified(|known| std::mem::replace(known, next) != *known);
+        if let (Some(node_ports), Some(has_ingress)) = (ports.clone(), has_ingress) {
+            let next = Demand {
+                node_ports,
+                has_ingress,
+            };
+            demand.send_if_modified(|known| std::mem::replace(known, next) != *known || is_first);
+            is_first = false;
+        }
     }
 }
 

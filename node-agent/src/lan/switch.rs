@@ -10,7 +10,7 @@ use std::{
         unix::fs::MetadataExt as _,
     },
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use anyhow::{Context as _, Result};
@@ -21,22 +21,22 @@ use nix::{
 };
 use skiff_error_chain::chain;
 use skiff_netns_proxy::{
+    Handover,
     dns::{self, Dns},
     netns::Namespace,
+    succession::{self, Phase, Task, sockets},
 };
 use skiff_pod::supervisors;
 use skiff_pod_network::{DualRange, EgressMode, lan::Lan};
-use skiff_traffic::IngressConfig;
-use tokio::{
-    io::AsyncWriteExt as _,
-    net::{TcpListener, UnixListener},
-    sync::watch,
-};
-use tokio_util::task::AbortOnDropHandle;
+use skiff_traffic::{DataPath, IngressConfig};
+use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
 use tracing::info;
 
 use super::{Answer, Report, Topology, address, api, ports::Publisher};
-use crate::{descriptors, enter, fatal};
+use crate::{
+    Stage, descriptors, enter, fatal,
+    restart::{Predecessor, RestartConfig, Runtimes, Signals},
+};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// An address at which no machine is expected to have a name server.
@@ -71,18 +71,20 @@ pub struct SwitchConfig {
     pub processes: Vec<(u8, u32)>,
     /// The agents' run directories, where pods may run without an agent.
     pub agent_dirs: Vec<PathBuf>,
+    /// How the switch hands over to the next one.
+    pub restart: RestartConfig,
 }
 
-/// Runs the switch in the calling process, which must have one thread, until it is killed. `load` returns the current topology.
-/// `ready` is called once that is applied and the socket listens.
+/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the current topology.
+/// It has `reached` [`Stage::Running`] once that is applied and the socket listens.
 ///
 /// # Errors
 /// A port of the API is taken, or the kernel refuses the namespaces.
 pub fn run(
     config: SwitchConfig,
     load: &dyn Fn() -> Result<Topology>,
-    ready: &dyn Fn() -> Result<()>,
-) -> Result<Infallible> {
+    reached: &dyn Fn(Stage) -> Result<()>,
+) -> Result<()> {
     let networks = config.processes.iter();
     let inherited = networks
         .filter_map(|&(number, pid)| Some((number, foreign_namespace(pid, "net")?)))
@@ -91,8 +93,13 @@ pub fn run(
     descriptors::raise();
     fatal::exit_on_panic();
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.context("start the async runtime")?.block_on(async {
+    let mut handover = Handover::default();
+    let predecessor = Predecessor::find(&config.dir, &mut handover);
+    let runtimes = Runtimes::start(tokio::runtime::Builder::new_current_thread(), 1)
+        .context("start the async runtime")?;
+    let proxy = OnceLock::new();
+    let ended = runtimes.control.block_on(async {
+        let mut signals = Signals::new(config.restart)?;
         let mut switch = Switch::start(config, inherited).await?;
         switch.apply(&load()?).await?;
         // The rest belong to nodes that are being killed.
@@ -100,7 +107,6 @@ pub fn run(
         let socket = &switch.config.socket;
         let _ = fs::remove_file(socket);
         let listener = UnixListener::bind(socket).with_context(|| format!("listen on {socket:?}"))?;
-        ready()?;
         let publisher = Publisher {
             config: Arc::clone(&switch.config),
             router: switch.lan.router(),
@@ -108,11 +114,33 @@ pub fn run(
             nodes: switch.nodes.subscribe(),
             errors: switch.port_errors.clone(),
         };
-        tokio::select! {
-            failed = publisher.run() => failed,
-            failed = switch.serve(listener, load) => failed,
+        let publishing = publisher.run(&proxy, handover, succession::loading("ports"));
+        if let Some(predecessor) = predecessor {
+            tokio::spawn(predecessor.replace());
         }
-    })
+        let report_ready = async {
+            succession::reached(Phase::Serving).await;
+            reached(Stage::Running)
+        };
+        let retires = tokio::select! {
+            Err(error) = report_ready => return Err(error),
+            failed = publishing => match failed? {},
+            failed = switch.serve(listener, load) => match failed? {},
+            retires = signals.next() => retires,
+        };
+        Ok(retires.then_some((switch, signals)))
+    });
+    let (switch, signals) = match ended {
+        Ok(Some(retiring)) => retiring,
+        ended => return runtimes.end(ended.map(drop)),
+    };
+    let path = DataPath {
+        network: switch.lan.network(),
+        proxy: proxy.into_inner(),
+        http: None,
+    };
+    let resign = || reached(Stage::Retired).map(|()| Vec::new());
+    runtimes.retire(&path, &switch.config.dir, switch.config.restart, signals, resign)
 }
 
 /// Opens a namespace of a process, unless it is ours.
@@ -122,14 +150,19 @@ fn foreign_namespace(pid: u32, kind: &str) -> Option<File> {
     (theirs.metadata().ok()?.ino() != own.ino()).then_some(theirs)
 }
 
-/// Enters a new mount namespace, and for an ordinary user the nodes' user namespace or a new one.
+/// Enters the predecessor's mount namespace, which has the router, or a new one. Also enters for an ordinary user the nodes' user namespace or a new one.
 fn enter_namespaces(config: &SwitchConfig) -> Result<()> {
     if !geteuid().is_root() {
         let pods = config
             .agent_dirs
             .iter()
             .filter_map(|dir| supervisors::any_running(dir));
-        let mut pids = config.processes.iter().map(|(_, pid)| *pid).chain(pods);
+        let mut pids = config
+            .processes
+            .iter()
+            .map(|(_, pid)| *pid)
+            .chain(pods)
+            .chain(config.restart.predecessor);
         match pids.find_map(|pid| foreign_namespace(pid, "user")) {
             Some(user) => {
                 setns(user, CloneFlags::CLONE_NEWUSER).context("enter the nodes' user namespace")?
@@ -137,15 +170,23 @@ fn enter_namespaces(config: &SwitchConfig) -> Result<()> {
             None => enter::new_user_namespace()?,
         }
     }
-    unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
-    enter::detach_mounts()?;
+    if let Some(mounts) = config
+        .restart
+        .predecessor
+        .and_then(|pid| foreign_namespace(pid, "mnt"))
+    {
+        setns(mounts, CloneFlags::CLONE_NEWNS).context("enter the previous switch's mount namespace")?;
+    } else {
+        unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
+        enter::detach_mounts()?;
+    }
     nix::sys::prctl::set_dumpable(true).context("let the nodes open their namespaces")
 }
 
 /// A connected node, and the services on its loopback.
 struct Link {
     namespace: Arc<Namespace>,
-    loopback: Result<AbortOnDropHandle<()>>,
+    loopback: Result<Task>,
     resolvers: Result<Option<Dns>>,
 }
 
@@ -155,7 +196,9 @@ struct Switch {
     /// The network namespaces of the previous switch.
     inherited: BTreeMap<u8, File>,
     links: BTreeMap<u8, Link>,
-    blocked: Vec<(Ipv4Addr, Ipv4Addr)>,
+    /// `None` while the router may have a predecessor's rules.
+    blocked: Option<Vec<(Ipv4Addr, Ipv4Addr)>>,
+    _api: Vec<Task>,
     servers: watch::Sender<Vec<api::Server>>,
     nodes: watch::Sender<Vec<Ipv4Addr>>,
     port_errors: watch::Sender<Vec<String>>,
@@ -174,21 +217,23 @@ impl Switch {
         })
         .await?;
         let servers = watch::Sender::default();
+        let mut api = Vec::new();
         for &address in &config.api_addresses {
-            let listener = lan
-                .machine()
-                .tcp_listener(address)
-                .await
-                .and_then(TcpListener::from_std);
+            let listener = sockets::tcp_listener(&lan.machine(), address).await;
             let listener = listener.with_context(|| format!("listen on {address}"))?;
-            tokio::spawn(api::serve(listener, lan.router(), servers.subscribe()));
+            api.push(Task::serve(api::serve(
+                listener,
+                lan.router(),
+                servers.subscribe(),
+            )));
         }
         Ok(Self {
+            blocked: config.restart.predecessor.is_none().then(Vec::new),
+            _api: api,
             config: Arc::new(config),
             lan,
             inherited,
             links: BTreeMap::new(),
-            blocked: Vec::new(),
             servers,
             nodes: watch::Sender::default(),
             port_errors: watch::Sender::default(),
@@ -224,9 +269,9 @@ impl Switch {
             .separated()
             .map(|(from, to)| (address(from), address(to)))
             .collect();
-        if blocked != self.blocked {
+        if Some(&blocked) != self.blocked.as_ref() {
             self.lan.block(&blocked).await?;
-            self.blocked = blocked;
+            self.blocked = Some(blocked);
         }
         for &number in topology.hosts.keys() {
             if !self.links.contains_key(&number) {

@@ -31,6 +31,7 @@ use kube::{
 use serde_json::json;
 use skiff_image::ImageStore;
 use skiff_names::pki::NODE_KEY;
+use skiff_netns_proxy::succession::{self, Phase};
 use skiff_node_client::{NodeContext, retry};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
@@ -50,6 +51,9 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The images and the host's routes are read this often.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a starting agent leaves its Node ready without a network.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings that the Node object reflects.
 pub(crate) struct Registration {
@@ -122,6 +126,16 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         }
     };
     info!(name = reporter.node.name, "node registered");
+    if node.status.as_ref().is_some_and(status::is_ready) {
+        // A moment of NotReady would take the node's pods out of their Services.
+        let started = async {
+            let _ = state
+                .wait_for(|state| state.network != NetworkStatus::default().network)
+                .await;
+            succession::reached(Phase::Serving).await;
+        };
+        let _ = tokio::time::timeout(START_TIMEOUT, started).await;
+    }
     let mut reported: Option<tokio::time::Instant> = None;
     let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
     let mut backoff = retry::backoff(Duration::from_secs(10));

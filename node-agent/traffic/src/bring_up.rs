@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context as _;
 use skiff_backoff::Backoff;
-use skiff_netns_proxy::{Handover, Proxy, dns};
+use skiff_netns_proxy::{Handover, Proxy, dns, succession};
 use skiff_pod_network::PodNetwork;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -30,6 +30,8 @@ pub(crate) async fn run(
     services: Arc<services::Table>,
     ingress: Arc<ingress::State>,
 ) {
+    // Also covers the start of the other parts.
+    let loading = succession::loading("pods");
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     loop {
         match try_bring_up(&context, &state, &mut handover).await {
@@ -44,6 +46,11 @@ pub(crate) async fn run(
                 let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
                 let _ = proxy_up.send(Some(outputs));
                 ingress::start(Arc::clone(&context), dialer, services, ingress);
+                let network = context.network().await;
+                context.tasks.spawn(async move {
+                    network.pods_attached().await;
+                    drop(loading);
+                });
                 while egress.changed().await.is_ok() {
                     state.send_modify(|state| state.egress = Some(egress.borrow_and_update().clone()));
                 }

@@ -15,6 +15,7 @@ mod bring_up;
 mod config;
 mod context;
 mod custom_dns;
+mod data_path;
 mod events;
 mod host_ports;
 mod ingress;
@@ -50,11 +51,15 @@ use tracing::{Instrument as _, warn};
 
 pub use self::{
     config::{Config, IngressConfig, OwnPorts},
+    data_path::DataPath,
     pod_network::destroy_network,
     services::reserved::release_inherited,
     status::NetworkStatus,
 };
 use self::{context::Context, services::host_network};
+
+/// The part that is [loading](skiff_netns_proxy::succession::loading) until the API has listed the Services.
+pub const SERVICES: &str = "services";
 
 /// How long a stopping agent waits for its load balancer addresses to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,6 +153,15 @@ impl Traffic {
             status: watch::Sender::default(),
         };
         (traffic.clone(), Starter { traffic, pod_events })
+    }
+
+    /// Returns the parts that carry connections, if the network is up.
+    pub fn data_path(&self) -> Option<DataPath> {
+        Some(DataPath {
+            network: self.network_now()?,
+            proxy: self.context.proxy().cloned(),
+            http: None,
+        })
     }
 
     /// Follows the state of the network.

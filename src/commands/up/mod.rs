@@ -161,7 +161,7 @@ fn start_single(
             say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
         }
     }
-    let goes_on = agent.is_some_and(Process::is_alive);
+    let goes_on = agent.is_some_and(|agent| !monitor::retired::has_left(&paths.run, "agent", agent));
     let since = (!goes_on).then_some(begun);
     wait_for_node(paths, paths, node, since, Duration::from_secs(args.timeout))
 }
@@ -349,7 +349,7 @@ pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()>
 fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
     UpArgs::of(options)
         .context("the running cluster has options that this version does not support; it was left running")?;
-    monitor.end(monitor::STOP_TIMEOUT);
+    monitor::make_way(&paths.run, monitor, &["agent", "server"]);
     start_monitor(paths, options).with_context(|| {
         format!(
             "the previous version has stopped and this version failed to start; the previous command was `{} up {}`",

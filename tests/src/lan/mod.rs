@@ -266,6 +266,19 @@ impl Host {
         self.start_ready(words)
     }
 
+    /// Joins `server`, and runs the agent under a monitor, which restarts it. Waits until its network is up and the Node is ready.
+    pub fn join_monitored(&self, server: &Self, options: impl Words) -> Result<()> {
+        self.join(server, "")?;
+        self.end("agent", Signal::TERM)?;
+        self.start([vec!["monitor".to_owned()], self.node_options(), options.words()].concat())?;
+        crate::eventually("the agent's network", || {
+            let log = fs::read_to_string(self.data_dir().join("logs/agent.log"))?;
+            ensure!(log.contains("pod network is up"), "{log}");
+            Ok(())
+        })?;
+        server.wait_nodes_ready(&[self])
+    }
+
     /// Options of `skiff agent` and `skiff up` for this host: its name, and the registry of the tests.
     pub fn node_options(&self) -> Vec<String> {
         let registry = self.registry().map(Registry::address).unwrap_or_default();

@@ -20,6 +20,7 @@ use skiff_netns_proxy::{
     budget::Pool,
     netns::Namespace,
     share::{Share, SlotLimiter},
+    succession::Task,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{net::UdpSocket, time::timeout};
@@ -174,7 +175,7 @@ struct EchoRelay {
 }
 
 /// Forwards the echo requests of a family that [`shown`] logs.
-pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHandle<()>, Error> {
+pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> {
     let opened = relay.node.run(move || {
         // Check that the kernel supports the rule.
         let tried = Table {
@@ -203,7 +204,8 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHa
         shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2),
         refused: AtomicBool::new(false),
     });
-    Ok(AbortOnDropHandle::new(tokio::spawn(carrier.run())))
+    // It ends when the process retires, because the successor needs the nflog group.
+    Ok(Task::from(tokio::spawn(carrier.run())))
 }
 
 impl EchoRelay {

@@ -8,8 +8,7 @@ use std::{
 };
 
 use ipnet::Ipv6Net;
-use skiff_netns_proxy::netns::Namespace;
-use tokio_util::task::AbortOnDropHandle;
+use skiff_netns_proxy::{netns::Namespace, succession::Task};
 use tracing::{info, warn};
 
 use super::{Listeners, Relay, to_sockets};
@@ -25,7 +24,7 @@ const MAPPED: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0, 0, 0, 0, 0, 0xffff,
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Opens the listeners, and follows the host's routes.
-pub(super) async fn start(relay: &Relay) -> Result<Vec<AbortOnDropHandle<()>>, Error> {
+pub(super) async fn start(relay: &Relay) -> Result<Vec<Task>, Error> {
     let (taken, mut tasks) = relay.listen(Family::V6).await?;
     let second = Ipv6Egress {
         relay: relay.clone(),
@@ -33,7 +32,7 @@ pub(super) async fn start(relay: &Relay) -> Result<Vec<AbortOnDropHandle<()>>, E
     };
     let has_way = has_way(&relay.host).await;
     second.set(has_way).await?;
-    tasks.push(AbortOnDropHandle::new(tokio::spawn(second.follow(has_way))));
+    tasks.push(Task::from(tokio::spawn(second.follow(has_way))));
     Ok(tasks)
 }
 

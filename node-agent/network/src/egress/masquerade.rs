@@ -128,6 +128,14 @@ impl Masquerade {
 
     /// Removes everything of ours from both namespaces. Idempotent.
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
+        let outside = self.remove_from(host).await;
+        let inside = node.run(|| nftables::remove(TABLE, Family::V4)).await;
+        let inside = inside.map_err(|source| Error::new("enter the node namespace", source))?;
+        outside.and(inside.map_err(Error::from))
+    }
+
+    /// Removes everything of ours from the host's namespace. Idempotent.
+    pub async fn remove_from(self, host: &Namespace) -> Result<(), Error> {
         let name = self.names.host;
         let outside = host.run(move || -> Result<(), Error> {
             let noted =
@@ -140,12 +148,9 @@ impl Masquerade {
             }
             Ok(interface.and(table)?)
         });
-        let outside = outside
+        outside
             .await
-            .map_err(|source| Error::new("enter the host namespace", source))?;
-        let inside = node.run(|| nftables::remove(TABLE, Family::V4)).await;
-        let inside = inside.map_err(|source| Error::new("enter the node namespace", source))?;
-        outside.and(inside.map_err(Error::from))
+            .map_err(|source| Error::new("enter the host namespace", source))?
     }
 }
 

@@ -28,7 +28,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::route::RouteType;
-use skiff_netns_proxy::netns::Namespace;
+use skiff_netns_proxy::{netns::Namespace, succession::Task};
 use socket2::Socket;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -91,12 +91,12 @@ pub(crate) struct Egress {
     /// The names of the link through which root's host reaches the cluster.
     way_in: Option<uplink::Names>,
     relay: Relay,
-    _tasks: Vec<AbortOnDropHandle<()>>,
+    _tasks: Vec<Task>,
 }
 
 /// The IPv4 egress.
 enum Ipv4Egress {
-    Sockets { _tasks: Vec<AbortOnDropHandle<()>> },
+    Sockets { _tasks: Vec<Task> },
     Masquerade(masquerade::Masquerade),
     Pasta(pasta::Pasta),
 }
@@ -305,7 +305,8 @@ impl Ipv4Egress {
             pasta::remove_interface(node).await?;
         }
         if way != Way::Masquerade && !config.rootless {
-            masquerade::Masquerade::of(config).stop(node, host).await?;
+            // The node's table stays until it is replaced: without it, pods' connections would be refused.
+            masquerade::Masquerade::of(config).remove_from(host).await?;
         }
         Ok(())
     }
@@ -339,7 +340,7 @@ struct Listeners {
 
 impl Relay {
     /// Opens the listeners for a family's outbound traffic.
-    async fn listen(&self, family: Family) -> Result<(Listeners, Vec<AbortOnDropHandle<()>>), Error> {
+    async fn listen(&self, family: Family) -> Result<(Listeners, Vec<Task>), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         let (tcp_port, tcp) = tcp::start(family, self)
             .await
@@ -389,7 +390,7 @@ impl Relay {
     }
 
     /// IPv4.
-    async fn start(&self) -> Result<Vec<AbortOnDropHandle<()>>, Error> {
+    async fn start(&self) -> Result<Vec<Task>, Error> {
         let (taken, tasks) = self.listen(Family::V4).await?;
         self.hand_over(Family::V4, carried(taken), true).await?;
         Ok(tasks)

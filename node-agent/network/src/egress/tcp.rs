@@ -5,13 +5,14 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{
-    accept::{ShedCounter, SpareDescriptor, accept_all, is_exhaustion},
+    accept::{ShedCounter, SpareDescriptor, accept_unshared, is_exhaustion},
     budget::Pool,
     exposition::Exposition,
     netns::{Namespace, listen},
     parking::Parking,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort, relay},
     share::{Share, SlotLimiter},
+    succession::{Task, in_runtime},
 };
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::{
@@ -19,7 +20,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{InternalRanges, Relay, set_transparent};
@@ -51,7 +51,7 @@ fn shares_of(descriptors: usize, families: usize) -> Arc<SlotLimiter> {
 /// given to.
 ///
 /// Bound to loopback, which pods can't reach: only what the rules hand over gets here.
-pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, AbortOnDropHandle<()>)> {
+pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Task)> {
     let listener = relay
         .node
         .run(move || {
@@ -64,9 +64,9 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Abo
         })
         .await??;
     let port = listener.local_addr()?.port();
-    let listener = TcpListener::from_std(listener)?;
+    let listener = in_runtime(|| TcpListener::from_std(listener))?;
     let outbound = Arc::clone(&relay.outbound);
-    let task = tokio::spawn(async move {
+    let task = Task::spawn(async move {
         let serve = |stream: TcpStream, client: SocketAddr| {
             outbound.accept(stream, client);
         };
@@ -74,9 +74,9 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Abo
             warn!("outbound connection reset: no descriptors left");
             SHED.add();
         };
-        accept_all(listener, &SpareDescriptor::default(), shed, serve).await;
+        accept_unshared(listener, &SpareDescriptor::default(), shed, serve).await;
     });
-    Ok((port, AbortOnDropHandle::new(task)))
+    Ok((port, task))
 }
 
 /// Source and destination of a pod's connection.

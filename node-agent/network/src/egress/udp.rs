@@ -16,6 +16,7 @@ use skiff_netns_proxy::{
     budget::Pool,
     netns::Namespace,
     share::{Share, SlotLimiter},
+    succession::{Task, in_runtime},
     udp::readable,
 };
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
@@ -64,7 +65,7 @@ pub(crate) async fn start(
     host: &Arc<Namespace>,
     inside: InternalRanges,
     rules: &policy::Shared,
-) -> io::Result<(u16, AbortOnDropHandle<()>)> {
+) -> io::Result<(u16, Task)> {
     let listener = node
         .run(move || {
             let socket = transparent(SocketAddr::new(family.loopback(), 0))?;
@@ -76,9 +77,9 @@ pub(crate) async fn start(
         })
         .await??;
     let port = listener.local_addr()?.port();
-    let listener = UdpSocket::from_std(listener)?;
+    let listener = in_runtime(|| UdpSocket::from_std(listener))?;
     let (node, host, rules) = (Arc::clone(node), Arc::clone(host), Arc::clone(rules));
-    let task = tokio::spawn(async move {
+    let task = Task::spawn(async move {
         let flows = Flows::default();
         let shares = SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2);
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
@@ -106,7 +107,7 @@ pub(crate) async fn start(
             }
         }
     });
-    Ok((port, AbortOnDropHandle::new(task)))
+    Ok((port, task))
 }
 
 fn transparent(bind: SocketAddr) -> io::Result<Socket> {

@@ -11,18 +11,18 @@ use std::{
 
 use ipnet::Ipv4Net;
 use skiff_netns_proxy::{
-    accept::{SpareDescriptor, accept_all},
+    accept::{SpareDescriptor, accept_unshared},
     budget::Pool,
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort, relay},
     share::SlotLimiter,
+    succession::{Task, in_runtime},
 };
 use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     Error,
@@ -38,7 +38,7 @@ pub(super) async fn start(
     host: &Namespace,
     machine: Arc<Namespace>,
     own_ports: Vec<u16>,
-) -> Result<AbortOnDropHandle<()>, Error> {
+) -> Result<Task, Error> {
     let (listener, address) = listen(host)
         .await
         .map_err(|source| Error::new("listen for loopback connections", source))?;
@@ -73,16 +73,16 @@ pub(super) async fn start(
             forward(client, &machine).await
         });
     };
-    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
-        accept_all(listener, &SpareDescriptor::default(), || (), serve).await;
-    })))
+    Ok(Task::spawn(async move {
+        accept_unshared(listener, &SpareDescriptor::default(), || (), serve).await;
+    }))
 }
 
 async fn listen(host: &Namespace) -> io::Result<(TcpListener, SocketAddr)> {
     let listener = host.tcp_listener((Ipv4Addr::LOCALHOST, 0).into()).await?;
     SockRef::from(&listener).set_ip_transparent_v4(true)?;
     let address = listener.local_addr()?;
-    Ok((TcpListener::from_std(listener)?, address))
+    Ok((in_runtime(|| TcpListener::from_std(listener))?, address))
 }
 
 async fn forward(client: TcpStream, machine: &Namespace) -> io::Result<()> {

@@ -12,8 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use skiff_netns_proxy::netns::Namespace;
-use tokio_util::task::AbortOnDropHandle;
+use skiff_netns_proxy::{netns::Namespace, succession::Task};
 
 use crate::{
     Config, Error, PodNetwork,
@@ -33,6 +32,11 @@ impl Lan {
     /// As [`PodNetwork::start`].
     pub async fn start(config: Config) -> Result<Self, Error> {
         PodNetwork::start(config).await.map(Self)
+    }
+
+    /// Returns the network whose pods are the hosts.
+    pub fn network(&self) -> Arc<PodNetwork> {
+        Arc::clone(&self.0)
     }
 
     /// Returns the router's namespace, from which every host is reachable despite partitions.
@@ -78,11 +82,7 @@ impl Lan {
     ///
     /// # Errors
     /// The kernel lacks `nft_socket` or `nft_tproxy`.
-    pub async fn share_loopback(
-        &self,
-        host: &Namespace,
-        own_ports: Vec<u16>,
-    ) -> Result<AbortOnDropHandle<()>, Error> {
+    pub async fn share_loopback(&self, host: &Namespace, own_ports: Vec<u16>) -> Result<Task, Error> {
         loopback::start(host, self.machine(), own_ports).await
     }
 

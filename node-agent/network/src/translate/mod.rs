@@ -74,7 +74,8 @@ pub struct Translation {
     all_pods: Ipv4Net,
     added: AddedRanges,
     rules: policy::Shared,
-    log: Log,
+    /// `None` once it is left to a successor.
+    log: parking_lot::Mutex<Option<Arc<Log>>>,
     /// The pod namespaces, from which connections are restarted.
     clients: Pods,
     fronts: Mutex<Fronts>,
@@ -113,12 +114,19 @@ impl Translation {
             all_pods,
             added: added.clone(),
             rules: Arc::clone(rules),
-            log: log.watched().map_err(Refused::of("watch logged packets"))?,
+            log: parking_lot::Mutex::new(Some(Arc::new(
+                log.watched().map_err(Refused::of("watch logged packets"))?,
+            ))),
             clients,
             fronts: Mutex::default(),
             is_earlier: AtomicBool::new(is_earlier),
             times: Mutex::default(),
         })
+    }
+
+    /// Frees the nflog groups, which only one process can have.
+    pub(crate) fn release(&self) {
+        self.log.lock().take();
     }
 
     /// Replaces an earlier agent's translations. Call it once all services are set, with their listeners.
@@ -259,8 +267,9 @@ impl Translator for Translation {
     }
 
     async fn failure(&self) -> io::Result<Failure> {
+        let log = self.log.lock().clone().ok_or(io::ErrorKind::NotConnected)?;
         loop {
-            if let Some(failure) = self.parse_failure(self.log.next().await?).await {
+            if let Some(failure) = self.parse_failure(log.next().await?).await {
                 return Ok(failure);
             }
         }

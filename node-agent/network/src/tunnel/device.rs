@@ -58,12 +58,27 @@ impl Device {
         Ok(device)
     }
 
+    /// Uses the interface of a predecessor, so that its routes and queued packets stay.
+    pub fn adopt(name: &str, mtu: u32, file: OwnedFd) -> Result<Self, Refused> {
+        set_mtu(name, mtu)?;
+        if rustix::net::sockopt::socket_type(&file).is_err() {
+            return Ok(Self {
+                file: file.into(),
+                ethernet: None,
+                kind: Kind::Tun,
+            });
+        }
+        let reason = File::options().write(true).open("/dev/net/tun").err();
+        Self::of_veth(
+            name,
+            file,
+            &reason.unwrap_or_else(|| io::Error::other("unusable when the node started")),
+        )
+    }
+
     fn open_veth(name: &str, families: &[Family], reason: &io::Error) -> Result<Self, Refused> {
         let far_end = far_end(name);
         link::ensure(&[link::add_veth_without_arp(name, &far_end)])?;
-        let near = link::find(name)
-            .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
-            .map_err(Refused::of("find the tunnel's interface"))?;
         let far = link::index_of(&far_end)?;
         link::ensure(&[link::set_up(far)])?;
         let protocol = match families {
@@ -72,6 +87,13 @@ impl Device {
         };
         let socket = skiff_sys::net::packet_socket(far, protocol as u16)
             .map_err(Refused::of("open a packet socket for the tunnel"))?;
+        Self::of_veth(name, socket, reason)
+    }
+
+    fn of_veth(name: &str, socket: OwnedFd, reason: &io::Error) -> Result<Self, Refused> {
+        let near = link::find(name)
+            .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
+            .map_err(Refused::of("find the tunnel's interface"))?;
         let mut ethernet = [0; ETHERNET_BYTES];
         // Addressed to the interface itself: the kernel would not route a frame for another host.
         ethernet[..6].copy_from_slice(&near.hardware_address.unwrap_or_default());

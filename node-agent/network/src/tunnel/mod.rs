@@ -30,9 +30,12 @@ use boringtun::{
     x25519::{PublicKey, StaticSecret},
 };
 use ipnet::IpNet;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
-use skiff_netns_proxy::netns::Namespace;
+use skiff_netns_proxy::{
+    netns::Namespace,
+    succession::{self, Phase, sockets},
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::warn;
 
@@ -83,6 +86,7 @@ pub(crate) struct Tunnel {
     shared: Arc<Shared>,
     node: Arc<Namespace>,
     routes: tokio::sync::Mutex<BTreeSet<IpNet>>,
+    threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
 }
 
 impl Tunnel {
@@ -95,10 +99,20 @@ impl Tunnel {
         families: &'static [Family],
     ) -> Result<Self, Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
+        let name = format!(
+            "device/{}/{}",
+            node.id().map_err(at("identify the node namespace"))?,
+            device::INTERFACE
+        );
+        let inherited = sockets::claim(&name);
         let device = node
-            .run(move || Device::open(device::INTERFACE, mtu, families))
+            .run(move || match inherited {
+                Some(file) => Device::adopt(device::INTERFACE, mtu, file),
+                None => Device::open(device::INTERFACE, mtu, families),
+            })
             .await
             .map_err(at("enter the node namespace"))??;
+        sockets::offer(name, &device);
         let secret = StaticSecret::from(secret);
         let public = PublicKey::from(&secret);
         let stop =
@@ -112,20 +126,27 @@ impl Tunnel {
             peers: RwLock::default(),
             stop,
         });
+        let mut threads = Vec::new();
+        let is_loading = succession::phase() == Phase::Loading;
         for (name, work) in [
             ("tunnel-out", Shared::outbound as fn(&Shared)),
             ("tunnel-in", Shared::inbound),
         ] {
-            let shared = Arc::clone(&shared);
-            std::thread::Builder::new()
-                .name(name.into())
-                .spawn(move || work(&shared))
-                .map_err(at("start a thread of the tunnel"))?;
+            let (shared, runtime) = (Arc::clone(&shared), succession::runtime());
+            let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+                if is_loading {
+                    runtime.block_on(succession::reached(Phase::Serving));
+                    shared.greet();
+                }
+                work(&shared);
+            });
+            threads.push(thread.map_err(at("start a thread of the tunnel"))?);
         }
         Ok(Self {
             shared,
             node: Arc::clone(node),
             routes: tokio::sync::Mutex::default(),
+            threads: Mutex::new(threads),
         })
     }
 
@@ -165,14 +186,17 @@ impl Tunnel {
 
     /// Sends a keepalive to every peer that is kept alive, so that each learns where we are now.
     pub fn greet(&self) {
-        let peers = Arc::clone(&self.shared.peers.read());
-        let mut buffer = [0; HANDSHAKE_BYTES];
-        let now = Instant::now();
-        for peer in peers.all().filter(|peer| peers.keeps_alive(peer, now)) {
-            let mut tunnel = peer.tunnel(&self.shared.secret);
-            if let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], &mut buffer) {
-                self.shared.send(peer, packet, None);
-            }
+        // The predecessor would read the answers, and lose its own sessions.
+        if succession::phase() != Phase::Loading {
+            self.shared.greet();
+        }
+    }
+
+    /// Ends the threads, and waits for them.
+    pub fn stop(&self) {
+        self.shared.signal_stop();
+        for thread in self.threads.lock().drain(..) {
+            let _ = thread.join();
         }
     }
 
@@ -270,12 +294,28 @@ impl Tunnel {
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
-        // Both threads see it, because the event is never read.
-        let _ = rustix::io::write(&self.shared.stop, &1_u64.to_ne_bytes());
+        self.shared.signal_stop();
     }
 }
 
 impl Shared {
+    fn signal_stop(&self) {
+        // Both threads see it, because the event is never read.
+        let _ = rustix::io::write(&self.stop, &1_u64.to_ne_bytes());
+    }
+
+    fn greet(&self) {
+        let peers = Arc::clone(&self.peers.read());
+        let mut buffer = [0; HANDSHAKE_BYTES];
+        let now = Instant::now();
+        for peer in peers.all().filter(|peer| peers.keeps_alive(peer, now)) {
+            let mut tunnel = peer.tunnel(&self.secret);
+            if let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], &mut buffer) {
+                self.send(peer, packet, None);
+            }
+        }
+    }
+
     /// Waits until `fd` is readable; false: the tunnel ends.
     fn wait(&self, fd: &impl AsFd, timeout: Option<&Timespec>) -> bool {
         let mut fds = [

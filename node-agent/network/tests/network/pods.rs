@@ -299,7 +299,11 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
         ensure!(again.await?.v4 == pod.address);
     }
     let connect = || client.connect((server.address, 80).into());
-    ensure!(connect().await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused));
+    ensure!(
+        connect()
+            .await
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    );
     network.set_rules(Default::default()).await?;
     greeting(&mut connect().await?).await?;
 
@@ -308,7 +312,11 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
     std::fs::write(dir.path().join("rules.json"), "{")?;
     let network = PodNetwork::start(config(dir.path())).await?;
     ensure!(!network.allows(flow));
-    ensure!(connect().await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused));
+    ensure!(
+        connect()
+            .await
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    );
     network.set_rules(Default::default()).await?;
     ensure!(network.allows(flow));
     greeting(&mut connect().await?).await?;

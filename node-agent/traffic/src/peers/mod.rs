@@ -8,7 +8,7 @@ mod ranges;
 mod roster;
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -27,11 +27,13 @@ use skiff_names::{
     peer::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY},
     pki::NODE_KEY,
 };
-use skiff_netns_proxy::dns::Dns;
+use skiff_netns_proxy::{
+    dns::Dns,
+    succession::{self, Task, sockets},
+};
 use skiff_node_client::retry;
 use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
 use tokio::sync::{oneshot, watch};
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::{key::Key, roster::Roster};
@@ -57,7 +59,7 @@ const COOLDOWN_PER_NODE: Duration = Duration::from_micros(500);
 struct Listeners {
     key: Key,
     relay_port: u16,
-    _relay: AbortOnDropHandle<()>,
+    _relay: Task,
 }
 
 /// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers, whether or not it succeeds.
@@ -70,6 +72,7 @@ pub(crate) async fn follow(
     tried: oneshot::Sender<()>,
 ) {
     let mut tried = Some(tried);
+    let mut loading = Some(succession::loading("peers"));
     let api: Api<Node> = Api::all(context.node.client.clone());
     let mut nodes = retry::watch(api, watcher::Config::default());
     let mut roster = Roster::new(&context.node.name);
@@ -139,6 +142,7 @@ pub(crate) async fn follow(
                     due = Some(tokio::time::Instant::now() + backoff.next_jittered());
                 } else {
                     backoff.reset();
+                    drop(loading.take());
                     state.send_if_modified(|state| state.tunnel.take_if(|tunnel| tunnel.is_err()).is_some());
                     if open.is_some() {
                         publish_status(&state, &network, &dialer);
@@ -264,11 +268,12 @@ async fn open_listeners(
     let mut key = Key::load_or_generate(&file).with_context(|| format!("the tunnel's key {file:?}"))?;
     let port = key.port;
     let host = network.host();
-    let bound = host.run(move || {
-        let bind = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
-        bind(port).or_else(|_| bind(0))
-    });
-    let socket = bound.await?.context("a UDP socket for the tunnel")?;
+    let bind = |port| sockets::udp_socket(&host, (Ipv4Addr::UNSPECIFIED, port).into(), false);
+    let socket = match bind(port).await {
+        Ok(socket) => socket,
+        Err(_) => bind(0).await.context("a UDP socket for the tunnel")?,
+    };
+    socket.set_nonblocking(false).context("the tunnel's socket")?;
     let bound = socket.local_addr().context("the tunnel's port")?.port();
     if bound != key.port {
         key.port = bound;

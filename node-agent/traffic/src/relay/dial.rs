@@ -15,10 +15,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use skiff_netns_proxy::{
-    accept::is_exhaustion,
+    accept::is_local_failure,
     budget::{DESCRIPTORS, Holder, Permit, Pool},
     netns::Namespace,
     remote::{self, Opener},
+    succession,
 };
 use skiff_socket::settle;
 use tokio::{
@@ -149,7 +150,7 @@ impl NodeDialer {
             agent: Arc::new(agent),
             origin,
             idle,
-            _collector: AbortOnDropHandle::new(tokio::spawn(collect)),
+            _collector: AbortOnDropHandle::new(succession::runtime().spawn(collect)),
             recycle,
             reconnecting: Mutex::new(None),
         }
@@ -250,7 +251,7 @@ impl NodeDialer {
                 Err(error) => Err(error),
             }),
             // Local resource exhaustion says nothing about the peer.
-            Err(error) if is_exhaustion(&error) => Some(Err(error)),
+            Err(error) if is_local_failure(&error) => Some(Err(error)),
             Err(error) => {
                 debug!(node = self.agent.name, address = %self.agent.address, %error, "no relay: the tunnel is taken");
                 self.idle.lock().connections.clear();

@@ -33,6 +33,7 @@ use skiff_netns_proxy::{
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
+    succession::{self, Phase, Task, sockets},
 };
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
 use skiff_socket::{BufferedSocket, settle};
@@ -44,7 +45,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, TlsStream};
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use self::{
@@ -95,6 +95,8 @@ pub(crate) struct ClusterDialer {
     pub keys: keys::NodeKeys,
     predials: Predials,
     transfers: Arc<Transfers>,
+    /// The runtime of transfers, which change the image store and so must end when this agent retires.
+    control: tokio::runtime::Handle,
     /// The backends of served Ingresses.
     ingress_backends: RwLock<HashSet<SocketAddr>>,
 }
@@ -137,6 +139,7 @@ impl ClusterDialer {
             keys: keys::NodeKeys::default(),
             predials: Predials::default(),
             transfers,
+            control: tokio::runtime::Handle::current(),
             ingress_backends: RwLock::default(),
         })
     }
@@ -208,17 +211,23 @@ impl ClusterDialer {
 
     /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port, and a handle whose drop
     /// stops the listener.
-    pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, AbortOnDropHandle<()>)> {
+    pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, Task)> {
         let host = self.network.host();
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        let listener = match host.tcp_listener(any(port)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => host.tcp_listener(any(0)).await?,
-            other => other?,
+        // By its purpose, because the predecessor may have had to choose another port.
+        let name = format!("relay/{}/any", host.id()?);
+        let listener = match sockets::claim(&name) {
+            Some(inherited) => inherited.into(),
+            None => match host.tcp_listener(any(port)).await {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => host.tcp_listener(any(0)).await?,
+                other => other?,
+            },
         };
+        sockets::offer(name, &listener);
+        let listener = succession::in_runtime(|| TcpListener::from_std(listener))?;
         let port = listener.local_addr()?.port();
-        let listener = TcpListener::from_std(listener)?;
         let dialer = Arc::clone(self);
-        let task = tokio::spawn(async move {
+        let task = Task::serve(async move {
             let serve = |stream: TcpStream, from: SocketAddr| {
                 // The second descriptor is for the backend.
                 let Ok(permit) = DESCRIPTORS.take(Pool::Relay, Holder::outside(from.ip()), 2) else {
@@ -239,7 +248,7 @@ impl ClusterDialer {
             };
             accept_all(listener, &SpareDescriptor::default(), shed, serve).await;
         });
-        Ok((port, AbortOnDropHandle::new(task)))
+        Ok((port, task))
     }
 
     /// Serves one connection of another agent: one stream after another.
@@ -251,8 +260,21 @@ impl ClusterDialer {
             return self.serve_transfer(&node, &key, connection).await;
         }
         let (home, mut returned) = mpsc::unbounded_channel();
+        // The peer repeats a request that a pooled connection drops, but not the first of a new one.
+        let mut grace = Some(HANDSHAKE_TIMEOUT);
         loop {
-            let read_request = timeout(IDLE_TIMEOUT, wire::read_request(&mut connection)).await;
+            let grace = grace.take();
+            let replaced = async {
+                succession::reached(Phase::Draining).await;
+                if let Some(grace) = grace {
+                    tokio::time::sleep(grace).await;
+                }
+            };
+            let read_request = tokio::select! {
+                biased;
+                () = replaced => return Ok(()),
+                read = timeout(IDLE_TIMEOUT, wire::read_request(&mut connection)) => read,
+            };
             let Ok(request) = read_request else { return Ok(()) };
             let request = request?;
             let dial = async {

@@ -11,6 +11,7 @@ use skiff_streaming::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{ClusterDialer, DEAD_PEER_TIMEOUT, wire::Connection};
 
@@ -31,8 +32,12 @@ impl ClusterDialer {
         self.keys.check(node, key)?;
         connection.write_u8(ACCEPTED).await?;
         connection.flush().await?;
+        let (transfers, caller) = (Arc::clone(&self.transfers), Caller::Node(node.into()));
+        let serving = self
+            .control
+            .spawn(async move { transfers.serve(caller, Box::new(connection)).await });
         tokio::select! {
-            () = self.transfers.serve(Caller::Node(node.into()), Box::new(connection)) => Ok(()),
+            _ = AbortOnDropHandle::new(serving) => Ok(()),
             () = self.keys.replaced(node, key) => Err(io::ErrorKind::PermissionDenied.into()),
         }
     }

@@ -30,6 +30,7 @@ use kube::{
 };
 use skiff_error_chain::chain;
 use skiff_names::load_balancer::LEASE_PREFIX;
+use skiff_netns_proxy::succession::{self, Phase};
 use skiff_pod_network::PodNetwork;
 use tokio::{
     sync::{oneshot, watch},
@@ -167,6 +168,9 @@ fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr
 }
 
 async fn run(context: Arc<Context>, mut wanted: watch::Receiver<Wanted>, stop: CancellationToken) {
+    // With only some of the Services, it would give up addresses that its predecessor announced.
+    stop.run_until_cancelled(succession::reached(Phase::Serving))
+        .await;
     loop {
         // Without a pool, or with services of other classes only, nothing is watched.
         tokio::select! {

@@ -12,13 +12,15 @@ use std::{
     time::Duration,
 };
 
-use skiff_netns_proxy::budget::{DESCRIPTORS, Holder, Permit, Pool};
+use skiff_netns_proxy::{
+    budget::{DESCRIPTORS, Holder, Permit, Pool},
+    succession::{Task, in_runtime, sockets},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 /// The timeout for reading a request's headers.
@@ -30,7 +32,7 @@ const MAX_HEADER_BYTES: usize = 8192;
 struct HealthPort {
     port: u16,
     endpoints: Arc<AtomicUsize>,
-    _task: AbortOnDropHandle<()>,
+    _task: Task,
     _permit: Permit,
 }
 
@@ -62,7 +64,7 @@ impl HealthPorts {
         let listener = listen(port).await?;
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
         let (service, count) = (name.to_owned(), Arc::clone(&endpoints));
-        let task = tokio::spawn(async move {
+        let task = Task::serve(async move {
             loop {
                 match listener.accept().await {
                     Ok((stream, from)) => {
@@ -83,7 +85,7 @@ impl HealthPorts {
         let health = HealthPort {
             port,
             endpoints,
-            _task: AbortOnDropHandle::new(task),
+            _task: task,
             _permit: permit,
         };
         self.0.insert(name.to_owned(), health);
@@ -96,8 +98,20 @@ pub(super) fn everywhere(port: u16) -> SocketAddr {
     SocketAddr::from(([0_u16; 8], port))
 }
 
-/// Listens on all addresses of the host, or on those of IPv4 if it has no IPv6.
+/// Takes the predecessor's listener over, or binds one.
 async fn listen(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
+    let name = format!("health/host/{port}");
+    let failed = |error| (everywhere(port), error);
+    let listener = match sockets::claim(&name) {
+        Some(inherited) => inherited.into(),
+        None => bind(port).await?.into_std().map_err(failed)?,
+    };
+    sockets::offer(name, &listener);
+    in_runtime(|| TcpListener::from_std(listener)).map_err(failed)
+}
+
+/// Listens on all addresses of the host, or on those of IPv4 if it has no IPv6.
+async fn bind(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
     let all = everywhere(port);
     match TcpListener::bind(all).await {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {

@@ -32,6 +32,7 @@ use skiff_names::{endpoint_slice::SERVICE_NAME, load_balancer::EXCLUDED, topolog
 use skiff_netns_proxy::{
     Claimant, PortGuard as _, PortReport, Protocol, Proxy,
     dns::{Dns, ServiceRecord},
+    succession::{self, Loading},
 };
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
@@ -117,7 +118,13 @@ pub(crate) fn start(
     outputs: watch::Receiver<Option<Outputs>>,
 ) -> oneshot::Receiver<()> {
     let (announcer, announcing) = Announcer::start(Arc::clone(&context));
-    let task = run(Arc::clone(&context), table, outputs, announcer);
+    let task = run(
+        Arc::clone(&context),
+        table,
+        outputs,
+        announcer,
+        succession::loading(crate::SERVICES),
+    );
     context.tasks.spawn_essential("services", task);
     announcing
 }
@@ -151,7 +158,9 @@ async fn run(
     table: Arc<Table>,
     mut outputs: watch::Receiver<Option<Outputs>>,
     announcer: Announcer,
+    loading: Loading,
 ) {
+    let mut loading = Some(loading);
     let services: Api<Service> = Api::all(context.node.client.clone());
     let slices: Api<EndpointSlice> = Api::all(context.node.client.clone());
     let config = || watcher::Config::default();
@@ -299,6 +308,7 @@ async fn run(
             if let Some(translation) = context.network_now().and_then(|network| network.translation()) {
                 translation.complete().await;
             }
+            drop(loading.take());
         }
     }
 }

@@ -6,6 +6,7 @@ mod host;
 mod nat;
 mod pool;
 mod refusal;
+mod restart;
 
 use std::time::{Duration, Instant};
 

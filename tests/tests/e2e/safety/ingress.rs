@@ -5,7 +5,6 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::api::PostParams;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Namespace, Output, Role, User, eventually, web_deployment};
 
@@ -182,11 +181,7 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
     blue.kubectl("delete ingress site").ok()?;
     blue_keeps_its_hosts()?;
 
-    let agents = host.processes_with(Role::Agent);
-    agents.iter().for_each(|agent| agent.signal(Signal::TERM));
-    eventually("the agent to end", || {
-        same(agents.iter().any(|agent| agent.is_alive()), false)
-    })?;
+    host.restart_agents()?;
     blue_keeps_its_hosts()?;
 
     blue.kubectl(format!(

@@ -38,7 +38,9 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
 
     host.install(&releases.new)?;
     host.up("").ok()?;
-    ensure!(!daemons.iter().any(|daemon| daemon.is_alive()), "{daemons:?}");
+    // One that drains has another role.
+    let now = host.processes();
+    ensure!(!daemons.iter().any(|daemon| now.contains(daemon)), "{daemons:?}");
     workload.check()?;
     before.survives_in(&Inventory::take(&host)?)?;
     volumes.check_still_managed()?;

@@ -1,0 +1,44 @@
+//! The pod network's steps in a graceful restart ([`skiff_netns_proxy::succession`]).
+
+use crate::{PodNetwork, netlink};
+
+impl PodNetwork {
+    /// Waits until every pod that has an address is attached, so that the proxy can dial it.
+    pub async fn pods_attached(&self) {
+        loop {
+            let changed = self.pods_changed.notified();
+            let addresses = self.addresses().await;
+            if addresses
+                .values()
+                .all(|address| self.pod(address.v4.into()).is_some())
+            {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Frees what a successor needs to start. The runtime that started this network must have ended. Traffic goes on.
+    pub async fn retire(&self) {
+        if let Some(translation) = &self.translation {
+            translation.release();
+        }
+        // On this thread, so that changes which were already queued have ended too.
+        let _ = self.node.run(netlink::close_idle).await;
+    }
+
+    /// Leaves the tunnel and new connections to the successor. Blocks until the tunnel's threads have ended.
+    pub fn give_way(&self) {
+        self.peer_network.stop();
+        if let Some(hold) = &self.hold {
+            hold.stop_forwarding();
+        }
+    }
+
+    /// Closes what open connections do not need.
+    pub async fn release(&self) {
+        if let Some(hold) = &self.hold {
+            hold.release().await;
+        }
+    }
+}

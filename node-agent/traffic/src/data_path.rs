@@ -1,0 +1,50 @@
+//! The parts that go on carrying connections after their process has retired.
+
+use std::{sync::Arc, time::Duration};
+
+use skiff_netns_proxy::{
+    Proxy,
+    budget::DESCRIPTORS,
+    succession::{self, Phase, sockets},
+};
+use skiff_pod_network::PodNetwork;
+use tokio::time::sleep;
+
+/// Time for handshakes under way, and for the replies to datagrams that were forwarded.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The budget is polled, so that closing a connection never has to wake anything.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The parts that carry connections. Call the methods in their order.
+pub struct DataPath {
+    /// Egress and the tunnel.
+    pub network: Arc<PodNetwork>,
+    /// The Service proxy, if it has started.
+    pub proxy: Option<Arc<Proxy>>,
+    /// The HTTP proxy, if it has started.
+    pub http: Option<skiff_ingress::Proxy>,
+}
+
+impl DataPath {
+    /// Keeps the listeners serving when their controllers are dropped.
+    pub fn detach(&self) {
+        succession::enter(Phase::Retired);
+    }
+
+    /// Stops reading the sockets that a successor shares. The future resolves when the last connection has ended.
+    pub fn drain(&self) -> impl Future<Output = ()> {
+        succession::enter(Phase::Draining);
+        self.network.give_way();
+        sockets::close_unclaimed();
+        async {
+            sleep(SETTLE_TIME).await;
+            if let Some(proxy) = &self.proxy {
+                proxy.release().await;
+            }
+            self.network.release().await;
+            while DESCRIPTORS.held_by_traffic() > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Agents and switches that have retired, and drain their connections. See `docs/internals/restarts.md`.
+//!
+//! A process retires by renaming its record, so it is never both the holder of its role and retired.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result};
+use nix::sys::signal::Signal;
+use skiff_node_agent::RestartConfig;
+
+use super::{
+    CHILD_STOP_TIMEOUT, notify,
+    process::{self, Process},
+};
+
+/// Set by a parent that starts a successor when its child retires. The monitor of 0.2.0 would wait for the child's exit.
+pub const VARIABLE: &str = "SKIFF_HANDOVER";
+const PREFIX: &str = "draining-";
+const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
+/// Bounds the memory and descriptors of a series of restarts.
+const MAX_PROCESSES: usize = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Returns a directory that earlier releases know and remove.
+fn dir(run: &Path, role: &str) -> PathBuf {
+    run.join(if role == process::SWITCH {
+        process::SWITCH_DIR
+    } else {
+        role
+    })
+}
+
+fn records(run: &Path, role: &str) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir(run, role)).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
+        .map(|entry| entry.path())
+}
+
+/// Returns the retired processes of a role, the oldest first.
+pub fn all(run: &Path, role: &str) -> Vec<Process> {
+    let mut all: Vec<_> = records(run, role)
+        .filter_map(|record| Process::load(&record))
+        .collect();
+    all.sort_by_key(|process| process.start_time());
+    all
+}
+
+/// Returns the settings of the calling process, whose `--drain-timeout` is given.
+pub fn config(run: &Path, role: &str, drain_timeout: Option<Duration>) -> RestartConfig {
+    RestartConfig {
+        drain_timeout: match std::env::var_os(VARIABLE) {
+            Some(_) => drain_timeout.unwrap_or(DEFAULT_DRAIN_TIMEOUT),
+            None => Duration::ZERO,
+        },
+        predecessor: all(run, role).last().map(|process| process.pid().cast_unsigned()),
+    }
+}
+
+/// Records that the calling process has retired, and wakes its parent. Ends the oldest ones if there are too many.
+pub fn record_current(run: &Path, role: &str) -> Result<()> {
+    for oldest in all(run, role).iter().rev().skip(MAX_PROCESSES - 1) {
+        tracing::warn!(
+            pid = oldest.pid(),
+            "too many processes are draining; ending the oldest"
+        );
+        oldest.signal(Signal::SIGKILL);
+    }
+    for stale in records(run, role).filter(|record| Process::load(record).is_none()) {
+        let _ = fs::remove_file(stale);
+    }
+    let own = process::own_file(run, role).context("this process has no record")?;
+    let retired = dir(run, role).join(format!("{PREFIX}{}.json", std::process::id()));
+    fs::rename(&own, &retired).with_context(|| format!("rename {own:?} to {retired:?}"))?;
+    // During an upgrade no monitor listens.
+    let _ = notify::send("STOPPING=1");
+    Ok(())
+}
+
+/// Whether a process has exited or retired.
+pub fn has_left(run: &Path, role: &str, process: Process) -> bool {
+    !process.is_alive() || all(run, role).contains(&process)
+}
+
+/// Makes a process give up its role, and waits until it has. A server, or a process of 0.2.0, exits.
+pub fn retire(run: &Path, role: &str, process: Process) {
+    process.signal(Signal::SIGTERM);
+    let deadline = Instant::now() + CHILD_STOP_TIMEOUT;
+    while !has_left(run, role, process) {
+        if Instant::now() > deadline {
+            return process.end(Duration::ZERO);
+        }
+        process.wait(POLL_INTERVAL);
+    }
+}
+
+/// Ends the retired processes of a role, with their connections.
+pub fn end_all(run: &Path, role: &str) {
+    for process in all(run, role) {
+        process.end(Duration::ZERO);
+    }
+}

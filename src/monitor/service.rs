@@ -1,0 +1,123 @@
+//! The main process of `skiff-agent.service`, and the agent's parent.
+//!
+//! systemd starts the next agent only when the main process has exited, and a draining agent goes on. So this process exits in its
+//! place. It passes notifications on, because systemd accepts only those of the main process.
+
+use std::{
+    os::{
+        fd::{AsFd as _, AsRawFd as _},
+        unix::{net::UnixDatagram, process::ExitStatusExt as _},
+    },
+    path::Path,
+    process::{Child, Command},
+};
+
+use anyhow::{Context as _, Result};
+use nix::sys::{
+    signal::{SigSet, Signal},
+    signalfd::{SfdFlags, SignalFd},
+};
+use rustix::event::{PollFd, PollFlags, poll};
+
+use super::{
+    CHILD_STOP_TIMEOUT, FdStore, max_stored_fds, notify,
+    process::{self, Process},
+    retired, with_listen_fds,
+};
+use crate::{
+    commands::install::{systemd::systemctl, units},
+    paths::Paths,
+};
+
+const ROLE: &str = "agent";
+
+/// Whether systemd has started this process for the agent's unit.
+pub fn is_main_process() -> bool {
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+        && std::env::var_os(retired::VARIABLE).is_none()
+        && cgroups
+            .lines()
+            .any(|line| Path::new(line).ends_with(units::AGENT))
+}
+
+/// Runs the agent with this process's arguments until it exits or retires, and returns the exit code. Calls `started` when the
+/// arguments are no longer needed.
+pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
+    let stored = skiff_sys::process::take_listen_fds()
+        .into_iter()
+        .take(max_stored_fds());
+    let stored: FdStore = stored.map(|(name, fd)| (fd.as_raw_fd(), (name, fd))).collect();
+    let run = &paths.run;
+    paths.create()?;
+    std::fs::create_dir_all(run.join(ROLE)).with_context(|| format!("create a directory in {run:?}"))?;
+    let socket_path = run.join(ROLE).join("notify.sock");
+    // The agent of a main process that was killed.
+    for orphan in process::running(run, ROLE).filter(|agent| agent.notifies(&socket_path)) {
+        retired::retire(run, ROLE, orphan);
+    }
+    let _ = std::fs::remove_file(&socket_path);
+    let socket = UnixDatagram::bind(&socket_path).with_context(|| format!("listen on {socket_path:?}"))?;
+    socket.set_nonblocking(true)?;
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGPWR, Signal::SIGCHLD]);
+    signals.thread_block()?;
+    let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+    let mut child = spawn(&socket_path, stored).context("start the agent")?;
+    started();
+    let _ = skiff_sys::process::forget_unused_pages();
+    while let Some(agent) = Process::of(child.id().cast_signed()) {
+        if retired::all(run, ROLE).contains(&agent) {
+            return Ok(0);
+        }
+        let mut events = [
+            PollFd::new(&signals, PollFlags::IN),
+            PollFd::new(&socket, PollFlags::IN),
+        ];
+        rustix::io::retry_on_intr(|| poll(&mut events, None)).context("poll")?;
+        while let Ok(message) = notify::receive(&socket) {
+            if let Err(error) = notify::forward(message) {
+                eprintln!("skiff agent: failed to notify systemd: {error}");
+            }
+        }
+        while let Some(signal) = signals.read_signal()? {
+            match Signal::try_from(signal.ssi_signo.cast_signed())? {
+                Signal::SIGCHLD => {}
+                Signal::SIGPWR => agent.signal(Signal::SIGPWR),
+                signal => {
+                    // The agent must not wait for room in it.
+                    drop(socket);
+                    if signal == Signal::SIGTERM && will_restart() {
+                        retired::retire(run, ROLE, agent);
+                    } else {
+                        agent.end(CHILD_STOP_TIMEOUT);
+                        retired::end_all(run, ROLE);
+                    }
+                    return Ok(0);
+                }
+            }
+        }
+    }
+    let status = child.wait().context("wait for the agent")?;
+    Ok(status
+        .code()
+        .unwrap_or_else(|| 128 + status.signal().unwrap_or(0)))
+}
+
+fn spawn(notify_socket: &Path, stored: FdStore) -> std::io::Result<Child> {
+    let mut command = Command::new(process::own_program());
+    command
+        .args(std::env::args_os().skip(1))
+        .env("NOTIFY_SOCKET", notify_socket)
+        .env(retired::VARIABLE, "1");
+    if !stored.is_empty() {
+        command = with_listen_fds(&command, &stored);
+    }
+    let descriptors: Vec<_> = stored.values().map(|(_, fd)| fd.as_fd()).collect();
+    skiff_sys::process::spawn_with(command, &descriptors)
+}
+
+/// Whether another agent will follow. systemd sends the same signal for a stop and for a restart.
+fn will_restart() -> bool {
+    systemctl(&["list-jobs", "--no-legend", "--full", units::AGENT])
+        .is_ok_and(|jobs| !jobs.split_whitespace().any(|word| word == "stop"))
+}
