@@ -168,7 +168,7 @@ fn markers(name: &str) -> &'static [&'static str] {
 
 /// Whether skiff made all of the directory with one of its names.
 fn is_made(name: &str, path: &Path) -> bool {
-    ["agent", local_nodes::switch::DIR].contains(&name)
+    ["agent", process::SWITCH_DIR].contains(&name)
         || markers(name).iter().any(|marker| path.join(marker).exists())
 }
 
