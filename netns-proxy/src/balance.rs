@@ -58,6 +58,14 @@ struct Candidate {
 }
 
 impl Candidate {
+    /// Counts a connection on it.
+    fn assign(&self) -> Arc<Load> {
+        self.load.in_flight.fetch_add(1, Relaxed);
+        self.load.given.fetch_add(1, Relaxed);
+        self.load.connections.fetch_add(1, Relaxed);
+        Arc::clone(&self.load)
+    }
+
     /// Whether it is skipped at `now`, provided that there is another backend.
     fn pauses(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| until > now)
@@ -228,10 +236,7 @@ impl Balancer {
             Some(index) => index,
             None => self.choose(asking.inside, tried, now, random)?,
         };
-        let load = Arc::clone(&self.candidates[chosen].load);
-        load.in_flight.fetch_add(1, Relaxed);
-        load.given.fetch_add(1, Relaxed);
-        load.connections.fetch_add(1, Relaxed);
+        let load = self.candidates[chosen].assign();
         if let Some(timeout) = self.affinity {
             let preference = Preference {
                 backend: load.address,
@@ -240,6 +245,12 @@ impl Balancer {
             self.remember(client, preference, now);
         }
         Some(load)
+    }
+
+    /// Counts a connection on `backend`, if it is ready and not paused.
+    pub fn pick_address(&mut self, backend: SocketAddr, now: Instant) -> Option<Arc<Load>> {
+        let candidate = self.candidate(backend)?;
+        (!candidate.terminating && !candidate.pauses(now)).then(|| candidate.assign())
     }
 
     fn preferred(&self, client: IpAddr, tried: &[SocketAddr], now: Instant) -> Option<usize> {

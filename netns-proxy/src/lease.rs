@@ -37,6 +37,11 @@ impl SharedBalancer {
         self.0.lock().pick(asking, tried, now, &mut random).map(Lease)
     }
 
+    /// Picks this backend, unless it is unknown, ejected or terminating.
+    pub fn pick_address(&self, backend: SocketAddr, now: Instant) -> Option<Lease> {
+        self.0.lock().pick_address(backend, now).map(Lease)
+    }
+
     /// Ends the backend's ejection, if any.
     pub fn succeeded(&self, lease: &Lease) {
         if lease.0.has_failed() {

@@ -1,6 +1,6 @@
 //! Flags of the built-in Ingress.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
 
@@ -18,6 +18,21 @@ pub struct IngressArgs {
     /// Clients whose X-Forwarded-* headers the built-in Ingress keeps; may be repeated
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
     ingress_trusted_proxy: Vec<IpNet>,
+    /// How long the built-in Ingress waits for a response, unless the route says otherwise; 0s is forever [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    ingress_response_timeout: Option<Duration>,
+    /// Log each request of Ingresses and Gateways to access.log in the agent's data directory
+    #[arg(long)]
+    ingress_access_log: bool,
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    let timeout = super::values::duration(text)?;
+    let is_valid =
+        timeout.is_zero() || (Duration::from_millis(1)..=Duration::from_hours(24)).contains(&timeout);
+    is_valid
+        .then_some(timeout)
+        .ok_or_else(|| "must be 0s, or between 1ms and 24h".to_owned())
 }
 
 fn network(text: &str) -> Result<IpNet, &'static str> {
@@ -34,6 +49,8 @@ impl IngressArgs {
             http_port: self.ingress_http_port,
             https_port: self.ingress_https_port,
             trusted_proxies: self.ingress_trusted_proxy.clone(),
+            response_timeout: self.ingress_response_timeout,
+            access_log: self.ingress_access_log,
         }
     }
 
@@ -64,6 +81,11 @@ impl IngressArgs {
                 .iter()
                 .map(|network| format!("--ingress-trusted-proxy={network}")),
         );
+        out.extend(
+            self.ingress_response_timeout
+                .map(|timeout| format!("--ingress-response-timeout={}ms", timeout.as_millis())),
+        );
+        out.extend(self.ingress_access_log.then(|| "--ingress-access-log".to_owned()));
         out
     }
 }

@@ -21,8 +21,8 @@ pub trait Graph: Send + Sync {
     fn stores(&self, node: &str, volume: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
-    /// Whether an Ingress of the built-in controller names this Secret in `spec.tls`.
-    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool;
+    /// Whether an Ingress of the built-in controller names this Secret in an annotation, or in `spec.tls` if it `is_tls`.
+    fn is_ingress_secret(&self, namespace: &str, name: &str, is_tls: bool) -> bool;
 }
 
 const READ: &[&str] = &["get", "list", "watch"];
@@ -47,7 +47,12 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         }
         ("", "pods", "eviction") => verb == "create",
         ("", "secrets", "")
-            if selects_one_tls_secret(what) && graph.is_ingress_secret(what.namespace, what.name) =>
+            if [("kubernetes.io/tls", true), ("Opaque", false)]
+                .into_iter()
+                .any(|(kind, is_tls)| {
+                    selects_one_secret(what, kind)
+                        && graph.is_ingress_secret(what.namespace, what.name, is_tls)
+                }) =>
         {
             true
         }
@@ -119,13 +124,13 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
     }
 }
 
-/// Whether a request can return nothing but one Secret of type `kubernetes.io/tls`. The selector decides, not the stored type,
+/// Whether a request can return nothing but one Secret of this type. The selector decides, not the stored type,
 /// because a watch outlives the object: a Secret of another type may be created under the same name.
-fn selects_one_tls_secret(what: &Attributes<'_>) -> bool {
+fn selects_one_secret(what: &Attributes<'_>, kind: &str) -> bool {
     matches!(what.verb, "list" | "watch")
         && !what.namespace.is_empty()
         && !what.name.is_empty()
-        && what.field_selector == format!("metadata.name={},type=kubernetes.io/tls", what.name)
+        && what.field_selector == format!("metadata.name={},type={kind}", what.name)
 }
 
 #[cfg(test)]
@@ -149,8 +154,8 @@ mod tests {
         fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
             (node, namespace, service_account) == ("n1", "default", "web")
         }
-        fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
-            matches!(namespace, "default" | "") && name == "site"
+        fn is_ingress_secret(&self, namespace: &str, name: &str, is_tls: bool) -> bool {
+            matches!(namespace, "default" | "") && (name == "users" || is_tls && name == "site")
         }
     }
 
@@ -203,6 +208,19 @@ mod tests {
         assert!(selecting("watch", "default", "site", typed));
         assert!(!selecting("watch", "default", "site", "metadata.name=site"));
         assert!(!selecting("get", "default", "site", ""));
+        assert!(!selecting(
+            "list",
+            "default",
+            "site",
+            "metadata.name=site,type=Opaque"
+        ));
+        assert!(selecting(
+            "list",
+            "default",
+            "users",
+            "metadata.name=users,type=Opaque"
+        ));
+        assert!(!selecting("list", "default", "users", "metadata.name=users"));
         assert!(!selecting("deletecollection", "default", "site", typed));
         assert!(!selecting("list", "", "site", typed));
         assert!(!selecting(

@@ -1,4 +1,4 @@
-//! The annotations of other ingress controllers. The nodes implement none, so they refuse the routes of those that restrict access.
+//! What it means to ignore an annotation of another ingress controller. The nodes refuse the routes of those that restrict access.
 //!
 //! Controllers borrow names from each other, so one table of names applies to all of their prefixes.
 
@@ -51,8 +51,15 @@ const KEYS: &[&str] = &[
     "zalando.org/skipper-",
 ];
 
-/// Names that match a pattern below but restrict nothing: exemptions from rate limits, and settings for headers.
-const HARMLESS: &[&str] = &["*limit*", "cors-*", "*-transaction-id", "auth-tls-pass-*"];
+/// Names that match a pattern below but restrict nothing: exemptions from rate limits, and settings for headers and for speed.
+const HARMLESS: &[&str] = &[
+    "*limit*",
+    "cors-*",
+    "*-transaction-id",
+    "auth-tls-pass-*",
+    "auth-cache-*",
+    "auth-keepalive*",
+];
 
 /// Names whose rule applies to a whole host, because it acts in the TLS handshake or in the server block.
 const OF_HOSTS: &[&str] = &[

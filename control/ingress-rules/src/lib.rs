@@ -6,11 +6,12 @@ pub mod annotations;
 pub mod challenges;
 pub mod claims;
 pub mod class;
+pub mod nginx;
 pub mod secret_changes;
 
 /// Bounds the Secrets that one Ingress makes every node read.
 const MAX_TLS_ENTRIES: usize = 100;
-/// Applies to the rules, to their paths, and to the hosts of all `tls` entries. Every endpoint change translates them again.
+/// Applies to the rules, to their paths, and to the hosts of all `tls` entries.
 const MAX_ITEMS: usize = 1000;
 
 /// The number of items in an Ingress.

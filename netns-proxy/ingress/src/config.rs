@@ -1,6 +1,6 @@
 //! Settings that are fixed for the life of a proxy.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 use skiff_netns_proxy::{
@@ -23,6 +23,19 @@ pub trait Connector: Send + Sync + 'static {
     /// # Errors
     /// The request goes to another backend. This one is ejected for a while, unless the error is a shortage on a node.
     async fn connect(&self, backend: SocketAddr) -> io::Result<Connection>;
+
+    /// Connects to an authentication server outside the cluster, whose address a tenant chose.
+    ///
+    /// # Errors
+    /// Also if the address is inside the cluster, where a network policy may protect it.
+    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection>;
+}
+
+/// Knows the pending ACME HTTP-01 challenges.
+#[async_trait::async_trait]
+pub trait Challenges: Send + Sync + 'static {
+    /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause calls.
+    async fn answer(&self, host: &str, token: &str) -> Option<String>;
 }
 
 /// Proxy settings.
@@ -36,6 +49,8 @@ pub struct Config {
     pub timeouts: Timeouts,
     /// The budget that connections draw their descriptors from. Default: the process's.
     pub budget: &'static Budget,
+    /// The file that gets a line for each request. Default: none.
+    pub access_log: Option<PathBuf>,
 }
 
 impl Default for Config {
@@ -46,6 +61,7 @@ impl Default for Config {
             threads: cores.min(MAX_DEFAULT_THREADS),
             timeouts: Timeouts::default(),
             budget: &DESCRIPTORS,
+            access_log: None,
         }
     }
 }
@@ -61,10 +77,12 @@ pub struct Timeouts {
     pub idle: Duration,
     /// For one attempt to connect to a backend. Default: 3 s.
     pub connect: Duration,
-    /// For a response's headers, from the last progress of the request body. Default: 60 s.
+    /// For a response's headers, from the last progress of the request body, except for gRPC. Zero is none. Default: 60 s.
     pub response_header: Duration,
     /// For an unused pooled connection. Default: 30 s.
     pub backend_idle: Duration,
+    /// For an idle HTTP/1 client during a [drain](crate::Proxy::drain). Default: 5 s.
+    pub drain_idle: Duration,
 }
 
 impl Default for Timeouts {
@@ -76,6 +94,7 @@ impl Default for Timeouts {
             connect: Duration::from_secs(3),
             response_header: Duration::from_secs(60),
             backend_idle: Duration::from_secs(30),
+            drain_idle: Duration::from_secs(5),
         }
     }
 }

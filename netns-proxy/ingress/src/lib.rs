@@ -1,56 +1,67 @@
-//! An HTTP reverse proxy, configured with plain values and independent of Kubernetes types.
+//! A reverse proxy for HTTP, TLS and TCP, configured with plain values (`model/`) and independent of Kubernetes types.
 //!
 //! A [`Proxy`] holds routes, backends and counters, and a [`Server`] runs it on listeners. The path of a request is in
-//! `forward.rs`:
+//! `request/mod.rs`:
 //!
 //! ```text
-//! server ─► client ─► forward ─► exchange ─► pool ─► Connector
-//! accept    TLS,      route,     balance,    keep-alive
-//!           timeouts  rewrite    retry
+//! front ───────► routing ────► request ─────────► backend ─────────► Connector
+//! accept, TLS    host, path    guards, filters    balance, pool
 //! ```
 
-mod admission;
-mod body;
-mod client;
+mod access_log;
+mod backend;
 mod config;
-mod exchange;
-mod forward;
-mod group;
+mod front;
 mod headers;
+mod htpasswd;
+mod keepalive;
+mod model;
 mod path;
-mod pool;
+mod peer;
 mod refusal;
 mod report;
-mod router;
-mod server;
-mod socket;
+mod request;
+mod routing;
 mod stats;
-mod table;
 mod tls;
 
 use std::{
-    collections::HashMap,
+    collections::HashSet,
     io,
+    net::TcpListener,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
 
-use admission::Admission;
-use arc_swap::ArcSwap;
-pub use config::{Config, Connector, Timeouts};
-use group::Group;
 use parking_lot::Mutex;
-pub use report::RouteReport;
-use router::Router;
-pub use server::{Listener, Server};
 use skiff_netns_proxy::{accept::ShedCounter, exposition::Exposition};
-pub use table::{BackendGroup, BackendProtocol, Host, PathMatch, Route, RouteTable};
-pub use tls::{Certificate, CertificateError};
+use tracing::warn;
 
-/// The configuration and counters of a reverse proxy. Clones share them. It has no thread or timer of its own.
+use self::{
+    access_log::AccessLog,
+    backend::Outside,
+    front::{Admission, Servers},
+    report::RouteLabels,
+    request::RateLimiter,
+    routing::{Ports, Registry},
+};
+pub use self::{
+    backend::is_permitted_outside,
+    config::{Challenges, Config, Connector, Timeouts},
+    front::Server,
+    htpasswd::Passwords,
+    model::*,
+    report::RouteReport,
+    routing::Table,
+    tls::{
+        BackendTls, BackendTlsOptions, Certificate, CertificateError, ClientValidation, Roots, SubjectName,
+    },
+};
+
+/// The configuration and counters of a reverse proxy. Clones share them. Only a [`Server`] or an access log gives it threads.
 ///
 /// Updates apply to the next request, also on open connections, and never disturb a request in flight.
 #[derive(Clone)]
@@ -59,37 +70,38 @@ pub struct Proxy(Arc<Shared>);
 struct Shared {
     config: Config,
     connector: Arc<dyn Connector>,
-    router: Arc<ArcSwap<Router>>,
-    /// Also serializes updates. Requests never take this lock.
-    groups: Mutex<Groups>,
+    ports: Ports,
+    registry: Arc<Mutex<Registry>>,
+    servers: Servers,
+    challenges: OnceLock<Arc<dyn Challenges>>,
+    outside: Outside,
+    rate_limiter: RateLimiter,
+    access_log: Option<AccessLog>,
     unrouted: AtomicU64,
     shed: ShedCounter,
     admission: Admission,
 }
 
-/// Backend groups by name. A name in both maps is the same group, whichever side named it first.
-#[derive(Default)]
-struct Groups {
-    configured: HashMap<String, Arc<Group>>,
-    routed: HashMap<String, Arc<Group>>,
-}
-
-impl Groups {
-    fn get_or_new(&self, name: &str) -> Arc<Group> {
-        let known = self.configured.get(name).or_else(|| self.routed.get(name));
-        known.cloned().unwrap_or_default()
-    }
-}
-
 impl Proxy {
     /// Creates a proxy without routes.
     pub fn new(config: Config, connector: Arc<dyn Connector>) -> Self {
+        let registry = Arc::default();
+        let start_log = |path| {
+            AccessLog::start(path)
+                .inspect_err(|error| warn!(%error, "cannot start the access log"))
+                .ok()
+        };
         Self(Arc::new(Shared {
             admission: Admission::new(config.budget),
+            access_log: config.access_log.clone().and_then(start_log),
             config,
             connector,
-            router: Arc::default(),
-            groups: Mutex::default(),
+            ports: Ports::new(Table::new(&registry, true)),
+            registry,
+            servers: Servers::default(),
+            challenges: OnceLock::new(),
+            outside: Outside::default(),
+            rate_limiter: RateLimiter::default(),
             unrouted: AtomicU64::new(0),
             shed: ShedCounter::new(
                 "skiff_ingress_connections_shed_total",
@@ -98,68 +110,88 @@ impl Proxy {
         }))
     }
 
-    /// Replaces all routes and certificates. Unchanged routes keep their counters.
+    /// Replaces the Ingress table, as [`Table::set`] does.
     pub fn set_table(&self, table: RouteTable) {
-        let mut groups = self.0.groups.lock();
-        let mut routed = HashMap::new();
-        let router = Router::new(table, &self.0.router.load(), |name| {
-            Arc::clone(
-                routed
-                    .entry(name.to_owned())
-                    .or_insert_with(|| groups.get_or_new(name)),
-            )
-        });
-        groups.routed = routed;
-        self.0.router.store(Arc::new(router));
+        self.0.ports.set_ingress(table);
     }
 
-    /// Adds or replaces a backend group. Backends that stay keep their pooled connections.
+    /// Sets where the Ingress table is served. A connection to a port with neither that nor a site is reset.
+    pub fn set_ingress_ports(&self, ports: IngressPorts) {
+        self.0.ports.ingress_ports.store(Arc::new(ports));
+    }
+
+    /// Returns an empty table for a [`SiteListener`].
+    pub fn new_table(&self) -> Table {
+        Table::new(&self.0.registry, false)
+    }
+
+    /// Replaces all sites.
+    pub fn set_sites(&self, sites: Vec<Site>) {
+        self.0.ports.set_sites(sites);
+    }
+
+    /// Adds or replaces a backend group, and touches no table. Backends that stay keep their pooled connections.
     pub fn set_backends(&self, name: &str, backends: BackendGroup) {
-        let mut groups = self.0.groups.lock();
-        let group = groups.get_or_new(name);
-        group.set(&backends);
-        groups.configured.insert(name.to_owned(), group);
+        self.0.registry.lock().set_backends(name, &backends);
     }
 
     /// Removes a backend group. Its routes answer 503.
     pub fn remove_backends(&self, name: &str) {
-        self.retain_backends(|other| other != name);
+        self.0.registry.lock().remove_backends(name);
     }
 
-    /// Removes the backend groups whose name `keep` rejects.
-    pub fn retain_backends(&self, keep: impl Fn(&str) -> bool) {
-        for (_, group) in self.0.groups.lock().configured.extract_if(|name, _| !keep(name)) {
-            group.set(&BackendGroup::default());
-        }
+    /// Sets who answers ACME challenges. Only the first call counts.
+    pub fn set_challenges(&self, challenges: Arc<dyn Challenges>) {
+        self.0.challenges.get_or_init(|| challenges);
     }
 
-    /// Starts threads that serve `listeners`.
+    /// Accepts connections on `listeners`. All servers share one set of threads, which ends with the last of them.
     ///
     /// # Errors
     /// If threads or file descriptors have run out.
-    pub fn serve(&self, listeners: Vec<Listener>) -> io::Result<Server> {
+    pub fn serve(&self, listeners: Vec<TcpListener>) -> io::Result<Server> {
         Server::start(&self.0, listeners)
     }
 
-    /// Returns the traffic of each route in table order, without routes that lost a conflict.
+    /// Lets the running servers outlive their [`Server`] values, until a [drain](Self::drain).
+    pub fn detach(&self) {
+        self.0.servers.detach();
+    }
+
+    /// Leaves the listeners to another process, moves clients there between requests, and returns when no connection is left.
+    pub async fn drain(&self) {
+        self.0.servers.drain().await;
+    }
+
+    /// Returns the traffic of each route to each of its Services, without routes that lost a conflict.
     pub fn report(&self) -> Vec<RouteReport> {
-        self.map_routes(|route, counters| RouteReport::new(route, &counters))
+        self.map_series(|labels, counters| RouteReport::new(labels, &counters))
     }
 
     /// Returns the metrics of all routes, and of shed and evicted connections.
     pub fn metrics(&self) -> Exposition {
-        let routes = self.map_routes(|route, counters| (report::labels(route), counters));
+        let routes = self.map_series(|labels, counters| (labels.into_prometheus(), counters));
         let mut metrics = report::metrics(&routes, self.0.unrouted.load(Relaxed));
         metrics.append(self.0.shed.metrics());
         metrics.append(self.0.admission.evicted.metrics());
+        if let Some(log) = &self.0.access_log {
+            metrics.counter(
+                "skiff_ingress_access_log_lost_total",
+                "Lines that could not be written",
+                log.lost.load(Relaxed),
+            );
+        }
         metrics
     }
 
-    fn map_routes<T>(&self, convert: impl Fn(&Route, stats::Counters) -> T) -> Vec<T> {
-        let (router, now) = (self.0.router.load(), Instant::now());
-        let targets = router.targets.iter();
-        targets
-            .map(|target| convert(&target.route, target.stats.snapshot(now)))
+    fn map_series<T>(&self, convert: impl Fn(RouteLabels, stats::Counters) -> T) -> Vec<T> {
+        let (targets, now, mut seen) = (self.0.ports.targets(), Instant::now(), HashSet::new());
+        let series = targets
+            .iter()
+            .flat_map(|target| RouteLabels::of(&target.route).zip(&target.stats));
+        series
+            .filter(|(_, stats)| seen.insert(Arc::as_ptr(stats)))
+            .map(|(labels, stats)| convert(labels, stats.snapshot(now)))
             .collect()
     }
 }

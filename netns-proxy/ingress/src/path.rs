@@ -1,8 +1,7 @@
 //! Path normalization, so that the proxy and a backend agree on which route a path is under.
 //!
-//! Backends receive the normalized path. They still differ on whether `%2F` and `\` separate segments and whether
-//! `;parameters` belong to one. So a path has a strict and a lenient [`Reading`], and the router refuses a path whose
-//! readings select different routes.
+//! Routes are matched against the normalized path. Backends differ on whether `%2F` and `\` separate segments and whether
+//! `;parameters` belong to one, so it has a strict and a lenient [`Reading`]. `routing/mod.rs` decides from them what a backend gets.
 
 use std::borrow::Cow;
 
@@ -44,11 +43,32 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
     if is_directory {
         normalized.push('/');
     }
-    let lenient = read(&normalized, Reading::Lenient);
-    let hides_parent = lenient
+    (!has_parent(&normalized)).then_some(normalized)
+}
+
+/// Whether any backend could find a `..` segment in `path`.
+pub(crate) fn has_parent(path: &str) -> bool {
+    read(path, Reading::Lenient)
         .split(|byte| *byte == b'/')
-        .any(|segment| segment == b"..");
-    (!hides_parent).then_some(normalized)
+        .any(|segment| segment == b"..")
+}
+
+/// Whether nginx would take `path`: it is absolute, has only valid escapes and no NUL, and never climbs above the root.
+pub(crate) fn is_valid(path: &str) -> bool {
+    let stays_inside = |decoded: Vec<u8>| {
+        let step = |depth: usize, segment: &[u8]| match segment {
+            b"" | b"." => Some(depth),
+            b".." => depth.checked_sub(1),
+            _ => Some(depth + 1),
+        };
+        decoded.split(|byte| *byte == b'/').try_fold(0, step).is_some()
+    };
+    path.starts_with('/') && decode(path, |_| true).is_some_and(stays_inside)
+}
+
+/// Whether a URL parser would take the first segment of `path` for a host, as Node.js does with `//x/admin`.
+pub(crate) fn looks_like_authority(path: &str) -> bool {
+    path.starts_with("//") || path.starts_with("/\\")
 }
 
 /// Returns the bytes by which a normalized path is compared with routes.

@@ -13,7 +13,7 @@ pub(crate) enum Refusal {
     InvalidBody,
     #[error("no route matches this host and path")]
     NoRoute,
-    #[error("this route has an access rule that is not supported")]
+    #[error("this route has an access rule that cannot be honoured")]
     Forbidden,
     #[error("CONNECT is not supported")]
     Connect,
@@ -35,19 +35,41 @@ pub(crate) enum Refusal {
     ResponseTimeout,
     #[error("the request has passed through too many Ingresses")]
     Loop,
+    #[error("this host needs a connection of its own")]
+    Misdirected,
+    #[error("access denied")]
+    Denied,
+    #[error("authentication is required")]
+    Unauthorized,
+    #[error("the authentication server failed")]
+    AuthFailed,
+    #[error("too many requests")]
+    RateLimited,
+    #[error("the request body is too large")]
+    BodyTooLarge,
+    #[error("the route has no valid backend, or an invalid filter")]
+    Misconfigured(StatusCode),
 }
 
 impl Refusal {
+    pub const INVALID_RULE: Self = Self::Misconfigured(StatusCode::INTERNAL_SERVER_ERROR);
+
     pub fn status(self) -> StatusCode {
         match self {
             Self::InvalidHost | Self::InvalidPath | Self::InvalidBody => StatusCode::BAD_REQUEST,
             Self::NoRoute => StatusCode::NOT_FOUND,
-            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::Forbidden | Self::Denied => StatusCode::FORBIDDEN,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
+            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::AuthFailed => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Misconfigured(status) => status,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::Connect | Self::TransferCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Unreachable | Self::InvalidResponse => StatusCode::BAD_GATEWAY,
             Self::Loop => StatusCode::LOOP_DETECTED,
-            Self::NoBackends | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            // ingress-nginx does not use 429 either.
+            Self::NoBackends | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
             Self::ConnectTimeout | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }

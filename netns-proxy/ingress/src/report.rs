@@ -8,17 +8,20 @@ use crate::{
     stats::{BOUNDS, Counters},
 };
 
-/// The traffic of one route since it was added.
+/// The traffic of one route to one Service since it was added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RouteReport {
+    /// The kind of the route's owner, unless that is an Ingress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<&'static str>,
     /// The route's owner, `namespace/name`.
     pub ingress: String,
     /// The host condition; empty for any host.
     pub host: String,
     /// The path condition; empty for a default backend.
     pub path: String,
-    /// `Exact`, `Prefix` or `Default`.
+    /// `Exact`, `Prefix`, `RegularExpression`, `Default` or `Passthrough`.
     pub path_type: &'static str,
     /// The Service, `namespace/name`.
     pub service: String,
@@ -35,14 +38,14 @@ pub struct RouteReport {
 }
 
 impl RouteReport {
-    pub(crate) fn new(route: &Route, counters: &Counters) -> Self {
-        let (path, path_type) = path_labels(route);
+    pub(crate) fn new(labels: RouteLabels, counters: &Counters) -> Self {
         Self {
-            ingress: route.owner.clone(),
-            host: route.host.to_string(),
-            path: path.to_owned(),
-            path_type,
-            service: route.service.clone(),
+            kind: labels.kind,
+            ingress: labels.owner,
+            host: labels.host,
+            path: labels.path,
+            path_type: labels.path_type,
+            service: labels.service,
             requests: counters.requests(),
             errors: counters.errors,
             in_flight: counters.in_flight,
@@ -52,25 +55,53 @@ impl RouteReport {
     }
 }
 
-fn path_labels(route: &Route) -> (&str, &'static str) {
-    match &route.path {
-        PathMatch::Exact(path) => (path, "Exact"),
-        PathMatch::Prefix(path) if path.is_empty() => ("/", "Prefix"),
-        PathMatch::Prefix(path) => (path, "Prefix"),
-        PathMatch::Default => ("", "Default"),
-    }
+/// Identifies a series. Routes that differ only in other conditions share one.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct RouteLabels {
+    kind: Option<&'static str>,
+    owner: String,
+    host: String,
+    path: String,
+    path_type: &'static str,
+    service: String,
 }
 
-/// Returns a route's Prometheus labels.
-pub(crate) fn labels(route: &Route) -> Labels {
-    let (path, path_type) = path_labels(route);
-    vec![
-        ("ingress", route.owner.clone()),
-        ("host", route.host.to_string()),
-        ("path", path.to_owned()),
-        ("path_type", path_type.to_owned()),
-        ("service", route.service.clone()),
-    ]
+impl RouteLabels {
+    /// Returns the labels for each backend of a route, or once if it has none.
+    pub fn of(route: &Route) -> impl Iterator<Item = Self> {
+        let (path, path_type) = match (&route.path, &route.conditions.pattern) {
+            (PathMatch::Pattern(pattern), _) | (_, Some(pattern)) => (pattern.as_str(), "RegularExpression"),
+            (PathMatch::Exact(path), _) => (path.as_str(), "Exact"),
+            (PathMatch::Prefix(path), _) if path.is_empty() => ("/", "Prefix"),
+            (PathMatch::Prefix(path), _) => (path.as_str(), "Prefix"),
+            (PathMatch::Default, _) => ("", "Default"),
+            (PathMatch::Passthrough, _) => ("", "Passthrough"),
+        };
+        let backends = &route.rule.backends;
+        let services = backends.iter().map(|backend| backend.service.clone());
+        services
+            .chain(backends.is_empty().then(String::new))
+            .map(move |service| Self {
+                kind: route.kind,
+                owner: route.owner.clone(),
+                host: route.host.to_string(),
+                path: path.to_owned(),
+                path_type,
+                service,
+            })
+    }
+
+    pub fn into_prometheus(self) -> Labels {
+        let mut labels = vec![
+            ("ingress", self.owner),
+            ("host", self.host),
+            ("path", self.path),
+            ("path_type", self.path_type.to_owned()),
+            ("service", self.service),
+        ];
+        labels.extend(self.kind.map(|kind| ("kind", kind.to_owned())));
+        labels
+    }
 }
 
 /// Returns the metrics of routes, each given as its labels and counters.

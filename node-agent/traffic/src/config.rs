@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
+    time::Duration,
 };
 
 use ipnet::IpNet;
@@ -61,4 +62,8 @@ pub struct IngressConfig {
     pub https_port: Option<u16>,
     /// The clients whose forwarded headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// The default wait for response headers; `None`: the proxy's.
+    pub response_timeout: Option<Duration>,
+    /// Whether to log each request.
+    pub access_log: bool,
 }

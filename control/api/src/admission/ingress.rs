@@ -3,7 +3,10 @@
 use std::cmp::Reverse;
 
 use serde_json::Value;
-use skiff_ingress_rules::annotations::{self, Effect};
+use skiff_ingress_rules::{
+    annotations::{self, Effect},
+    nginx,
+};
 use skiff_resources::{
     Resource,
     kinds::ingress::{BUILT_IN_CONTROLLER, Class, class_name, is_built_in, is_default_class},
@@ -56,6 +59,17 @@ pub(super) fn warnings(
             "spec.parameters is ignored by {BUILT_IN_CONTROLLER}"
         )]);
     }
+    if resource.is(GROUP, "ingressclasses")
+        && object["metadata"]["annotations"]
+            .get(nginx::DEFAULTS_ANNOTATION)
+            .is_some_and(|value| value != nginx::DEFAULTS)
+    {
+        return Ok(vec![format!(
+            "annotation {:?} is ignored unless it is {:?}",
+            nginx::DEFAULTS_ANNOTATION,
+            nginx::DEFAULTS
+        )]);
+    }
     if !resource.is(GROUP, "ingresses") {
         return Ok(Vec::new());
     }
@@ -72,7 +86,7 @@ pub(super) fn warnings(
     Ok(annotation_warnings(object))
 }
 
-/// Names the annotations of other controllers, first those that close routes.
+/// Names the annotations of other controllers that are not implemented, first those that close routes.
 fn annotation_warnings(ingress: &Value) -> Vec<String> {
     let all = ingress["metadata"]["annotations"]
         .as_object()
@@ -82,6 +96,7 @@ fn annotation_warnings(ingress: &Value) -> Vec<String> {
         .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
         .collect();
     let mut found = annotations::review(all.into_iter());
+    found.retain(|(key, _)| !nginx::is_implemented(key));
     found.sort_by_key(|(_, effect)| Reverse(*effect));
     let describe = |(key, effect): &(&str, Effect)| {
         let scope = match effect {

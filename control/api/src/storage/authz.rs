@@ -10,6 +10,7 @@ use skiff_auth::{
     node::{Graph, VOLUME_NODE_LABEL},
     rbac::Policy,
 };
+use skiff_ingress_rules::nginx;
 use skiff_resources::{kinds::ingress, value::list};
 
 use crate::{
@@ -164,7 +165,7 @@ impl Graph for Storage {
             .any(|pod| meta::text(&pod, "spec.serviceAccountName") == service_account)
     }
 
-    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
+    fn is_ingress_secret(&self, namespace: &str, name: &str, is_tls: bool) -> bool {
         const NETWORKING: &str = "networking.k8s.io";
         let classes = self.any_version(NETWORKING, "ingressclasses");
         let classes = classes
@@ -181,17 +182,26 @@ impl Graph for Storage {
             .range(&range)
             .map(|page| page.entries)
             .unwrap_or_default();
-        // Only the Ingresses that mention the name are parsed.
+        // Only the Ingresses that may name it are parsed.
         let needle = format!("\"secretName\":\"{name}\"");
+        let keys = nginx::SECRETS.map(|name| [nginx::PREFIX, name].concat());
         entries
             .iter()
-            .filter(|entry| memchr::memmem::find(&entry.value, needle.as_bytes()).is_some())
+            .filter(|entry| {
+                let mentions = |text: &str| memchr::memmem::find(&entry.value, text.as_bytes()).is_some();
+                mentions(name) && keys.iter().chain([&needle]).any(|text| mentions(text))
+            })
             .filter_map(|entry| self.parse(entry).ok())
+            .filter(|object| ingress::is_built_in(ingress::class_name(object), &classes))
             .any(|object| {
-                ingress::is_built_in(ingress::class_name(&object), &classes)
-                    && list(&object, "spec.tls")
-                        .iter()
-                        .any(|tls| tls["secretName"] == name)
+                let mut values = keys
+                    .iter()
+                    .filter_map(|key| object["metadata"]["annotations"][key].as_str());
+                values.any(|value| nginx::secret_name(value, namespace) == Some(name))
+                    || is_tls
+                        && list(&object, "spec.tls")
+                            .iter()
+                            .any(|tls| tls["secretName"] == name)
             })
     }
 }

@@ -123,6 +123,8 @@ impl Report for Requests {
         #[derive(Default, Deserialize)]
         #[serde(default, rename_all = "camelCase")]
         struct Route {
+            /// Empty for an Ingress.
+            kind: String,
             ingress: String,
             host: String,
             path: String,
@@ -134,6 +136,7 @@ impl Report for Requests {
         let mut counters = Counters::default();
         for route in routes {
             let series = [
+                &route.kind,
                 &route.ingress,
                 &route.service,
                 &route.host,
@@ -142,7 +145,9 @@ impl Report for Requests {
             ];
             let series = series.map(String::as_str).join(" ");
             counters.add(Subject::Service(route.service), series.clone(), route.requests, 0);
-            counters.add(Subject::Ingress(route.ingress), series, route.requests, 0);
+            if route.kind.is_empty() {
+                counters.add(Subject::Ingress(route.ingress), series, route.requests, 0);
+            }
         }
         Ok(Self(counters))
     }

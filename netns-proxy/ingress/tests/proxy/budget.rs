@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use skiff_ingress::{Config, Connector, Listener, Proxy};
+use skiff_ingress::{Config, Connector, IngressPorts, Proxy};
 use skiff_netns_proxy::{
     budget::{Budget, Holder, Pool},
     remote::Connection,
@@ -127,6 +127,10 @@ struct Exhausted(parking_lot::Mutex<Vec<SocketAddr>>);
 
 #[async_trait::async_trait]
 impl Connector for Exhausted {
+    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection> {
+        self.connect(server).await
+    }
+
     async fn connect(&self, backend: SocketAddr) -> io::Result<Connection> {
         const EMFILE: i32 = 24;
         let is_short = {
@@ -151,7 +155,11 @@ async fn a_shortage_of_descriptors_ejects_no_backend() {
     proxy.set_backends("web", group(&backends.each_ref().map(|one| one.address), &[]));
     let socket = std::net::TcpListener::bind(LOOPBACK).unwrap();
     let address = socket.local_addr().unwrap();
-    let _server = proxy.serve(vec![Listener { socket, tls: false }]).unwrap();
+    proxy.set_ingress_ports(IngressPorts {
+        http: Some(socket.local_addr().unwrap().port()),
+        ..IngressPorts::default()
+    });
+    let _server = proxy.serve(vec![socket]).unwrap();
     let mut client = Client::over(TcpStream::connect(address).await.unwrap(), false).await;
     for _ in 0..REQUESTS {
         assert_eq!(client.fetch(request("GET")).await.0, 200);

@@ -18,8 +18,8 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use skiff_ingress::{
-    BackendGroup, BackendProtocol, Config, Connector, Host, Listener, PathMatch, Proxy, Route, RouteReport,
-    RouteTable, Server,
+    BackendGroup, BackendProtocol, BackendRef, Config, Connector, Host, IngressPorts, PathMatch, Proxy,
+    Route, RouteReport, RouteTable, Rule, Server, Upstream,
 };
 use skiff_netns_proxy::{Backend, remote::Connection};
 use tokio::{
@@ -56,6 +56,11 @@ impl Connector for Loopback {
             false => Connection::Socket(stream),
         })
     }
+
+    /// Every outside address stands for loopback.
+    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection> {
+        self.connect((Ipv4Addr::LOCALHOST, server.port()).into()).await
+    }
 }
 
 pub struct Fixture {
@@ -88,11 +93,13 @@ impl Fixture {
         let proxy = Proxy::new(config, Arc::new(Loopback { relayed }));
         proxy.set_table(table([route("", prefix("/"), "web")]));
         proxy.set_backends("web", group(backends, &[]));
-        let listeners = [false, true].map(|tls| Listener {
-            socket: std::net::TcpListener::bind(LOOPBACK).unwrap(),
-            tls,
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind(LOOPBACK).unwrap());
+        let [http, https] = listeners.each_ref().map(|one| one.local_addr().unwrap());
+        proxy.set_ingress_ports(IngressPorts {
+            address: None,
+            http: Some(http.port()),
+            https: Some(https.port()),
         });
-        let [http, https] = listeners.each_ref().map(|one| one.socket.local_addr().unwrap());
         let server = proxy.serve(listeners.into()).unwrap();
         Self {
             proxy,
@@ -201,15 +208,30 @@ pub fn route(host: &str, path: PathMatch, group: &str) -> Route {
         owner: "shop/front".to_owned(),
         host: Host::parse(host),
         path,
+        rule: Arc::new(rule(group)),
+        ..Route::default()
+    }
+}
+
+pub fn rule(group: &str) -> Rule {
+    Rule {
+        backends: vec![backend(group, 1)],
+        ..Rule::default()
+    }
+}
+
+pub fn backend(group: &str, weight: u32) -> BackendRef {
+    BackendRef {
         service: format!("shop/{group}"),
-        group: group.to_owned(),
-        is_forbidden: false,
+        upstream: Upstream::plain(group),
+        weight,
+        filters: Vec::new(),
     }
 }
 
 pub fn table(routes: impl Into<Vec<Route>>) -> RouteTable {
     RouteTable {
-        routes: routes.into(),
+        routes: routes.into().into_iter().map(Arc::new).collect(),
         certificates: Vec::new(),
     }
 }

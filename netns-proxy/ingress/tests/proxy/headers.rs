@@ -58,7 +58,7 @@ async fn a_trusted_proxy_is_believed_up_to_the_first_untrusted_hop() {
     });
     let expected = [
         "cdn-loop: skiff",
-        "forwarded: for=192.0.2.1, for=127.0.0.1;proto=http;host=\"app.test\"",
+        "forwarded: for=192.0.2.2;proto=https;host=\"public.test\"",
         "host: app.test",
         "x-forwarded-for: 192.0.2.1, 192.0.2.2, 10.0.0.1, 127.0.0.1",
         "x-forwarded-host: public.test",

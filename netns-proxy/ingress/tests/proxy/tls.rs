@@ -31,7 +31,7 @@ fn install(fixture: &Fixture, certificates: &[(&str, &Issued)]) {
         .iter()
         .map(|(host, one)| (Host::parse(host), load(one, one).unwrap()));
     fixture.proxy.set_table(RouteTable {
-        routes: vec![route("", prefix("/"), "web")],
+        routes: vec![route("", prefix("/"), "web").into()],
         certificates: loaded.collect(),
     });
 }

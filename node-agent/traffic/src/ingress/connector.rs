@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use skiff_netns_proxy::{Dialer as _, remote::Connection};
+use skiff_pod_network::DualRange;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -13,6 +14,8 @@ pub(super) struct Connector {
     pub dialer: Arc<ClusterDialer>,
     /// The agent's runtime.
     pub runtime: Handle,
+    /// The addresses of pods and of Services.
+    pub cluster: [DualRange; 2],
 }
 
 #[async_trait::async_trait]
@@ -31,5 +34,16 @@ impl skiff_ingress::Connector for Connector {
             .tcp_connect(backend, None)
             .await?;
         Ok(Connection::Socket(socket))
+    }
+
+    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection> {
+        if self
+            .cluster
+            .iter()
+            .any(|range| range.contains(server.ip().to_canonical()))
+        {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        self.connect(server).await
     }
 }

@@ -15,7 +15,7 @@ use kube::{
 use serde::Serialize;
 use serde_json::json;
 use skiff_backoff::jittered;
-use skiff_ingress::{Listener, Proxy, Server};
+use skiff_ingress::{IngressPorts, Proxy, Server};
 use skiff_names::ingress::LISTENERS;
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
@@ -33,6 +33,11 @@ pub(super) struct Status {
     pub https: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
+}
+
+struct Listener {
+    socket: TcpListener,
+    tls: bool,
 }
 
 /// The node's listeners. Dropping this leaves the sockets open in the process that holds them for the next agent.
@@ -92,7 +97,19 @@ impl Listeners {
             ))
         };
         let described = listeners.iter().map(describe).collect::<io::Result<Vec<_>>>()?;
-        match proxy.serve(listeners) {
+        let port = |wanted, known: Option<SocketAddr>| {
+            let new = described
+                .iter()
+                .find(|(tls, ..)| *tls == wanted)
+                .map(|(_, address, _)| *address);
+            new.or(known).map(|address| address.port())
+        };
+        proxy.set_ingress_ports(IngressPorts {
+            address: None,
+            http: port(false, self.status.http),
+            https: port(true, self.status.https),
+        });
+        match proxy.serve(listeners.into_iter().map(|listener| listener.socket).collect()) {
             Ok(server) => self.servers.push(server),
             Err(error) => {
                 described.iter().for_each(|(_, _, socket)| shut_down(socket));

@@ -62,26 +62,39 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Returns the node's proxy, once the controller has started.
+    pub fn proxy(&self) -> Option<&Proxy> {
+        self.proxy.get()
+    }
+
     /// Returns the JSON of the node's `/ingress` path.
     pub fn report(&self) -> Value {
         let Status { http, https, .. } = self.status.borrow().clone().unwrap_or_default();
-        let routes = self.proxy.get().map(Proxy::report).unwrap_or_default();
+        let routes = self.proxy().map(Proxy::report).unwrap_or_default();
         json!({ "listeners": { "http": http, "https": https }, "routes": routes })
     }
 
     /// Returns the route metrics.
     pub fn metrics(&self) -> Exposition {
-        self.proxy.get().map(Proxy::metrics).unwrap_or_default()
+        self.proxy().map(Proxy::metrics).unwrap_or_default()
     }
 }
 
 /// Starts the controller once the pod network is up.
 pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Arc<Table>, state: Arc<State>) {
-    let config = skiff_ingress::Config {
-        trusted_proxies: context.config.ingress.trusted_proxies.clone(),
+    let settings = &context.config.ingress;
+    let mut config = skiff_ingress::Config {
+        access_log: settings
+            .access_log
+            .then(|| context.config.data_dir.join("access.log")),
+        trusted_proxies: settings.trusted_proxies.clone(),
         ..Default::default()
     };
+    if let Some(timeout) = settings.response_timeout {
+        config.timeouts.response_header = timeout;
+    }
     let connector = Connector {
+        cluster: [context.config.cluster_cidr, context.config.service_cidr],
         dialer: Arc::clone(&dialer),
         runtime: tokio::runtime::Handle::current(),
     };
@@ -248,5 +261,7 @@ fn apply(proxy: &Proxy, dialer: &ClusterDialer, old: &Plan, new: &Plan) {
     if old.table != new.table {
         proxy.set_table(new.table.clone());
     }
-    proxy.retain_backends(|name| new.groups.contains_key(name));
+    for name in old.groups.keys().filter(|name| !new.groups.contains_key(*name)) {
+        proxy.remove_backends(name);
+    }
 }

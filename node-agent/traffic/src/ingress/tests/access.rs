@@ -9,9 +9,10 @@ fn restricted(key: &str, year: u32, name: &str, spec: Value) -> Source {
 
 /// Returns the status and condition of each route, sorted.
 fn statuses(ingresses: &[Source]) -> Vec<String> {
-    let describe = |route: &skiff_ingress::Route| {
-        assert_eq!(route.is_forbidden, route.group.is_empty());
-        let status = if route.is_forbidden { 403 } else { 200 };
+    let describe = |route: &Arc<skiff_ingress::Route>| {
+        let is_closed = route.rule.guards.as_ref().is_some_and(|guards| guards.is_closed);
+        assert_eq!(is_closed, group(route).is_empty());
+        let status = if is_closed { 403 } else { 200 };
         format!("{status} {} {:?}", route.host, route.path).replace('"', "")
     };
     let mut all: Vec<_> = plan(ingresses, &[]).table.routes.iter().map(describe).collect();

@@ -88,10 +88,14 @@ fn plan(ingresses: &[Source], secrets: &[(&str, Loaded)]) -> Plan {
     translate(&ingresses.iter().collect::<Vec<_>>(), &services(), &secrets)
 }
 
+fn group(route: &skiff_ingress::Route) -> &str {
+    &route.rule.backends[0].upstream.group
+}
+
 fn routes(plan: &Plan) -> Vec<String> {
     let routes = plan.table.routes.iter();
     routes
-        .map(|route| format!("{} {} {:?} {}", route.owner, route.host, route.path, route.group))
+        .map(|route| format!("{} {} {:?} {}", route.owner, route.host, route.path, group(route)))
         .collect()
 }
 
@@ -159,7 +163,7 @@ fn a_broken_backend_is_reported_and_keeps_its_route_without_backends() {
         )],
         &[],
     );
-    let groups: Vec<&str> = plan.table.routes.iter().map(|route| &*route.group).collect();
+    let groups: Vec<&str> = plan.table.routes.iter().map(|route| group(route)).collect();
     assert_eq!(groups, ["", "", "", "", "", "a/web:80"]);
     let reasons: Vec<&str> = plan.problems.iter().map(|problem| problem.reason).collect();
     let unsupported = "UnsupportedBackend";

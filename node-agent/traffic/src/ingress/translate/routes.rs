@@ -9,13 +9,45 @@ use std::{
     mem::{Discriminant, discriminant},
 };
 
-use skiff_ingress::{Host, PathMatch, Route};
+use skiff_ingress::{BackendRef, Guards, Host, PathMatch, Rule, Upstream};
 
 use super::{Target, Translator, describe};
 use crate::{
     access::pattern_prefix,
     ingress::source::{Source, SourceRoute},
 };
+
+struct Route {
+    owner: String,
+    host: Host,
+    path: PathMatch,
+    service: String,
+    group: String,
+    is_forbidden: bool,
+}
+
+impl Route {
+    fn finish(self) -> skiff_ingress::Route {
+        let backend = BackendRef {
+            service: self.service,
+            upstream: Upstream::plain(self.group),
+            weight: 1,
+            filters: Vec::new(),
+        };
+        let rule = Rule {
+            guards: self.is_forbidden.then(|| Guards::closed().into()),
+            backends: vec![backend],
+            ..Rule::default()
+        };
+        skiff_ingress::Route {
+            owner: self.owner,
+            host: self.host,
+            path: self.path,
+            rule: rule.into(),
+            ..Default::default()
+        }
+    }
+}
 
 /// The routes so far.
 #[derive(Default)]
@@ -85,7 +117,11 @@ impl<'a> Translator<'a> {
         }
         self.close_patterns(&mut table, ingresses);
         self.close_hosts(&mut table, ingresses);
-        self.plan.table.routes = table.routes.into_iter().map(|(_, route)| route).collect();
+        self.plan.table.routes = table
+            .routes
+            .into_iter()
+            .map(|(_, route)| route.finish().into())
+            .collect();
     }
 
     fn is_late_guest(&self, route: &SourceRoute<'_>) -> bool {
@@ -116,7 +152,7 @@ impl<'a> Translator<'a> {
         if let Some(conflict) = conflict {
             let what = match &path {
                 PathMatch::Exact(path) | PathMatch::Prefix(path) => format!("path {path:?}"),
-                PathMatch::Default => "the default backend".to_owned(),
+                _ => "the default backend".to_owned(),
             };
             let message = format!("{what} of {} {conflict}", describe(&host));
             return self.warn(ingress, "RouteConflict", message);

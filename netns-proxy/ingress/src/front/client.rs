@@ -1,63 +1,41 @@
-//! A client connection, from the TLS handshake to its close by the client, a timeout, an eviction or a drain.
+//! The state of a client connection, and when it has to end.
 //!
 //! Requests only note times in [`Activity`]. One timer per connection checks them, and is rarely re-armed.
 
 use std::{
-    convert::Infallible,
-    error::Error,
-    net::SocketAddr,
-    pin::pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
-use http::{Request, Version};
+use http::{Request, Version, header::UPGRADE};
 use http_body::Body as _;
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo},
-    server::conn::auto::Builder,
-};
+use hyper::body::Incoming;
 use parking_lot::Mutex;
 use skiff_netns_proxy::budget::{Holder, OverBudget, Permit};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    sync::Notify,
-    time::{sleep, sleep_until, timeout},
-};
-use tokio_rustls::TlsAcceptor;
-use tokio_util::task::task_tracker::TaskTrackerToken;
-use tracing::debug;
+use tokio::time::{sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Timeouts, config::MAX_HEADER_BYTES, forward, headers::Peer, server::Worker, socket::ClientSocket,
-};
+use super::{Worker, server::Membership};
+use crate::{Timeouts, peer::Peer, routing::Session};
 
-/// On a drain, the time that a new connection has left to send its first request, which clients do not retry.
+/// On a stop, the time that a new connection has left to send its first request, which clients do not retry.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
-/// The time that an idle HTTP/2 client has to acknowledge GOAWAY.
-const GOAWAY_GRACE: Duration = Duration::from_secs(1);
-
-const STREAM_WINDOW: u32 = 512 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
-
-/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
-const MAX_STREAMS: u32 = 200;
-
-type BoxError = Box<dyn Error + Send + Sync>;
+/// How often a connection is looked at during a drain.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     pub worker: Arc<Worker>,
     pub peer: Peer,
     pub activity: Mutex<Activity>,
-    /// Counts the connection on its worker, also after an upgrade.
-    _tracked: TaskTrackerToken,
+    /// Set after a TLS handshake.
+    pub session: OnceLock<Session>,
+    membership: Membership,
     pub holder: Holder,
-    /// Its key in [`Admission`](crate::admission::Admission).
+    /// Its key in [`Admission`](super::Admission).
     id: u64,
-    evicted: Notify,
+    /// Cancelled by an eviction, or with the server.
+    cut: CancellationToken,
 }
 
 impl Drop for Client {
@@ -79,6 +57,10 @@ pub(crate) struct Activity {
     stalled_since: Vec<Instant>,
     /// Whether the client may still be sending an HTTP/1 request.
     pub may_be_sending: bool,
+    /// The body length of the last request, if another request line is certain to follow it.
+    pub body_length: Option<u64>,
+    /// Whether to close with a reset, so that a broken stream does not look complete.
+    pub must_reset: bool,
     /// Covers the connection and one request; `None` after an eviction.
     permit: Option<Permit>,
     /// One for each further HTTP/2 stream, which may need a backend connection of its own.
@@ -119,18 +101,36 @@ pub(crate) struct OpenRequest {
 }
 
 impl OpenRequest {
-    fn new(client: &Arc<Client>, request: &Request<Incoming>) -> Self {
+    pub(super) fn new(client: &Arc<Client>, request: &Request<Incoming>) -> Self {
         let mut activity = client.activity.lock();
         activity.open_requests += 1;
         activity.has_served = true;
         activity.header_since = None;
         activity.is_http2 = request.version() == Version::HTTP_2;
         activity.may_be_sending = !activity.is_http2 && !request.body().is_end_stream();
+        let is_framed = !activity.is_http2 && !request.headers().contains_key(UPGRADE);
+        activity.body_length = request.body().size_hint().exact().filter(|_| is_framed);
         Self {
             client: Arc::clone(client),
             is_http2: activity.is_http2,
             stalled_since: None,
         }
+    }
+
+    /// Stands for the whole of a connection that does not speak HTTP.
+    pub(super) fn stream(client: &Arc<Client>) -> Self {
+        let mut activity = client.activity.lock();
+        activity.open_requests += 1;
+        activity.may_be_sending = false;
+        Self {
+            client: Arc::clone(client),
+            is_http2: false,
+            stalled_since: None,
+        }
+    }
+
+    pub fn is_http2(&self) -> bool {
+        self.is_http2
     }
 
     pub fn client(&self) -> &Client {
@@ -189,43 +189,17 @@ impl Drop for OpenRequest {
     }
 }
 
-/// Returns the HTTP settings for client connections.
-pub(crate) fn http_builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
-    // Copying a small response into one buffer is cheaper than a vectored write.
-    builder
-        .http1()
-        .writev(false)
-        .header_read_timeout(None)
-        .max_buf_size(MAX_HEADER_BYTES);
-    builder
-        .http2()
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(MAX_HEADER_BYTES as u32);
-    builder
-}
-
-/// Serves an accepted connection on the current thread, which must be `worker`'s.
-pub(crate) async fn serve(
-    worker: Arc<Worker>,
-    stream: TcpStream,
-    remote: SocketAddr,
-    tls: Option<TlsAcceptor>,
-    tracked: TaskTrackerToken,
-    permit: Permit,
-) {
-    let serving = async {
-        let (trusted, now) = (&worker.proxy.config.trusted_proxies, Instant::now());
-        let peer = Peer::new(remote, stream.local_addr()?, tls.is_some(), trusted);
-        let client = Arc::new_cyclic(|client| Client {
+impl Client {
+    pub(super) fn new(worker: Arc<Worker>, peer: Peer, membership: Membership, permit: Permit) -> Arc<Self> {
+        let now = Instant::now();
+        Arc::new_cyclic(|client| Self {
             id: worker.proxy.admission.register(client.clone()),
-            holder: Holder::outside(remote.ip()),
-            evicted: Notify::new(),
+            holder: Holder::outside(peer.ip),
+            cut: membership.signals.cut.child_token(),
+            session: OnceLock::new(),
             peer,
             worker,
+            membership,
             activity: Mutex::new(Activity {
                 open_requests: 0,
                 has_served: false,
@@ -235,31 +209,14 @@ pub(crate) async fn serve(
                 blocked_since: None,
                 stalled_since: Vec::new(),
                 may_be_sending: false,
+                body_length: None,
+                must_reset: false,
                 permit: Some(permit),
                 stream_permits: Vec::new(),
             }),
-            _tracked: tracked,
-        });
-        let socket = ClientSocket::new(stream, Arc::clone(&client));
-        let speak = pin!(async {
-            match tls {
-                // Boxed so that plain connections do not carry the TLS state.
-                Some(acceptor) => Box::pin(client.serve_tls(&acceptor, socket)).await,
-                None => client.serve_http(socket).await,
-            }
-        });
-        tokio::select! {
-            biased;
-            () = client.evicted.notified() => Ok(()),
-            outcome = speak => outcome,
-        }
-    };
-    if let Err(error) = serving.await {
-        debug!(%remote, ?error, "client connection failed");
+        })
     }
-}
 
-impl Client {
     /// Returns for how long the connection has had no request; `None` if it cannot be evicted.
     pub fn idle_time(&self) -> Option<Duration> {
         let activity = self.activity.lock();
@@ -272,59 +229,55 @@ impl Client {
         if !activity.is_evictable() {
             return None;
         }
-        self.evicted.notify_one();
+        self.cut.cancel();
         activity.permit.take()
     }
 
-    async fn serve_tls(
-        self: &Arc<Self>,
-        acceptor: &TlsAcceptor,
-        socket: ClientSocket,
-    ) -> Result<(), BoxError> {
-        let stream = timeout(self.worker.timeouts().tls_handshake, acceptor.accept(socket)).await??;
+    /// Starts the wait for the first request, after a TLS handshake.
+    pub(super) fn begin_session(&self, session: Session) {
+        self.session.get_or_init(|| session);
         self.activity.lock().header_since = Some(Instant::now());
-        self.serve_http(stream).await
     }
 
-    async fn serve_http<T>(self: &Arc<Self>, stream: T) -> Result<(), BoxError>
-    where
-        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let client = Arc::clone(self);
-        let service = service_fn(move |request| {
-            let open = OpenRequest::new(&client, &request);
-            async move { Ok::<_, Infallible>(forward::handle(open, request).await) }
-        });
-        let builder = &self.worker.http;
-        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    /// Returns when the connection must be closed at once.
+    pub async fn closed(&self) {
+        self.cut.cancelled().await;
+    }
+
+    /// Returns when HTTP has to end on the connection, and whether open requests may finish.
+    pub(super) async fn ending(self: Arc<Self>) -> bool {
         tokio::select! {
             biased;
-            outcome = &mut connection => return outcome,
-            () = self.drain_requested() => {}
-            () = self.timed_out() => if !self.activity.lock().is_http2 {
-                return Ok(());
-            },
-        }
-        connection.as_mut().graceful_shutdown();
-        let expired = async {
-            sleep(GOAWAY_GRACE).await;
-            self.timed_out().await;
-        };
-        tokio::select! {
-            biased;
-            outcome = connection => outcome,
-            () = expired => Ok(()),
+            () = self.closed() => false,
+            () = self.stopped() => true,
+            () = self.drained() => true,
+            () = self.timed_out() => self.activity.lock().is_http2,
         }
     }
 
-    async fn drain_requested(&self) {
-        self.worker.draining.cancelled().await;
+    async fn stopped(&self) {
+        self.membership.signals.stopping.cancelled().await;
         if !self.activity.lock().has_served {
             sleep(FIRST_REQUEST_GRACE).await;
         }
     }
 
-    async fn timed_out(&self) {
+    /// HTTP/1 has no GOAWAY, and closing would race with the client's next request. So a connection that is in use stays open until
+    /// a response has carried `Connection: close`.
+    async fn drained(&self) {
+        self.worker.proxy.servers.draining.cancelled().await;
+        let (limit, started) = (self.worker.timeouts().drain_idle, Instant::now());
+        let may_end = || {
+            let activity = self.activity.lock();
+            let is_idle = activity.open_requests == 0 && activity.header_since.is_none();
+            activity.is_http2 || is_idle && activity.idle_since.max(started).elapsed() >= limit
+        };
+        while !may_end() {
+            sleep(DRAIN_INTERVAL.min(limit)).await;
+        }
+    }
+
+    pub(super) async fn timed_out(&self) {
         let timeouts = self.worker.timeouts();
         loop {
             let now = Instant::now();

@@ -12,7 +12,7 @@ use skiff_netns_proxy::{
     budget::{Budget, Holder, OverBudget, Permit, Pool},
 };
 
-use crate::client::Client;
+use super::Client;
 
 /// Descriptors of a client connection: its own, and that of one request's backend connection.
 pub(crate) const PER_CONNECTION: usize = 2;

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    io,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -15,17 +14,18 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use skiff_netns_proxy::{
-    budget::{self, Budget, Holder, Permit},
-    remote::Connection,
-};
+use skiff_netns_proxy::budget::{self, Budget, Holder, Permit};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Notify,
 };
 use tokio_util::either::Either;
 
-use crate::{Connector, body::RequestBody, config::MAX_HEADER_BYTES, group::Group};
+use super::{Group, RequestBody};
+use crate::config::MAX_HEADER_BYTES;
+
+/// Header fields of an HTTP/1 response. Applications set hundreds of cookies or links.
+const MAX_RESPONSE_FIELDS: usize = 1000;
 
 /// Idle HTTP/1.1 connections kept per backend.
 const MAX_IDLE: usize = 512;
@@ -91,17 +91,20 @@ impl Connections {
     }
 }
 
-/// A group's address in memory, which its [`Connections`] keep unique, and a backend.
-type Key = (usize, SocketAddr);
-
-fn key(group: &Arc<Group>, backend: SocketAddr) -> Key {
-    (Arc::as_ptr(group).addr(), backend)
+/// Tells which connections are interchangeable.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Key {
+    /// The group's address in memory, which its [`Connections`] keep unique.
+    pub group: usize,
+    pub backend: SocketAddr,
+    /// The id of the TLS settings, so that no route uses a connection that another route's settings verified.
+    pub tls: Option<u64>,
 }
 
 /// Only one thread uses a pool, so its lock is never contended.
 pub(crate) struct Pool {
     budget: &'static Budget,
-    backends: Mutex<HashMap<Key, Connections>>,
+    backends: Mutex<HashMap<Key, Connections, foldhash::fast::RandomState>>,
     filled: Notify,
 }
 
@@ -115,9 +118,9 @@ impl Pool {
     }
 
     /// Takes an open connection, the most recently used for HTTP/1.1.
-    pub fn take(&self, group: &Arc<Group>, backend: SocketAddr, http2: bool, now: Instant) -> Option<Sender> {
+    pub(super) fn take(&self, key: Key, http2: bool, now: Instant) -> Option<Sender> {
         let mut backends = self.backends.lock();
-        let connections = backends.get_mut(&key(group, backend))?;
+        let connections = backends.get_mut(&key)?;
         if http2 {
             return connections.take_stream(now);
         }
@@ -127,11 +130,11 @@ impl Pool {
     }
 
     /// Keeps an HTTP/1.1 connection if its exchange is complete and the backend left it open.
-    pub fn release(&self, group: &Arc<Group>, backend: SocketAddr, sender: Sender) {
+    pub(super) fn release(&self, group: &Arc<Group>, key: Key, sender: Sender) {
         if let Sender::Http1(sender) = sender
             && sender.is_ready()
         {
-            self.with_entry(group, backend, |connections| {
+            self.with_entry(group, key, |connections| {
                 if connections.idle.len() < MAX_IDLE && connections.reserve(self.budget) {
                     connections.idle.push((sender, Instant::now()));
                 }
@@ -139,28 +142,24 @@ impl Pool {
         }
     }
 
-    /// Opens a connection, which a task on this thread then drives.
-    pub async fn connect(
+    /// Starts HTTP on a new connection, which a task on this thread then drives.
+    pub(super) async fn adopt<T>(
         &self,
-        connector: &dyn Connector,
         group: &Arc<Group>,
-        backend: SocketAddr,
+        key: Key,
+        stream: T,
         http2: bool,
-    ) -> io::Result<Sender> {
-        let sender = match connector.connect(backend).await? {
-            Connection::Socket(socket) => {
-                crate::socket::configure(&socket)?;
-                handshake(socket, http2).await
-            }
-            Connection::Stream(stream) => handshake(stream, http2).await,
-        };
-        let sender = sender.map_err(io::Error::other)?;
+    ) -> hyper::Result<Sender>
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let sender = handshake(stream, http2).await?;
         let Sender::Http2(new) = &sender else {
             return Ok(sender);
         };
         // Concurrent first requests each connect. All but one of their connections are closed here.
         let now = Instant::now();
-        let existing = self.with_entry(group, backend, |connections| {
+        let existing = self.with_entry(group, key, |connections| {
             let existing = connections.take_stream(now);
             if existing.is_none() && connections.reserve(self.budget) {
                 connections.multiplexed.push((Arc::clone(new), now));
@@ -171,18 +170,13 @@ impl Pool {
     }
 
     /// Forgets the connections to a backend after one turned out to be stale. Open streams continue.
-    pub fn evict(&self, group: &Arc<Group>, backend: SocketAddr) {
-        self.backends.lock().remove(&key(group, backend));
+    pub(super) fn evict(&self, key: Key) {
+        self.backends.lock().remove(&key);
     }
 
-    fn with_entry<T>(
-        &self,
-        group: &Arc<Group>,
-        backend: SocketAddr,
-        work: impl FnOnce(&mut Connections) -> T,
-    ) -> T {
+    fn with_entry<T>(&self, group: &Arc<Group>, key: Key, work: impl FnOnce(&mut Connections) -> T) -> T {
         let mut backends = self.backends.lock();
-        work(backends.entry(key(group, backend)).or_insert_with(|| {
+        work(backends.entry(key).or_insert_with(|| {
             self.filled.notify_one();
             Connections {
                 group: Arc::clone(group),
@@ -201,7 +195,7 @@ impl Pool {
             }
             tokio::time::sleep(SWEEP_INTERVAL.min(max_idle)).await;
             let now = Instant::now();
-            self.backends.lock().retain(|(_, backend), connections| {
+            self.backends.lock().retain(|key, connections| {
                 let Connections {
                     group,
                     idle,
@@ -213,7 +207,7 @@ impl Pool {
                     sender.is_ready() && (Arc::strong_count(sender) > 1 || now - *used < max_idle)
                 });
                 permits.truncate(idle.len() + multiplexed.len());
-                group.is_ready(*backend) && !(idle.is_empty() && multiplexed.is_empty())
+                group.is_ready(key.backend) && !(idle.is_empty() && multiplexed.is_empty())
             });
         }
     }
@@ -237,6 +231,7 @@ where
     } else {
         let (sender, connection) = http1::Builder::new()
             .writev(false)
+            .max_headers(MAX_RESPONSE_FIELDS)
             .max_buf_size(MAX_HEADER_BYTES)
             .handshake(stream)
             .await?;

@@ -1,25 +1,23 @@
-//! Certificates, and their selection by SNI.
+//! Certificates with their keys, and trust anchors.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+};
 
-use arc_swap::ArcSwap;
 use rustls::{
-    InconsistentKeys, ServerConfig,
+    InconsistentKeys, RootCertStore,
     crypto::ring,
     pki_types::{
         CertificateDer, PrivateKeyDer,
         pem::{self, PemObject as _},
     },
-    server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use tokio_rustls::TlsAcceptor;
-
-use crate::router::Router;
 
 /// A certificate chain with its private key.
 #[derive(Clone)]
-pub struct Certificate(Arc<CertifiedKey>);
+pub struct Certificate(pub(super) Arc<CertifiedKey>);
 
 /// Why a chain and key cannot be served. Messages never quote the input, which is secret.
 #[derive(Debug, thiserror::Error)]
@@ -47,9 +45,7 @@ impl Certificate {
     /// # Errors
     /// If either is unusable, or they do not belong together. Expiry and issuer are left to clients.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
-        let chain: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(chain).collect();
-        let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or(CertificateError::NoCertificate)?;
+        let chain = parse_chain(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let key = ring::sign::any_supported_type(&key).map_err(|_| CertificateError::UnsupportedKey)?;
         let certified = CertifiedKey::new(chain, key);
@@ -87,7 +83,7 @@ impl Certificate {
 /// Compares chains; the key follows from the leaf.
 impl PartialEq for Certificate {
     fn eq(&self, other: &Self) -> bool {
-        self.0.cert == other.0.cert
+        Arc::ptr_eq(&self.0, &other.0) || self.0.cert == other.0.cert
     }
 }
 
@@ -99,34 +95,66 @@ impl std::fmt::Debug for Certificate {
     }
 }
 
-struct SniResolver {
-    router: Arc<ArcSwap<Router>>,
-    fallback: Certificate,
+fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let chain: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(pem).collect();
+    chain
+        .ok()
+        .filter(|chain| !chain.is_empty())
+        .ok_or(CertificateError::NoCertificate)
 }
 
-impl std::fmt::Debug for SniResolver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SniResolver").finish_non_exhaustive()
+/// Trusted certificate authorities. The default trusts none.
+#[derive(Clone, Debug)]
+pub struct Roots {
+    pub(super) store: Arc<RootCertStore>,
+    /// The certificates that were given. A peer may present one of them as its own.
+    pub(super) given: Arc<[CertificateDer<'static>]>,
+}
+
+impl Default for Roots {
+    fn default() -> Self {
+        Self {
+            store: Arc::new(RootCertStore::empty()),
+            given: Arc::default(),
+        }
     }
 }
 
-impl ResolvesServerCert for SniResolver {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let router = self.router.load();
-        let certificate = router.certificate(hello.server_name().unwrap_or_default());
-        Some(Arc::clone(&certificate.unwrap_or(&self.fallback).0))
+impl Roots {
+    /// Parses a PEM bundle.
+    ///
+    /// # Errors
+    /// If it is empty, or a certificate is malformed.
+    pub fn from_pem(bundle: &[u8]) -> Result<Self, CertificateError> {
+        let (given, mut store) = (parse_chain(bundle)?, RootCertStore::empty());
+        for certificate in &given {
+            store
+                .add(certificate.clone())
+                .map_err(CertificateError::Malformed)?;
+        }
+        Ok(Self {
+            store: Arc::new(store),
+            given: given.into(),
+        })
+    }
+
+    /// Returns the authorities of the host. The first call reads them from disk.
+    pub fn system() -> Self {
+        static STORE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+            let mut store = RootCertStore::empty();
+            store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            Arc::new(store)
+        });
+        Self {
+            store: Arc::clone(&STORE),
+            given: Arc::default(),
+        }
     }
 }
 
-/// Returns an acceptor that looks up each handshake's certificate in the current `router`.
-pub(crate) fn acceptor(router: Arc<ArcSwap<Router>>) -> io::Result<TlsAcceptor> {
-    let fallback = Certificate::self_signed()?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SniResolver { router, fallback }));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-    config.ticketer = ring::Ticketer::new().map_err(io::Error::other)?;
-    Ok(Arc::new(config).into())
+impl PartialEq for Roots {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.store, &other.store)
+            || self.given == other.given && self.store.roots == other.store.roots
+    }
 }

@@ -2,35 +2,23 @@
 
 use std::{
     io::{self, IoSlice},
-    os::fd::AsFd,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
-use socket2::{SockRef, TcpKeepalive};
+use skiff_netns_proxy::relay::abort;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
     time::Sleep,
 };
 
-use crate::client::Client;
+use super::Client;
 
 /// How long a closing socket discards the rest of a request.
 const LINGER: Duration = Duration::from_secs(2);
-
-/// Disables Nagle's algorithm, and enables the keepalive probes that end quiet streams whose peer has vanished.
-/// Accepted sockets inherit both from their listener.
-pub(crate) fn configure(socket: &impl AsFd) -> io::Result<()> {
-    let socket = SockRef::from(socket);
-    let probes = TcpKeepalive::new()
-        .with_time(Duration::from_secs(60))
-        .with_interval(Duration::from_secs(15));
-    socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_nodelay(true)
-}
 
 pub(crate) struct ClientSocket {
     stream: TcpStream,
@@ -55,6 +43,14 @@ impl ClientSocket {
             self.client.activity.lock().blocked_since = self.is_blocked.then(Instant::now);
         }
         outcome
+    }
+}
+
+impl Drop for ClientSocket {
+    fn drop(&mut self) {
+        if self.client.activity.lock().must_reset {
+            abort(&self.stream);
+        }
     }
 }
 

@@ -1,0 +1,191 @@
+//! Request bodies, passed on frame by frame.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use crate::{headers, refusal::Refusal};
+
+/// How far a mirror may fall behind before it is cut off. It never slows the request.
+const MAX_COPY_BYTES: usize = 1 << 20;
+/// A small frame keeps its whole read buffer alive.
+const MIN_FRAME_BYTES: usize = 8 * 1024;
+
+type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
+
+/// Data for a mirror; `None` is the end of the body.
+type Chunk = Option<(Bytes, OwnedSemaphorePermit)>;
+
+/// The state of an upload, for the timeouts.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    pub at: Instant,
+    pub stage: Stage,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Stage {
+    AwaitsClient,
+    AwaitsBackend,
+    Complete,
+    Failed(Refusal),
+}
+
+#[derive(Default)]
+pub(crate) enum RequestBody {
+    #[default]
+    Empty,
+    Upload(Box<Upload>),
+    Copy(mpsc::UnboundedReceiver<Chunk>),
+}
+
+pub(crate) struct Upload {
+    body: Incoming,
+    progress: Arc<Mutex<Progress>>,
+    /// The bytes that may still come.
+    allowance: u64,
+    keeps_trailers: bool,
+    copies: Vec<(mpsc::UnboundedSender<Chunk>, Arc<Semaphore>)>,
+}
+
+impl RequestBody {
+    pub fn new(body: Incoming, now: Instant) -> Self {
+        if body.is_end_stream() {
+            return Self::Empty;
+        }
+        let progress = Arc::new(Mutex::new(Progress {
+            at: now,
+            stage: Stage::AwaitsBackend,
+        }));
+        Self::Upload(Box::new(Upload {
+            body,
+            progress,
+            allowance: u64::MAX,
+            keeps_trailers: true,
+            copies: Vec::new(),
+        }))
+    }
+
+    /// Fails now if the body is declared to be larger, or else when it turns out to be.
+    pub fn limit(&mut self, bytes: u64) -> Result<(), Refusal> {
+        if let Self::Upload(upload) = self {
+            upload.allowance = bytes;
+        }
+        (self.size_hint().lower() <= bytes)
+            .then_some(())
+            .ok_or(Refusal::BodyTooLarge)
+    }
+
+    /// Empties the trailers, which some servers merge into the headers.
+    pub fn drop_trailers(&mut self) {
+        if let Self::Upload(upload) = self {
+            upload.keeps_trailers = false;
+        }
+    }
+
+    /// Returns a body that gets this one's data as it is read.
+    pub fn copy(&mut self) -> Self {
+        let Self::Upload(upload) = self else {
+            return Self::Empty;
+        };
+        let (sender, receiver) = mpsc::unbounded_channel();
+        upload
+            .copies
+            .push((sender, Arc::new(Semaphore::new(MAX_COPY_BYTES))));
+        Self::Copy(receiver)
+    }
+
+    pub(super) fn progress(&self) -> Option<Arc<Mutex<Progress>>> {
+        match self {
+            Self::Upload(upload) => Some(Arc::clone(&upload.progress)),
+            _ => None,
+        }
+    }
+}
+
+impl Upload {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let polled =
+            polled.map(|frame| frame.map(|frame| self.pass(frame.map_err(|_| Refusal::InvalidBody)?)));
+        let mut progress = self.progress.lock();
+        if polled.is_ready() || !matches!(progress.stage, Stage::AwaitsClient) {
+            progress.at = Instant::now();
+        }
+        progress.stage = match &polled {
+            Poll::Pending => Stage::AwaitsClient,
+            Poll::Ready(Some(Err(refusal))) => Stage::Failed(*refusal),
+            Poll::Ready(Some(Ok(frame))) if frame.is_data() && !self.body.is_end_stream() => {
+                Stage::AwaitsBackend
+            }
+            Poll::Ready(_) => {
+                self.copies.drain(..).for_each(|(copy, _)| _ = copy.send(None));
+                Stage::Complete
+            }
+        };
+        polled
+    }
+
+    fn pass(&mut self, mut frame: Frame<Bytes>) -> Result<Frame<Bytes>, Refusal> {
+        if let Some(data) = frame.data_ref() {
+            self.allowance = self
+                .allowance
+                .checked_sub(data.len() as u64)
+                .ok_or(Refusal::BodyTooLarge)?;
+            self.copies.retain(|(copy, room)| {
+                let taken = Arc::clone(room).try_acquire_many_owned(data.len().max(MIN_FRAME_BYTES) as u32);
+                taken.is_ok_and(|taken| copy.send(Some((data.clone(), taken))).is_ok())
+            });
+        }
+        if let Some(trailers) = frame.trailers_mut() {
+            let forged = trailers
+                .keys()
+                .filter(|name| !self.keeps_trailers || headers::is_forwarding(name));
+            for name in forged.cloned().collect::<Vec<_>>() {
+                trailers.remove(name);
+            }
+        }
+        Ok(frame)
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Refusal;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        match &mut *self {
+            Self::Empty => Poll::Ready(None),
+            Self::Upload(upload) => upload.poll(cx),
+            Self::Copy(chunks) => Poll::Ready(match ready!(chunks.poll_recv(cx)) {
+                Some(chunk) => chunk.map(|(data, _)| Ok(Frame::data(data))),
+                None => Some(Err(Refusal::InvalidBody)),
+            }),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::Upload(upload) => upload.body.is_end_stream(),
+            Self::Copy(_) => false,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Upload(upload) => upload.body.size_hint(),
+            Self::Copy(_) => SizeHint::default(),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The live state of a backend group, shared by its routes and by all threads.
+
+use std::{
+    collections::{HashMap, HashSet},
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use skiff_netns_proxy::SharedBalancer;
+
+use crate::{BackendGroup, BackendProtocol};
+
+#[derive(Default)]
+pub(crate) struct Group {
+    pub balancer: SharedBalancer,
+    /// Whether its addresses come from a tenant's URL.
+    pub is_outside: bool,
+    is_h2c: AtomicBool,
+    ready: Mutex<Ready>,
+}
+
+#[derive(Default)]
+struct Ready {
+    addresses: HashSet<SocketAddr>,
+    /// Built when the first affinity cookie arrives.
+    by_token: Option<HashMap<Vec<u8>, SocketAddr>>,
+}
+
+impl Group {
+    pub fn outside() -> Self {
+        Self {
+            is_outside: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn set(&self, group: &BackendGroup) {
+        let ready = group.backends.iter().filter(|backend| !backend.terminating);
+        *self.ready.lock() = Ready {
+            addresses: ready.map(|backend| backend.address).collect(),
+            by_token: None,
+        };
+        self.is_h2c.store(group.protocol == BackendProtocol::H2c, Relaxed);
+        self.balancer.set(&group.backends);
+    }
+
+    pub fn is_h2c(&self) -> bool {
+        self.is_h2c.load(Relaxed)
+    }
+
+    /// Whether `backend` is a member and not terminating.
+    pub fn is_ready(&self, backend: SocketAddr) -> bool {
+        self.ready.lock().addresses.contains(&backend)
+    }
+
+    /// Whether no backend is ready.
+    pub fn is_empty(&self) -> bool {
+        self.ready.lock().addresses.is_empty()
+    }
+
+    /// Returns the value of the affinity cookie for an endpoint. Every node and release must compute the same.
+    pub fn token(endpoint: SocketAddr) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(endpoint.to_string())[..12])
+    }
+
+    /// Returns the ready endpoint that has this token.
+    pub fn endpoint_of(&self, token: &[u8]) -> Option<SocketAddr> {
+        let Ready { addresses, by_token } = &mut *self.ready.lock();
+        let index = || {
+            addresses
+                .iter()
+                .map(|address| (Self::token(*address).into_bytes(), *address))
+                .collect()
+        };
+        by_token.get_or_insert_with(index).get(token).copied()
+    }
+}

@@ -1,0 +1,16 @@
+//! The side of the backends: groups, pooled connections, and the sending of one request.
+
+mod body;
+mod call;
+mod group;
+mod outside;
+mod pool;
+
+pub use self::outside::is_permitted_outside;
+pub(crate) use self::{
+    body::RequestBody,
+    call::{Call, Held, Patience, copy_head},
+    group::Group,
+    outside::Outside,
+    pool::Pool,
+};

@@ -1,0 +1,152 @@
+//! The start of a client connection: finds its protocol by its port and its SNI.
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use rustls::server::{Accepted, Acceptor};
+use skiff_netns_proxy::{budget::Permit, relay::abort};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{Instant, timeout_at},
+};
+use tokio_rustls::server::StartHandshake;
+use tracing::debug;
+
+use super::{Client, OpenRequest, Worker, http, server::Membership, socket::ClientSocket};
+use crate::{
+    config::MAX_HEADER_BYTES,
+    peer::Peer,
+    request::stream,
+    routing::{Handshake, Transport},
+};
+
+/// A ClientHello with a post-quantum key share fits.
+const HELLO_READ_BYTES: usize = 4096;
+
+/// Serves an accepted connection on the current thread, which must be `worker`'s.
+pub(super) async fn serve(
+    worker: Arc<Worker>,
+    stream: TcpStream,
+    remote: SocketAddr,
+    membership: Membership,
+    permit: Permit,
+) {
+    let serving = async {
+        let local = stream.local_addr()?;
+        let local = SocketAddr::new(local.ip().to_canonical(), local.port());
+        let Some(transport) = worker.proxy.ports.transport(local) else {
+            abort(&stream);
+            return Ok(());
+        };
+        let peer = Peer::new(
+            remote.ip().to_canonical(),
+            local,
+            transport == Transport::Tls,
+            &worker.proxy.config.trusted_proxies,
+        );
+        let client = Client::new(worker, peer, membership, permit);
+        let socket = ClientSocket::new(stream, Arc::clone(&client));
+        // Boxed so that plain connections do not carry the state of the others.
+        match transport {
+            Transport::Http => http::serve(&client, socket).await,
+            Transport::Tls => Box::pin(serve_tls(&client, socket)).await,
+            Transport::Tcp => match client.worker.proxy.ports.handshake(local, "")? {
+                Handshake::Forward(target) => {
+                    Box::pin(stream::forward(
+                        OpenRequest::stream(&client),
+                        target,
+                        socket,
+                        Vec::new(),
+                    ))
+                    .await
+                }
+                // The port has just changed its protocol.
+                _ => Ok(()),
+            },
+        }
+    };
+    if let Err(error) = serving.await {
+        debug!(%remote, ?error, "client connection failed");
+    }
+}
+
+async fn serve_tls(client: &Arc<Client>, mut socket: ClientSocket) -> io::Result<()> {
+    let deadline = Instant::now() + client.worker.timeouts().tls_handshake;
+    let (hello, received) = limited(client, deadline, read_hello(&mut socket)).await?;
+    let handshake = client.worker.proxy.ports.handshake(
+        client.peer.local,
+        hello.client_hello().server_name().unwrap_or_default(),
+    )?;
+    let accept = |socket, config| {
+        limited(
+            client,
+            deadline,
+            StartHandshake::from_parts(hello, socket).into_stream(config),
+        )
+    };
+    match handshake {
+        Handshake::Https(config, session) => {
+            drop(received);
+            let secured = accept(socket, config).await?;
+            client.begin_session(session);
+            http::serve(client, secured).await
+        }
+        Handshake::Terminate(config, target) => {
+            let secured = accept(socket, config).await?;
+            Box::pin(stream::forward(
+                OpenRequest::stream(client),
+                target,
+                secured,
+                Vec::new(),
+            ))
+            .await
+        }
+        Handshake::Forward(target) => {
+            Box::pin(stream::forward(
+                OpenRequest::stream(client),
+                target,
+                socket,
+                received,
+            ))
+            .await
+        }
+    }
+}
+
+/// Runs a step of the handshake until `deadline` or an eviction. Boxed, so that its buffers do not last for the connection.
+fn limited<T>(
+    client: &Client,
+    deadline: Instant,
+    step: impl Future<Output = io::Result<T>>,
+) -> impl Future<Output = io::Result<T>> {
+    Box::pin(async move {
+        tokio::select! {
+            outcome = timeout_at(deadline, step) => outcome?,
+            () = client.closed() => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    })
+}
+
+/// Returns the ClientHello, and every byte that was read for it.
+async fn read_hello(socket: &mut ClientSocket) -> io::Result<(Accepted, Vec<u8>)> {
+    let (mut acceptor, mut received, mut buffer) = (Acceptor::default(), Vec::new(), [0; HELLO_READ_BYTES]);
+    while received.len() < MAX_HEADER_BYTES {
+        let mut new = match socket.read(&mut buffer).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => &buffer[..count],
+        };
+        received.extend(new);
+        while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
+        match acceptor.accept() {
+            Ok(Some(hello)) => return Ok((hello, received)),
+            Ok(None) => {}
+            Err((error, mut alert)) => {
+                let mut bytes = Vec::new();
+                alert.write_all(&mut bytes)?;
+                socket.write_all(&bytes).await?;
+                return Err(io::Error::other(error));
+            }
+        }
+    }
+    Err(io::ErrorKind::InvalidData.into())
+}

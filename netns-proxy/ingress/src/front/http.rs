@@ -1,0 +1,78 @@
+//! HTTP on a client connection, up to its close by the client, a timeout or a drain.
+
+use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto::Builder,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::sleep,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Client, OpenRequest, request_line::Escaping};
+use crate::{config::MAX_HEADER_BYTES, request};
+
+/// The time that an idle HTTP/2 client has to acknowledge GOAWAY.
+const GOAWAY_GRACE: Duration = Duration::from_secs(1);
+
+const STREAM_WINDOW: u32 = 512 * 1024;
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+
+/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
+const MAX_STREAMS: u32 = 200;
+
+/// Returns the HTTP settings for client connections.
+pub(super) fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    // Copying a small response into one buffer is cheaper than a vectored write.
+    builder
+        .http1()
+        .writev(false)
+        .header_read_timeout(None)
+        .max_buf_size(MAX_HEADER_BYTES);
+    builder
+        .http2()
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(MAX_HEADER_BYTES as u32);
+    builder
+}
+
+pub(super) async fn serve<T>(client: &Arc<Client>, stream: T) -> io::Result<()>
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let service = service_fn(|request| {
+        let open = OpenRequest::new(client, &request);
+        // Boxed because hyper moves the future.
+        Box::pin(async move { Ok::<_, Infallible>(request::handle(open, request).await) })
+    });
+    let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
+    let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));
+    // A task of its own, so that its timer and signals are not polled for every request.
+    let ending = AbortOnDropHandle::new(tokio::spawn(Arc::clone(client).ending()));
+    tokio::select! {
+        biased;
+        outcome = &mut connection => return outcome.map_err(io::Error::other),
+        is_graceful = ending => if !is_graceful? {
+            return Ok(());
+        },
+    }
+    connection.as_mut().graceful_shutdown();
+    let expired = async {
+        sleep(GOAWAY_GRACE).await;
+        client.timed_out().await;
+    };
+    tokio::select! {
+        biased;
+        outcome = connection => outcome.map_err(io::Error::other),
+        () = expired => Ok(()),
+        () = client.closed() => Ok(()),
+    }
+}

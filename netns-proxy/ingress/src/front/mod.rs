@@ -1,0 +1,18 @@
+//! The side of the clients: listeners, threads, and the life of a connection.
+
+mod admission;
+mod client;
+mod connection;
+mod http;
+mod request_line;
+mod server;
+mod socket;
+mod threads;
+
+pub use self::server::Server;
+pub(crate) use self::{
+    admission::Admission,
+    client::{Client, OpenRequest},
+    server::Servers,
+    threads::Worker,
+};

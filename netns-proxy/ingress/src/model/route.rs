@@ -1,0 +1,183 @@
+//! Which requests a route matches, and what it does with them.
+
+use std::{sync::Arc, time::Duration};
+
+use http::{HeaderName, Method, StatusCode};
+
+use super::{Affinity, BackendRef, Filter, Guards, Override, Pattern};
+use crate::tls::Certificate;
+
+/// The host names that a route or certificate applies to. Names are compared case-insensitively.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Host {
+    /// Every name.
+    #[default]
+    Any,
+    /// One name.
+    Exact(String),
+    /// Names below this domain: `*.example.com` is `Wildcard("example.com")`. It covers one label in the Ingress table, and any
+    /// number at a [`Site`](crate::Site).
+    Wildcard(String),
+}
+
+impl Host {
+    /// Parses `""`, `"example.com"` or `"*.example.com"`.
+    pub fn parse(text: &str) -> Self {
+        match text.strip_prefix("*.") {
+            Some(domain) => Self::Wildcard(domain.to_owned()),
+            None if text.is_empty() => Self::Any,
+            None => Self::Exact(text.to_owned()),
+        }
+    }
+}
+
+/// The inverse of [`Host::parse`].
+impl std::fmt::Display for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Any => Ok(()),
+            Self::Exact(name) => f.write_str(name),
+            Self::Wildcard(domain) => write!(f, "*.{domain}"),
+        }
+    }
+}
+
+/// The paths that a route applies to. `Exact` wins, then the longest prefix or pattern.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum PathMatch {
+    /// This path only.
+    Exact(String),
+    /// Paths that start with these elements: `/a` and `/a/` both match `/a`, `/a/` and `/a/b`, but not `/ab`.
+    Prefix(String),
+    /// Paths that match a regular expression.
+    Pattern(Pattern),
+    /// Requests that no other route matches, and the connections of a listener that does not speak HTTP.
+    #[default]
+    Default,
+    /// In the Ingress table: the host's TLS connections, which the backend terminates.
+    Passthrough,
+}
+
+/// A condition on a value.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ValueMatch {
+    /// These bytes.
+    Exact(String),
+    /// A regular expression.
+    Pattern(Pattern),
+}
+
+impl ValueMatch {
+    pub(crate) fn matches(&self, value: &[u8]) -> bool {
+        match self {
+            Self::Exact(wanted) => wanted.as_bytes() == value,
+            Self::Pattern(pattern) => pattern.regex().is_match(value),
+        }
+    }
+}
+
+/// Conditions besides host and path, which must all hold. Among routes with one path, the longest `pattern` wins, then a method, the
+/// most headers, the most query parameters, and the earlier route.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Conditions {
+    /// A second condition on the path.
+    pub pattern: Option<Pattern>,
+    /// The method.
+    pub method: Option<Method>,
+    /// Headers. Repeated ones are joined with commas.
+    pub headers: Vec<(HeaderName, ValueMatch)>,
+    /// Query parameters, decoded. Of repeated ones, the first counts.
+    pub query: Vec<(String, ValueMatch)>,
+}
+
+/// A match, and the rule for the requests that it selects.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Route {
+    /// The kind of the object that defines the route, such as `HTTPRoute`, for reports. `None` is an Ingress.
+    pub kind: Option<&'static str>,
+    /// `namespace/name` of that object.
+    pub owner: String,
+    /// Host condition.
+    pub host: Host,
+    /// Path condition.
+    pub path: PathMatch,
+    /// Other conditions.
+    pub conditions: Conditions,
+    /// What happens to the requests.
+    pub rule: Arc<Rule>,
+}
+
+impl Route {
+    /// Whether it is a default backend, or its prefix or pattern matches `/`.
+    pub(crate) fn is_catch_all(&self) -> bool {
+        let matches_root = |pattern: &Pattern| pattern.regex().is_match(b"/");
+        self.conditions.pattern.as_ref().is_none_or(matches_root)
+            && match &self.path {
+                PathMatch::Prefix(prefix) => prefix.len() <= 1,
+                PathMatch::Pattern(pattern) => matches_root(pattern),
+                PathMatch::Default => true,
+                PathMatch::Exact(_) | PathMatch::Passthrough => false,
+            }
+    }
+}
+
+/// What happens to a request. For a connection without HTTP, only the guards and the backends count.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Rule {
+    /// Access rules.
+    pub guards: Option<Arc<Guards>>,
+    /// In order. Those that answer a request do so after the address rules and rate limits, and before authentication.
+    pub filters: Vec<Filter>,
+    /// Requests get 500 if their weights total zero, and connections are closed.
+    pub backends: Vec<BackendRef>,
+    /// Whether the first backend takes the share of one that has no ready endpoint.
+    pub falls_back: bool,
+    /// The first one that matches chooses the backend.
+    pub overrides: Vec<Override>,
+    /// Cookie affinity.
+    pub affinity: Option<Affinity>,
+    /// Timeouts and sizes.
+    pub limits: Limits,
+    /// Retries of requests without a body, by the status of the response.
+    pub retry: Option<Retry>,
+}
+
+/// The timeouts and sizes of a rule. A zero duration means no timeout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// The largest request body, in bytes.
+    pub body_size: Option<u64>,
+    /// For one attempt to connect.
+    pub connect: Option<Duration>,
+    /// For a backend that sends nothing: before the headers or in the body. Replaces the proxy's response timeout.
+    pub read: Option<Duration>,
+    /// For a backend that does not take the request body.
+    pub send: Option<Duration>,
+    /// For a request with all its attempts, up to the end of the response. Replaces the proxy's response timeout.
+    pub request: Option<Duration>,
+    /// The same for one attempt.
+    pub attempt: Option<Duration>,
+}
+
+/// When to send a request again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Retry {
+    /// The statuses to retry.
+    pub codes: Vec<StatusCode>,
+    /// Attempts after the first. At most ten are made.
+    pub attempts: u32,
+    /// The pause before each.
+    pub backoff: Duration,
+}
+
+/// The routes and certificates of all Ingresses. Of two entries with the same conditions, the earlier one wins.
+///
+/// A request is matched against the paths of one host only: its exact name if any route has it, else its wildcard, else
+/// [`Host::Any`]. If none of them matches, it goes to the default backend of that host, else to that of [`Host::Any`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RouteTable {
+    /// Routes.
+    pub routes: Vec<Arc<Route>>,
+    /// Certificates by SNI. One for [`Host::Any`] replaces the self-signed fallback.
+    pub certificates: Vec<(Host, Certificate)>,
+}

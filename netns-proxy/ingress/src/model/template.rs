@@ -1,0 +1,86 @@
+//! URLs with nginx's variables.
+
+/// Each variable can expand to a whole request target.
+const MAX_VARIABLES: usize = 16;
+
+/// Text with `$name`, `${name}` and `$1` to `$9`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Template(pub(crate) Vec<Piece>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Piece {
+    Text(String),
+    Capture(usize),
+    Scheme,
+    Host,
+    Authority,
+    Port,
+    Target,
+    EscapedTarget,
+    Path,
+    Query,
+    QuestionMark,
+    Method,
+    Client,
+}
+
+/// Why text is no [`Template`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TemplateError {
+    /// It names a variable that is not implemented.
+    #[error("the variable ${0} is not supported")]
+    Variable(String),
+    /// It could not be part of a request line.
+    #[error("it contains a space or a control character")]
+    Character,
+    /// It could expand to too much.
+    #[error("it has more than {MAX_VARIABLES} variables")]
+    TooMany,
+}
+
+impl std::str::FromStr for Template {
+    type Err = TemplateError;
+
+    fn from_str(text: &str) -> Result<Self, TemplateError> {
+        if text.chars().any(|one| one.is_control() || one == ' ') {
+            return Err(TemplateError::Character);
+        }
+        if text.matches('$').count() > MAX_VARIABLES {
+            return Err(TemplateError::TooMany);
+        }
+        let mut parts = text.split('$');
+        let mut pieces = vec![Piece::Text(parts.next().unwrap_or_default().to_owned())];
+        for part in parts {
+            let (name, rest) = match part.as_bytes() {
+                [b'1'..=b'9', ..] => part.split_at(1),
+                [b'{', ..] => part[1..].split_once('}').unwrap_or((part, "")),
+                _ => {
+                    let end = part.find(|one: char| !one.is_ascii_alphanumeric() && one != '_');
+                    part.split_at(end.unwrap_or(part.len()))
+                }
+            };
+            pieces.extend([variable(name)?, Piece::Text(rest.to_owned())]);
+        }
+        Ok(Self(pieces))
+    }
+}
+
+fn variable(name: &str) -> Result<Piece, TemplateError> {
+    Ok(match name {
+        "scheme" | "pass_access_scheme" => Piece::Scheme,
+        "host" => Piece::Host,
+        "http_host" | "best_http_host" => Piece::Authority,
+        "server_port" | "pass_port" => Piece::Port,
+        "request_uri" => Piece::Target,
+        "escaped_request_uri" => Piece::EscapedTarget,
+        "uri" => Piece::Path,
+        "args" | "query_string" => Piece::Query,
+        "is_args" => Piece::QuestionMark,
+        "request_method" => Piece::Method,
+        "remote_addr" => Piece::Client,
+        _ => Piece::Capture(
+            name.parse()
+                .map_err(|_| TemplateError::Variable(name.to_owned()))?,
+        ),
+    })
+}

@@ -1,0 +1,114 @@
+//! Cross-origin resource sharing.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
+
+use crate::Cors;
+
+pub(super) fn is_preflight(cors: &Cors, head: &Parts) -> bool {
+    let asks = [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD]
+        .iter()
+        .all(|name| head.headers.contains_key(name));
+    head.method == Method::OPTIONS && (cors.is_nginx || asks)
+}
+
+/// Removes what a backend allows by itself, so that the filter alone decides.
+pub(super) fn remove_grants(response: &mut HeaderMap) {
+    response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    response.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
+}
+
+/// Returns the headers of the response to a request.
+pub(super) fn headers(
+    cors: &Cors,
+    request: &HeaderMap,
+    is_preflight: bool,
+) -> Vec<(HeaderName, HeaderValue)> {
+    let mut headers = Vec::new();
+    // ingress-nginx allows credentials by default. Naming the origin in place of its `*` would give them to every site.
+    let origin = if cors.is_nginx && cors.origins.iter().any(|origin| origin == "*") {
+        Some(HeaderValue::from_static("*"))
+    } else {
+        headers.push((header::VARY, HeaderValue::from_static("Origin")));
+        let is_allowed = |origin: &str| {
+            cors.origins
+                .iter()
+                .any(|allowed| covers(allowed, origin, cors.is_nginx))
+        };
+        request
+            .get(header::ORIGIN)
+            .filter(|origin| origin.to_str().is_ok_and(is_allowed))
+            .cloned()
+    };
+    if origin.is_none() {
+        return headers;
+    }
+    let has_lists = is_preflight || cors.is_nginx;
+    let list = |allowed: &Option<HeaderValue>, asked| match allowed.as_ref().filter(|_| has_lists)? {
+        any if any == "*" && !cors.is_nginx => request.get::<HeaderName>(asked).cloned(),
+        listed => Some(listed.clone()),
+    };
+    let granted = [
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin),
+        (
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            cors.credentials.then(|| HeaderValue::from_static("true")),
+        ),
+        (
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            list(&cors.methods, header::ACCESS_CONTROL_REQUEST_METHOD),
+        ),
+        (
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            list(&cors.headers, header::ACCESS_CONTROL_REQUEST_HEADERS),
+        ),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, cors.expose.clone()),
+        (
+            header::ACCESS_CONTROL_MAX_AGE,
+            has_lists.then(|| cors.max_age.into()),
+        ),
+    ];
+    headers.extend(
+        granted
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    headers
+}
+
+fn covers(allowed: &str, origin: &str, is_one_label: bool) -> bool {
+    let [allowed, origin] = [allowed, origin].map(|text| {
+        let port = if text.starts_with("https:") { ":443" } else { ":80" };
+        text.strip_suffix(port).unwrap_or(text).to_ascii_lowercase()
+    });
+    let Some((before, after)) = allowed.split_once('*') else {
+        return allowed == origin;
+    };
+    let is_name_byte =
+        |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.' && !is_one_label;
+    let labels = origin
+        .strip_prefix(before)
+        .and_then(|rest| rest.strip_suffix(after));
+    allowed == "*" || labels.is_some_and(|labels| !labels.is_empty() && labels.bytes().all(is_name_byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_covers_only_labels() {
+        let covered =
+            |origin| [false, true].map(|is_one_label| covers("https://*.a.test", origin, is_one_label));
+        assert_eq!(covered("https://X.a.test:443"), [true, true]);
+        assert_eq!(covered("https://x.y.a.test"), [true, false]);
+        for origin in [
+            "https://a.test",
+            "http://x.a.test",
+            "https://x.a.test:1",
+            "https://b.test/.a.test",
+            "https://xa.test",
+        ] {
+            assert_eq!(covered(origin), [false, false], "{origin}");
+        }
+    }
+}

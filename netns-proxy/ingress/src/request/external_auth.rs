@@ -1,0 +1,179 @@
+//! The subrequest of external authentication, as ingress-nginx sends it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use http::{HeaderMap, HeaderName, Method, Request, StatusCode, header, request::Parts, response};
+use http_body_util::{BodyExt as _, Limited};
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::{Answer, Exchange, Facts, filters, guards, url};
+use crate::{
+    AuthServer, ExternalAuth,
+    backend::{Call, RequestBody},
+    headers,
+    peer::scheme,
+    refusal::Refusal,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A response body is read, so that its connection can be used again, only if it is this small and this prompt.
+const MAX_BODY_BYTES: usize = 64 * 1024;
+const BODY_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Returns the headers of the server's consent.
+pub(super) async fn ask(
+    exchange: &mut Exchange,
+    auth: &ExternalAuth,
+    facts: &Facts,
+    head: &Parts,
+) -> Result<HeaderMap, Answer> {
+    let verdict = timeout(TIMEOUT, send(exchange, auth, facts, head))
+        .await
+        .unwrap_or(Err(Refusal::ResponseTimeout));
+    let response::Parts { status, headers, .. } = verdict.map_err(|error| {
+        debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
+        Refusal::AuthFailed
+    })?;
+    exchange.cookies = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+    Err(match (status, &auth.sign_in) {
+        _ if status.is_success() => return Ok(headers),
+        (StatusCode::UNAUTHORIZED, Some(page)) => {
+            Answer::redirect(StatusCode::FOUND, url::expand(page, facts, None))
+        }
+        (StatusCode::UNAUTHORIZED, None) => {
+            let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter().cloned();
+            challenges.fold(Refusal::Unauthorized.into(), |answer: Answer, value| {
+                answer.with(header::WWW_AUTHENTICATE, value)
+            })
+        }
+        (StatusCode::FORBIDDEN, _) => Refusal::Denied.into(),
+        _ => Refusal::AuthFailed.into(),
+    })
+}
+
+fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Parts, Refusal> {
+    let (mut head, ()) = Request::new(()).into_parts();
+    head.method = auth.method.clone();
+    head.uri = url::target(url::expand(&auth.target, facts, None), None)?;
+    head.headers = original.headers.clone();
+    // Servers made for Traefik would believe the last two, which a trusted proxy passes on from its client.
+    for name in [
+        "content-length",
+        "transfer-encoding",
+        "connection",
+        "upgrade",
+        "x-forwarded-uri",
+        "x-forwarded-method",
+    ] {
+        head.headers.remove(name);
+    }
+    if !matches!(head.method, Method::GET | Method::HEAD) {
+        head.headers.insert(header::CONTENT_LENGTH, 0.into());
+    }
+    for (name, value) in [
+        (
+            "x-original-url",
+            format!(
+                "{}://{}{}",
+                scheme(facts.origin.is_https),
+                facts.authority(),
+                facts.target()
+            ),
+        ),
+        ("x-original-uri", facts.target().to_owned()),
+        ("x-original-method", facts.method.to_string()),
+        (
+            "x-auth-request-redirect",
+            url::expand(&auth.return_to, facts, None),
+        ),
+        ("x-sent-from", "nginx-ingress-controller".to_owned()),
+    ] {
+        let name = HeaderName::from_static(name);
+        headers::remove_spellings(&mut head.headers, &name);
+        head.headers
+            .insert(name, value.try_into().map_err(|_| Refusal::InvalidPath)?);
+    }
+    Ok(head)
+}
+
+async fn send(
+    exchange: &Exchange,
+    auth: &ExternalAuth,
+    facts: &Facts,
+    original: &Parts,
+) -> Result<response::Parts, Refusal> {
+    let (worker, mut head) = (exchange.worker(), subrequest(auth, facts, original)?);
+    let (group, tls, http2) = match &auth.server {
+        AuthServer::Service(upstream, authority) => {
+            head.headers.insert(header::HOST, authority.clone());
+            let group = exchange.target.side_group(upstream).ok_or(Refusal::NoBackends)?;
+            (Arc::clone(group), upstream.tls.clone(), upstream.http2)
+        }
+        AuthServer::Outside {
+            host,
+            port,
+            authority,
+            tls,
+        } => {
+            head.headers.insert(header::HOST, authority.clone());
+            (
+                worker.proxy.outside.resolve(host, *port).await,
+                tls.clone(),
+                false,
+            )
+        }
+        AuthServer::SameHost => {
+            let (target, _) = facts.route(exchange.request.client(), &head)?;
+            let rule = &target.route.rule;
+            // If the server's route is missing, an application that answers every path must not consent in its place.
+            let is_catch_all = target.route.is_catch_all();
+            if is_catch_all
+                || rule
+                    .guards
+                    .as_ref()
+                    .is_some_and(|guards| guards::check_address(guards, facts.origin.ip) != Ok(false))
+            {
+                return Err(Refusal::NoRoute);
+            }
+            let choice = target.choose(&head.headers).ok_or(Refusal::NoBackends)?;
+            let facts = Facts {
+                uri: head.uri.clone(),
+                method: head.method.clone(),
+                authority: facts.authority.clone(),
+                ..*facts
+            };
+            filters::edit_request(&target, Some(choice), &facts, &mut head)?;
+            let upstream = &rule.backends[choice.index].upstream;
+            (
+                Arc::clone(&target.groups[choice.index]),
+                upstream.tls.clone(),
+                upstream.http2,
+            )
+        }
+    };
+    fetch(
+        &worker.call(&group, tls.as_ref(), http2),
+        head,
+        RequestBody::Empty,
+    )
+    .await
+}
+
+/// Sends a request whose response body is of no use.
+pub(super) async fn fetch(
+    call: &Call<'_>,
+    mut head: Parts,
+    body: RequestBody,
+) -> Result<response::Parts, Refusal> {
+    call.adapt(&mut head)?;
+    let (response, held) = call.send(Request::from_parts(head, body), Instant::now()).await?;
+    let (head, body) = response.into_parts();
+    let _ = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await;
+    held.release(call.pool, call.group);
+    Ok(head)
+}

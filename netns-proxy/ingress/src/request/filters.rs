@@ -1,0 +1,152 @@
+//! Applies the filters of a rule, in three passes: answers, the request, the response.
+
+use http::{
+    HeaderMap, Response, StatusCode,
+    header::{COOKIE, HOST, SET_COOKIE, VARY},
+    request::Parts,
+};
+
+use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, cors, url};
+use crate::{
+    Filter, HeaderEdits,
+    backend::Group,
+    headers, path,
+    refusal::Refusal,
+    routing::{Choice, Target},
+};
+
+/// Returns the answer of the first filter that has one.
+pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Result<(), Answer> {
+    let (route, client) = (&exchange.target.route, exchange.request.client());
+    for filter in exchange.target.filters(exchange.choice) {
+        let (status, location) = match filter {
+            Filter::Respond(status) => return Err(Refusal::Misconfigured(*status).into()),
+            Filter::Cors(cors) => {
+                let is_preflight = cors::is_preflight(cors, head);
+                exchange.cors = cors::headers(cors, &head.headers, is_preflight);
+                if is_preflight {
+                    return Err(Answer::empty(StatusCode::NO_CONTENT));
+                }
+                continue;
+            }
+            Filter::Redirect(redirect) => {
+                let is_direct = facts.origin.is_https == client.session.get().is_some();
+                (redirect.status, url::location(redirect, route, facts, is_direct)?)
+            }
+            Filter::RedirectTo(status, template) => (*status, url::expand_for(route, template, facts)),
+            Filter::RedirectRoot(path) if facts.uri.path() == "/" => (
+                StatusCode::FOUND,
+                url::absolute(facts.origin.is_https, &facts.host(), facts.named_port(), path),
+            ),
+            Filter::RewritePath(rewrite) if url::is_redirect(rewrite) => {
+                (StatusCode::FOUND, url::rewrite(rewrite, route, facts)?)
+            }
+            Filter::RequireHttps if !facts.origin.is_https && !is_challenge(facts.uri.path()) => {
+                // A client that named another port came through a forwarded one.
+                let port = client
+                    .worker
+                    .proxy
+                    .ports
+                    .ingress_ports
+                    .load()
+                    .https
+                    .filter(|_| facts.named_port() == Some(facts.port));
+                (
+                    StatusCode::PERMANENT_REDIRECT,
+                    url::absolute(true, &facts.host(), port, facts.target()),
+                )
+            }
+            _ => continue,
+        };
+        return Err(Answer::redirect(status, location));
+    }
+    Ok(())
+}
+
+fn is_challenge(path: &str) -> bool {
+    path.starts_with(ACME_PREFIX) && !path::has_parent(path)
+}
+
+pub(super) fn edit_request(
+    target: &Target,
+    choice: Option<Choice>,
+    facts: &Facts,
+    head: &mut Parts,
+) -> Result<(), Refusal> {
+    for filter in target.filters(choice) {
+        match filter {
+            Filter::RequestHeaders(edits) => edit(&mut head.headers, edits),
+            Filter::RewriteHost(host) => _ = head.headers.insert(HOST, host.clone()),
+            Filter::RewritePath(rewrite) => {
+                head.uri = url::target(url::rewrite(rewrite, &target.route, facts)?, None)?
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut Response<ResponseBody>) {
+    let (rule, status) = (exchange.rule(), response.status());
+    let headers = response.headers_mut();
+    for filter in exchange.target.filters(exchange.choice) {
+        match filter {
+            Filter::ResponseHeaders(edits) => edit(headers, edits),
+            Filter::Cors(cors) if !cors.is_nginx => cors::remove_grants(headers),
+            _ => {}
+        }
+    }
+    for (name, value) in &exchange.cors {
+        match *name {
+            VARY => _ = headers.append(name, value.clone()),
+            _ => _ = headers.insert(name, value.clone()),
+        }
+    }
+    if let Some(auth) = rule.guards.as_ref().and_then(|guards| guards.external.as_ref())
+        && (auth.always_set_cookie || status.as_u16() < 400)
+    {
+        headers.extend(exchange.cookies.iter().map(|cookie| (SET_COOKIE, cookie.clone())));
+    }
+    if let (Some(affinity), Some(held), Some(choice)) = (&rule.affinity, &exchange.held, exchange.choice)
+        && choice.endpoint != Some(held.lease.address())
+    {
+        let secure = if facts.origin.is_https && !affinity.attributes.contains("; Secure") {
+            "; Secure"
+        } else {
+            ""
+        };
+        let cookie = format!(
+            "{}={}{}{secure}",
+            affinity.cookie,
+            Group::token(held.lease.address()),
+            affinity.attributes
+        );
+        headers.extend(cookie.try_into().ok().map(|cookie| (SET_COOKIE, cookie)));
+    }
+}
+
+fn edit(headers: &mut HeaderMap, edits: &HeaderEdits) {
+    let is_free = |name| !HeaderEdits::is_reserved(name);
+    for name in edits.remove.iter().filter(|name| is_free(name) && **name != HOST) {
+        headers::remove_spellings(headers, name);
+    }
+    let set = edits.set.iter().filter(|(name, _)| is_free(name));
+    for (name, _) in set.clone() {
+        headers::remove_spellings(headers, name);
+    }
+    for (name, value) in set {
+        headers.insert(name, value.clone());
+    }
+    for (name, value) in edits
+        .add
+        .iter()
+        .filter(|(name, _)| is_free(name) && *name != HOST)
+    {
+        headers.append(name, value.clone());
+        match *name {
+            SET_COOKIE => {}
+            COOKIE => headers::join_cookies(headers),
+            _ => headers::join(headers, name.clone(), b","),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Enforces the access rules of a route.
+
+use std::{net::IpAddr, time::Instant};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{
+    HeaderMap,
+    header::{AUTHORIZATION, WWW_AUTHENTICATE},
+    request::Parts,
+};
+
+use super::{Answer, Exchange, Facts, external_auth};
+use crate::{BasicAuth, Guards, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
+
+/// Applies the address rules, and returns whether the client has still to authenticate.
+pub(super) fn check_address(guards: &Guards, client: IpAddr) -> Result<bool, Refusal> {
+    if guards.is_closed {
+        return Err(Refusal::Forbidden);
+    }
+    let has_login = guards.basic.is_some() || guards.external.is_some();
+    match guards.allow.as_ref().map(|ranges| is_in(ranges, client)) {
+        _ if is_in(&guards.deny, client) => Err(Refusal::Denied),
+        Some(false) if !(guards.satisfy_any && has_login) => Err(Refusal::Denied),
+        Some(true) if guards.satisfy_any => Ok(false),
+        _ => Ok(has_login),
+    }
+}
+
+/// Applies the address rules and rate limits, and returns whether the client has still to authenticate.
+pub(super) fn admit(exchange: &mut Exchange, client: IpAddr) -> Result<bool, Refusal> {
+    let route = &exchange.target.route;
+    let Some(guards) = &route.rule.guards else {
+        return Ok(false);
+    };
+    let must_authenticate = check_address(guards, client)?;
+    exchange.slot = exchange.worker().proxy.rate_limiter.admit(
+        &route.owner,
+        &guards.rate_limits,
+        client,
+        Instant::now(),
+    )?;
+    Ok(must_authenticate)
+}
+
+/// Authenticates the client if it must. In any case, the backend gets no password, and identity headers only from the server.
+pub(super) async fn authenticate(
+    exchange: &mut Exchange,
+    mut is_due: bool,
+    facts: &Facts,
+    head: &mut Parts,
+    body: &mut RequestBody,
+) -> Result<(), Answer> {
+    let Some(guards) = exchange.rule().guards.clone() else {
+        return Ok(());
+    };
+    let mut challenge = None;
+    if let Some(basic) = guards.basic.as_ref().filter(|_| is_due) {
+        if has_password(basic, &head.headers).await {
+            is_due = !guards.satisfy_any;
+        } else if guards.satisfy_any && guards.external.is_some() {
+            challenge = Some((WWW_AUTHENTICATE, basic.challenge.clone()));
+        } else {
+            return Err(Answer::from(Refusal::Unauthorized).with(WWW_AUTHENTICATE, basic.challenge.clone()));
+        }
+    }
+    let mut granted = HeaderMap::new();
+    if let Some(external) = guards.external.as_ref().filter(|_| is_due) {
+        granted = external_auth::ask(exchange, external, facts, head)
+            .await
+            .map_err(|mut answer| {
+                answer.headers.extend(challenge);
+                answer
+            })?;
+    }
+    if guards.basic.is_some() {
+        head.headers.remove(AUTHORIZATION);
+    }
+    let names = guards
+        .external
+        .iter()
+        .flat_map(|external| &external.response_headers);
+    for name in names.clone() {
+        headers::remove_spellings(&mut head.headers, name);
+        body.drop_trailers();
+    }
+    for name in names {
+        if let Some(value) = headers::joined(&granted, name, b", ").filter(|value| !value.is_empty()) {
+            head.headers.insert(name, headers::value(value));
+        }
+    }
+    Ok(())
+}
+
+async fn has_password(basic: &BasicAuth, headers: &HeaderMap) -> bool {
+    let credentials = || {
+        let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        let mut user = BASE64_STANDARD
+            .decode(encoded.trim())
+            .ok()
+            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let password = user.split_off(user.iter().position(|byte| *byte == b':')? + 1);
+        user.pop();
+        Some((user, password))
+    };
+    match credentials() {
+        Some((user, password)) => basic.passwords.verify(&user, password).await,
+        None => false,
+    }
+}

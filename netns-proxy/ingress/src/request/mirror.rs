@@ -1,0 +1,44 @@
+//! Copies of requests. A slow or broken mirror loses copies, and never affects the request.
+
+use std::{sync::Arc, time::Duration};
+
+use http::request::Parts;
+use skiff_netns_proxy::budget::{Holder, Pool};
+use tokio::{sync::Semaphore, time::timeout};
+
+use super::{Exchange, Facts, external_auth::fetch};
+use crate::{Filter, backend::RequestBody, headers};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Copies in flight, each with a bounded buffer.
+static COPIES: Semaphore = Semaphore::const_new(256);
+
+pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut RequestBody) {
+    for filter in exchange.target.filters(exchange.choice) {
+        if let Filter::Mirror(mirror) = filter
+            && !facts.is_upgrade
+            && rand::random::<f64>() < mirror.fraction
+            && let Some(group) = exchange.target.side_group(&mirror.upstream).cloned()
+            && let Ok(turn) = COPIES.try_acquire()
+            && let Ok(descriptor) =
+                exchange
+                    .worker()
+                    .proxy
+                    .config
+                    .budget
+                    .take(Pool::Cache, Holder::Process, 1)
+        {
+            let (worker, upstream) = (Arc::clone(exchange.worker()), mirror.upstream.clone());
+            let (head, body) = (head.clone(), body.copy());
+            tokio::spawn(async move {
+                let _permits = (turn, descriptor);
+                let mut call = worker.call(&group, upstream.tls.as_ref(), upstream.http2);
+                call.http2 |= headers::is_grpc(&head.headers);
+                // A copy that is cut off is no fault of the mirror.
+                call.spares_backend = true;
+                let _ = timeout(TIMEOUT, fetch(&call, head, body)).await;
+            });
+        }
+    }
+}

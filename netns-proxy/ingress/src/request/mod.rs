@@ -1,0 +1,242 @@
+//! The path of a request: route it, pass it through its rule, send it, and turn the backend's answer into the response.
+
+mod cors;
+mod exchange;
+mod external_auth;
+mod facts;
+mod filters;
+mod guards;
+mod mirror;
+mod rate_limit;
+mod response;
+mod send;
+pub(crate) mod stream;
+mod url;
+
+use std::{sync::atomic::Ordering::Relaxed, time::Instant};
+
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode, Version,
+    header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE},
+    request::Parts,
+};
+use http_body::Body as _;
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+
+pub(crate) use self::rate_limit::RateLimiter;
+use self::{
+    exchange::Exchange,
+    facts::Facts,
+    response::{Answer, ResponseBody},
+};
+use crate::{
+    access_log::Entry,
+    backend::RequestBody,
+    front::{Client, OpenRequest},
+    headers,
+    refusal::Refusal,
+};
+
+/// Where a certificate authority asks for HTTP-01 challenges (RFC 8555, section 8.3).
+const ACME_PREFIX: &str = "/.well-known/acme-challenge/";
+
+pub(crate) async fn handle(open: OpenRequest, request: Request<Incoming>) -> Response<ResponseBody> {
+    let started = Instant::now();
+    let (mut head, body) = request.into_parts();
+    let mut body = RequestBody::new(body, started);
+    let is_head = head.method == Method::HEAD;
+    let client = open.client();
+    let mut log = client
+        .worker
+        .proxy
+        .access_log
+        .as_ref()
+        .map(|log| Entry::of_request(log, client.peer.ip, &head));
+    let routed = async {
+        let mut facts = prepare(client, &mut head, &body)?;
+        if let Some(entry) = &mut log {
+            entry.client = facts.origin.ip;
+        }
+        answer_challenge(client, &facts).await?;
+        let (target, normalized) = facts.route(client, &head)?;
+        if let Some(path) = normalized {
+            head.uri = url::target(path, head.uri.query())?;
+            facts.uri = head.uri.clone();
+        }
+        Ok::<_, Answer>((facts, target))
+    };
+    let (facts, target) = match routed.await {
+        Ok(routed) => routed,
+        Err(answer) => {
+            client.worker.proxy.unrouted.fetch_add(1, Relaxed);
+            let mut response = answer.into_response(is_head);
+            if let Some(entry) = &mut log {
+                entry.status = Some(response.status().as_u16());
+            }
+            announce_close(&open, &mut response);
+            return response;
+        }
+    };
+
+    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
+    let mut exchange = Exchange::new(open, target, &head.headers, started, log);
+    let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {
+        Ok(()) => send::send(&mut exchange, &facts, head, body)
+            .await
+            .map_err(Answer::from),
+        Err(answer) => Err(answer),
+    };
+    let (mut response, rest) = match outcome.and_then(|response| accept(response, upgrade)) {
+        Ok(accepted) => accepted,
+        Err(answer) => (answer.into_response(is_head), Rest::Nothing),
+    };
+    filters::edit_response(&exchange, &facts, &mut response);
+    announce_close(&exchange.request, &mut response);
+    exchange.responded(response.status());
+    match rest {
+        Rest::Nothing => {}
+        Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),
+        Rest::Tunnel(client, backend) => _ = tokio::spawn(stream::tunnel(exchange, client, backend)),
+    }
+    response
+}
+
+/// Validates a request, and turns `head` into the HTTP/1.1 request that a backend would get.
+fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Facts, Refusal> {
+    if head.method == Method::CONNECT {
+        return Err(Refusal::Connect);
+    }
+    let length = body.size_hint().exact();
+    if length.is_none() && headers::has_unknown_coding(&head.headers) {
+        return Err(Refusal::TransferCoding);
+    }
+    let authority = client.peer.authority(head)?;
+    let (host, _) = headers::split_authority(&authority).ok_or(Refusal::InvalidHost)?;
+    let host_length = host.len();
+    if head.uri.authority().is_some() {
+        head.uri = url::target(head.uri.path().to_owned(), head.uri.query())?;
+    }
+    let protocol = headers::requested_upgrade(head).filter(|_| body.is_end_stream());
+    let is_upgrade = protocol.is_some();
+    let had_length = head.headers.remove(CONTENT_LENGTH).is_some();
+    let origin = client.peer.rewrite(
+        &mut head.headers,
+        &authority,
+        &client.worker.proxy.config.trusted_proxies,
+    );
+    headers::count_hop(&mut head.headers)?;
+
+    // The framing is rebuilt from what hyper parsed, so that the backend cannot read it differently.
+    match length {
+        Some(length) if had_length => _ = head.headers.insert(CONTENT_LENGTH, length.into()),
+        Some(_) => {}
+        None => {
+            _ = head
+                .headers
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"))
+        }
+    }
+    if std::mem::replace(&mut head.version, Version::HTTP_11) == Version::HTTP_2 {
+        headers::join_cookies(&mut head.headers);
+    }
+    head.headers.insert(HOST, authority.clone());
+    if let Some(protocol) = protocol {
+        headers::set_upgrade(&mut head.headers, protocol);
+    }
+    Ok(Facts {
+        origin,
+        port: client.peer.local.port(),
+        method: head.method.clone(),
+        authority,
+        host_length,
+        uri: head.uri.clone(),
+        is_upgrade,
+    })
+}
+
+/// Answers a pending ACME challenge, whatever the routes of its host.
+async fn answer_challenge(client: &Client, facts: &Facts) -> Result<(), Answer> {
+    if let Some(token) = facts.uri.path().strip_prefix(ACME_PREFIX)
+        && facts.method == Method::GET
+        && let Some(challenges) = client.worker.proxy.challenges.get()
+        && let Some(text) = challenges.answer(&facts.host(), token).await
+    {
+        return Err(Answer::text(StatusCode::OK, text));
+    }
+    Ok(())
+}
+
+/// Applies guards and filters. Redirects and preflight requests come before authentication, so that no password is asked for over
+/// plain HTTP, and because browsers send preflight requests without credentials.
+async fn apply_rule(
+    exchange: &mut Exchange,
+    facts: &Facts,
+    head: &mut Parts,
+    body: &mut RequestBody,
+) -> Result<(), Answer> {
+    let must_authenticate = guards::admit(exchange, facts.origin.ip)?;
+    filters::answer(exchange, facts, head)?;
+    if let Some(bytes) = exchange.rule().limits.body_size {
+        body.limit(bytes)?;
+    }
+    exchange
+        .request
+        .reserve_backend()
+        .map_err(|_| Refusal::Overloaded)?;
+    if exchange.rule().guards.is_some() {
+        // Boxed to keep the future of unguarded requests small.
+        Box::pin(guards::authenticate(
+            exchange,
+            must_authenticate,
+            facts,
+            head,
+            body,
+        ))
+        .await?;
+    }
+    filters::edit_request(&exchange.target, exchange.choice, facts, head)?;
+    mirror::start(exchange, facts, head, body);
+    Ok(())
+}
+
+/// What follows the head of a response.
+enum Rest {
+    Nothing,
+    Body(Incoming),
+    /// The client's connection and the backend's.
+    Tunnel(OnUpgrade, OnUpgrade),
+}
+
+/// Prepares a backend's response for the client.
+fn accept(
+    response: Response<Incoming>,
+    upgrade: Option<OnUpgrade>,
+) -> Result<(Response<ResponseBody>, Rest), Answer> {
+    let (mut head, body) = response.into_parts();
+    head.version = Version::HTTP_11;
+    let rest = if head.status == StatusCode::SWITCHING_PROTOCOLS {
+        let parties = upgrade.zip(head.extensions.remove());
+        let ((client, backend), protocol) = parties
+            .zip(head.headers.remove(UPGRADE))
+            .ok_or(Refusal::InvalidResponse)?;
+        headers::rewrite_response(&mut head.headers);
+        headers::set_upgrade(&mut head.headers, protocol);
+        Rest::Tunnel(client, backend)
+    } else {
+        headers::rewrite_response(&mut head.headers);
+        Rest::Body(body)
+    };
+    Ok((Response::from_parts(head, ResponseBody::Local(None)), rest))
+}
+
+/// Tells an HTTP/1 client to use a new connection for its next request, during a drain or after a 421.
+fn announce_close(open: &OpenRequest, response: &mut Response<ResponseBody>) {
+    let status = response.status();
+    let is_last =
+        open.client().worker.proxy.servers.is_draining() || status == StatusCode::MISDIRECTED_REQUEST;
+    if is_last && !open.is_http2() && status != StatusCode::SWITCHING_PROTOCOLS {
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+}

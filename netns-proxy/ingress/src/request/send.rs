@@ -1,0 +1,153 @@
+//! Sends a request with the timeouts and retries of its rule.
+
+use std::{
+    pin::Pin,
+    task::Context,
+    time::{Duration, Instant},
+};
+
+use http::{Request, Response, request::Parts};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use tokio::time::{Sleep, sleep, timeout_at};
+
+use super::{Exchange, Facts};
+use crate::{
+    Limits, Rule, Timeouts,
+    backend::{Call, Held, Patience, RequestBody, copy_head},
+    headers,
+    refusal::Refusal,
+};
+
+const MAX_RETRIES: u32 = 10;
+
+pub(super) async fn send(
+    exchange: &mut Exchange,
+    facts: &Facts,
+    mut head: Parts,
+    body: RequestBody,
+) -> Result<Response<Incoming>, Refusal> {
+    let (rule, mut call) = (exchange.rule(), exchange.call()?);
+    let is_grpc = !facts.is_upgrade && headers::is_grpc(&head.headers);
+    call.spares_backend = is_grpc && !call.http2;
+    call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
+    call.patience = patience(&rule.limits, exchange.worker().timeouts(), is_grpc);
+    call.adapt(&mut head)?;
+    let request = Request::from_parts(head, body);
+    let ((response, held), deadline) =
+        if rule.retry.is_some() || rule.limits.request.or(rule.limits.attempt).is_some() {
+            // Boxed to keep the future of other requests small.
+            Box::pin(attempts(&call, rule, request, exchange.started)).await?
+        } else {
+            // Authentication takes time that is not the backend's.
+            let now = if rule.guards.is_some() {
+                Instant::now()
+            } else {
+                exchange.started
+            };
+            (call.send(request, now).await?, None)
+        };
+    exchange.timer = BodyTimer::new(deadline, finite(rule.limits.read));
+    exchange.held = Some(held);
+    Ok(response)
+}
+
+fn finite(limit: Option<Duration>) -> Option<Duration> {
+    limit.filter(|limit| !limit.is_zero())
+}
+
+/// A gRPC server may hold its headers until its first message, and the client enforces the call's own deadline.
+fn patience(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> Patience {
+    let has_own = is_grpc || limits.request.or(limits.attempt).is_some();
+    let read = finite(limits.read.or((!has_own).then_some(timeouts.response_header)));
+    let client = finite(Some(timeouts.response_header)).unwrap_or(timeouts.idle);
+    Patience {
+        client: if is_grpc { read } else { read.max(Some(client)) },
+        send: finite(limits.send.or(read)),
+        read,
+    }
+}
+
+/// Returns the last attempt's response, and the deadline for its body.
+async fn attempts(
+    call: &Call<'_>,
+    rule: &Rule,
+    mut request: Request<RequestBody>,
+    started: Instant,
+) -> Result<((Response<Incoming>, Held), Option<Instant>), Refusal> {
+    let end = finite(rule.limits.request).map(|limit| started + limit);
+    let mut retries = 0;
+    loop {
+        let retry = rule
+            .retry
+            .as_ref()
+            .filter(|retry| retries < retry.attempts.min(MAX_RETRIES) && request.body().is_end_stream());
+        let next = retry.map(|retry| (retry, copy_head(&request)));
+        let now = Instant::now();
+        let deadline = finite(rule.limits.attempt)
+            .map(|limit| now + limit)
+            .into_iter()
+            .chain(end)
+            .min();
+        let sending = call.send(request, now);
+        let outcome = match deadline {
+            Some(deadline) => timeout_at(deadline.into(), sending)
+                .await
+                .unwrap_or(Err(Refusal::ResponseTimeout)),
+            None => sending.await,
+        };
+        let next = next.filter(|(retry, copy)| {
+            let has_failed = match &outcome {
+                Ok((response, _)) => retry.codes.contains(&response.status()),
+                Err(_) => copy.method().is_idempotent(),
+            };
+            has_failed && end.is_none_or(|end| Instant::now() + retry.backoff < end)
+        });
+        let Some((retry, copy)) = next else {
+            return Ok((outcome?, deadline));
+        };
+        drop(outcome);
+        sleep(retry.backoff).await;
+        call.count_retry();
+        (request, retries) = (copy, retries + 1);
+    }
+}
+
+/// The timeouts of a response body.
+pub(super) struct BodyTimer {
+    deadline: Option<Instant>,
+    /// For a silent backend. The time that the client takes does not count.
+    read: Option<Duration>,
+    is_waiting: bool,
+    sleep: Pin<Box<Sleep>>,
+}
+
+impl BodyTimer {
+    fn new(deadline: Option<Instant>, read: Option<Duration>) -> Option<Self> {
+        (deadline.is_some() || read.is_some()).then(|| Self {
+            deadline,
+            read,
+            is_waiting: false,
+            sleep: Box::pin(sleep(Duration::ZERO)),
+        })
+    }
+
+    /// Called after each poll of the body, with whether that had a result.
+    pub fn has_expired(&mut self, cx: &mut Context<'_>, was_ready: bool) -> bool {
+        let was_waiting = std::mem::replace(&mut self.is_waiting, !was_ready);
+        if was_ready {
+            return self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        }
+        if !was_waiting
+            && let Some(wake) = self
+                .read
+                .map(|read| Instant::now() + read)
+                .into_iter()
+                .chain(self.deadline)
+                .min()
+        {
+            self.sleep.as_mut().reset(wake.into());
+        }
+        self.sleep.as_mut().poll(cx).is_ready()
+    }
+}

@@ -1,0 +1,163 @@
+//! Immutable indexes of the route model. An update builds a new one, shares what has not changed, and swaps it in.
+
+mod host_map;
+mod paths;
+mod ports;
+mod registry;
+mod target;
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use http::request::Parts;
+use parking_lot::Mutex;
+
+pub(crate) use self::{
+    host_map::canonical_name,
+    ports::{Handshake, Ports, Session, Transport},
+    registry::Registry,
+    target::{Choice, Target},
+};
+use self::{
+    host_map::{HostMap, Map},
+    paths::Paths,
+};
+use crate::{
+    Host, Route,
+    path::{self, Reading},
+    refusal::Refusal,
+};
+
+/// The routes of a listener. Clones share them.
+#[derive(Clone)]
+pub struct Table {
+    router: Arc<ArcSwap<Router>>,
+    /// Its lock also serializes updates.
+    registry: Arc<Mutex<Registry>>,
+}
+
+impl std::fmt::Debug for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Table").finish_non_exhaustive()
+    }
+}
+
+impl Table {
+    pub(crate) fn new(registry: &Arc<Mutex<Registry>>, is_ingress: bool) -> Self {
+        let router = Router {
+            is_ingress,
+            hosts: HostMap::default(),
+            ordered: Vec::new(),
+        };
+        Self {
+            router: Arc::new(ArcSwap::from_pointee(router)),
+            registry: Arc::clone(registry),
+        }
+    }
+
+    /// Replaces the routes. Those with the same labels keep their counters, and only the hosts that changed are indexed again.
+    pub fn set(&self, routes: Vec<Arc<Route>>) {
+        let mut registry = self.registry.lock();
+        let old = self.router.load_full();
+        let (mut hosts, mut lists) = (HostMap::default(), Vec::<Vec<_>>::new());
+        for route in routes {
+            let position = *hosts.get_or_insert(&route.host, lists.len());
+            match lists.get_mut(position) {
+                Some(list) => list.push(route),
+                None => lists.push(vec![route]),
+            }
+        }
+        let ordered = lists
+            .into_iter()
+            .map(|routes| index(old.paths(&routes[0].host), routes, &mut registry))
+            .collect();
+        self.router.store(Arc::new(Router {
+            is_ingress: old.is_ingress,
+            hosts,
+            ordered,
+        }));
+    }
+}
+
+/// Indexes the routes of one host, with what can be kept of its `old` index.
+fn index(old: Option<&Arc<Paths>>, routes: Vec<Arc<Route>>, registry: &mut Registry) -> Arc<Paths> {
+    let known = old.map_or(&[][..], |old| &old.targets);
+    let address = |target: &Arc<Target>| Arc::as_ptr(&target.route);
+    if let Some(old) = old
+        && known.iter().map(address).eq(routes.iter().map(Arc::as_ptr))
+    {
+        return Arc::clone(old);
+    }
+    let known: Map<_, _> = known.iter().map(|target| (address(target), target)).collect();
+    let targets = routes
+        .into_iter()
+        .map(|route| match known.get(&Arc::as_ptr(&route)) {
+            Some(target) => Arc::clone(target),
+            None => Arc::new(Target::new(route, registry)),
+        });
+    Arc::new(Paths::new(targets.collect()))
+}
+
+/// A request's route, and the path that replaces its own.
+pub(crate) type Routed = (Arc<Target>, Option<String>);
+
+struct Router {
+    /// Whether hosts match as in an Ingress, not as in the Gateway API.
+    is_ingress: bool,
+    /// Indexes into `ordered`.
+    hosts: HostMap<usize>,
+    ordered: Vec<Arc<Paths>>,
+}
+
+impl Router {
+    fn paths(&self, host: &Host) -> Option<&Arc<Paths>> {
+        self.hosts.get(host).map(|position| &self.ordered[*position])
+    }
+
+    /// Returns the hosts whose routes a request for `name` tries, in order.
+    fn candidates<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Paths> {
+        let (nearest, covering) = match self.is_ingress {
+            true => (self.hosts.nearest(name), None),
+            false => (None, Some(self.hosts.covering(name))),
+        };
+        nearest
+            .into_iter()
+            .chain(covering.into_iter().flatten())
+            .map(|position| &*self.ordered[*position])
+    }
+
+    /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a path of another route.
+    fn route(&self, name: &str, head: &Parts) -> Result<Routed, Refusal> {
+        let select = |path: &[u8], reading| {
+            let found = self
+                .candidates(name)
+                .find_map(|paths| paths.select(head, path, reading));
+            found.or_else(|| {
+                self.paths(&Host::Any)
+                    .filter(|_| self.is_ingress)?
+                    .default_route()
+            })
+        };
+        let original = head.uri.path();
+        let literal = select(original.as_bytes(), Reading::Strict);
+        if path::is_plain(original)
+            || self.candidates(name).all(|paths| paths.ignores_paths) && path::is_valid(original)
+        {
+            return Ok((Arc::clone(literal.ok_or(Refusal::NoRoute)?), None));
+        }
+        let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;
+        let [strict, lenient] = [Reading::Strict, Reading::Lenient]
+            .map(|reading| select(&path::read(&normalized, reading), reading));
+        let target = strict.ok_or(Refusal::NoRoute)?;
+        let agrees = |other: Option<&Arc<Target>>| other.is_some_and(|other| Arc::ptr_eq(target, other));
+        let hides_path =
+            |path| path::looks_like_authority(path) && self.candidates(name).any(|paths| paths.has_guards);
+        if !agrees(lenient) || hides_path(&normalized) {
+            return Err(Refusal::InvalidPath);
+        }
+        let decoded = || select(&path::read(original, Reading::Strict), Reading::Strict);
+        let is_kept = normalized == original
+            || agrees(literal) && agrees(decoded()) && !path::has_parent(original) && !hides_path(original);
+        Ok((Arc::clone(target), (!is_kept).then_some(normalized)))
+    }
+}

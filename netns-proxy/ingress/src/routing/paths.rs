@@ -1,0 +1,243 @@
+//! The routes of one host, indexed by path.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use http::request::Parts;
+use percent_encoding::percent_decode_str;
+
+use super::{Target, host_map::Map};
+use crate::{
+    Conditions, Filter, PathMatch, Route, headers,
+    path::{self, Reading},
+};
+
+/// An exact path or a prefix in both readings. Prefixes have no trailing slash.
+pub(super) struct PathKey {
+    strict: Arc<[u8]>,
+    lenient: Arc<[u8]>,
+}
+
+impl PathKey {
+    pub fn new(condition: &PathMatch) -> Option<Self> {
+        let (text, is_prefix) = match condition {
+            PathMatch::Exact(text) => (text, false),
+            PathMatch::Prefix(text) => (text, true),
+            _ => return None,
+        };
+        let normalized = path::normalize(text);
+        let [strict, lenient] = [Reading::Strict, Reading::Lenient].map(|reading| {
+            let mut bytes = path::read(normalized.as_ref().unwrap_or(text), reading).into_owned();
+            bytes.pop_if(|last| is_prefix && *last == b'/');
+            bytes.into()
+        });
+        Some(Self { strict, lenient })
+    }
+
+    fn is_ambiguous(&self) -> bool {
+        self.strict != self.lenient
+    }
+}
+
+impl PathMatch {
+    /// Returns the bytes that requests are compared with, and whether backends could read them as another path. Exact paths or
+    /// prefixes with the same bytes are the same. A prefix has no trailing slash, and other conditions are empty.
+    pub fn canonical(&self) -> (Vec<u8>, bool) {
+        PathKey::new(self).map_or_else(Default::default, |key| (key.strict.to_vec(), key.is_ambiguous()))
+    }
+}
+
+/// Routes in order of precedence.
+type Candidates = Vec<Arc<Target>>;
+
+/// The exact paths and prefixes in one reading.
+#[derive(Default)]
+struct Index {
+    exact: Map<Arc<[u8]>, Candidates>,
+    prefixes: Map<Arc<[u8]>, Candidates>,
+    /// The lengths of the prefixes, the longest first.
+    lengths: Vec<usize>,
+}
+
+impl Index {
+    fn new(targets: &[&Arc<Target>], reading: fn(&PathKey) -> &Arc<[u8]>) -> Self {
+        let mut index = Self::default();
+        for target in targets {
+            let Some(key) = &target.key else { continue };
+            let map = match target.route.path {
+                PathMatch::Exact(_) => &mut index.exact,
+                _ => &mut index.prefixes,
+            };
+            add(map.entry(Arc::clone(reading(key))).or_default(), target);
+        }
+        index.lengths = index.prefixes.keys().map(|prefix| prefix.len()).collect();
+        index.lengths.sort_unstable_by_key(|length| Reverse(*length));
+        index.lengths.dedup();
+        index
+    }
+}
+
+/// Adds a route, unless an earlier one takes all its requests.
+fn add(candidates: &mut Candidates, target: &Arc<Target>) {
+    if candidates
+        .last()
+        .is_none_or(|last| last.route.conditions != Conditions::default())
+    {
+        candidates.push(Arc::clone(target));
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Paths {
+    /// In table order.
+    pub targets: Vec<Arc<Target>>,
+    strict: Index,
+    /// Set only if it differs.
+    lenient: Option<Box<Index>>,
+    patterns: Candidates,
+    defaults: Candidates,
+    pub passthrough: Option<Arc<Target>>,
+    /// Whether no spelling of a path can change what happens to a request.
+    pub ignores_paths: bool,
+    pub has_guards: bool,
+}
+
+impl Paths {
+    pub fn new(targets: Vec<Arc<Target>>) -> Self {
+        let mut ranked: Vec<_> = targets.iter().collect();
+        ranked.sort_by_key(|target| Reverse(rank(&target.route)));
+        let is_ambiguous = targets
+            .iter()
+            .any(|target| target.key.as_ref().is_some_and(PathKey::is_ambiguous));
+        let mut paths = Self {
+            strict: Index::new(&ranked, |key| &key.strict),
+            lenient: is_ambiguous.then(|| Box::new(Index::new(&ranked, |key| &key.lenient))),
+            ignores_paths: targets.iter().all(|target| ignores_path(target)),
+            has_guards: targets.iter().any(|target| target.route.rule.guards.is_some()),
+            ..Self::default()
+        };
+        for target in ranked {
+            match target.route.path {
+                PathMatch::Pattern(_) => paths.patterns.push(Arc::clone(target)),
+                PathMatch::Default => add(&mut paths.defaults, target),
+                PathMatch::Passthrough => _ = paths.passthrough.get_or_insert_with(|| Arc::clone(target)),
+                PathMatch::Exact(_) | PathMatch::Prefix(_) => {}
+            }
+        }
+        Self { targets, ..paths }
+    }
+
+    /// Returns the routes that can get requests.
+    pub fn reachable(&self) -> impl Iterator<Item = &Arc<Target>> {
+        let lists = self.strict.exact.values().chain(self.strict.prefixes.values());
+        lists
+            .chain([&self.patterns, &self.defaults])
+            .flatten()
+            .chain(&self.passthrough)
+    }
+
+    pub fn default_route(&self) -> Option<&Arc<Target>> {
+        self.defaults.last()
+    }
+
+    pub fn select(&self, head: &Parts, path: &[u8], reading: Reading) -> Option<&Arc<Target>> {
+        let index = match (reading, &self.lenient) {
+            (Reading::Lenient, Some(lenient)) => lenient,
+            _ => &self.strict,
+        };
+        let holds = |target: &&Arc<Target>| target.route.conditions.hold(head, path);
+        if let Some(exact) = index
+            .exact
+            .get(path)
+            .and_then(|candidates| candidates.iter().find(holds))
+        {
+            return Some(exact);
+        }
+        let prefix = index
+            .lengths
+            .iter()
+            .find_map(|&length| match path.split_at_checked(length)? {
+                (prefix, [] | [b'/', ..]) => Some((length, index.prefixes.get(prefix)?.iter().find(holds)?)),
+                _ => None,
+            });
+        let to_beat = prefix.map_or(0, |(length, target)| length.max(rank(&target.route).0));
+        let pattern = self.patterns.iter().filter(holds).find(|target| {
+            matches!(&target.route.path, PathMatch::Pattern(pattern) if pattern.as_str().len() >= to_beat && pattern.regex().is_match(path))
+        });
+        pattern
+            .or(prefix.map(|(_, target)| target))
+            .or_else(|| self.defaults.iter().find(holds))
+    }
+}
+
+fn rank(route: &Route) -> (usize, bool, usize, usize) {
+    let Conditions {
+        pattern,
+        method,
+        headers,
+        query,
+    } = &route.conditions;
+    let pattern = match &route.path {
+        PathMatch::Pattern(pattern) => Some(pattern),
+        _ => pattern.as_ref(),
+    };
+    (
+        pattern.map_or(0, |pattern| pattern.as_str().len()),
+        method.is_some(),
+        headers.len(),
+        query.len(),
+    )
+}
+
+/// Whether a route matches every path, and neither rewrites it nor has an authentication server judge it.
+fn ignores_path(target: &Target) -> bool {
+    let Route {
+        path,
+        conditions,
+        rule,
+        ..
+    } = &*target.route;
+    let matches_all = match path {
+        PathMatch::Prefix(_) => target.key.as_ref().is_some_and(|key| key.strict.is_empty()),
+        PathMatch::Default | PathMatch::Passthrough => true,
+        PathMatch::Exact(_) | PathMatch::Pattern(_) => false,
+    };
+    let mut filters = rule
+        .filters
+        .iter()
+        .chain(rule.backends.iter().flat_map(|backend| &backend.filters));
+    matches_all
+        && conditions.pattern.is_none()
+        && rule
+            .guards
+            .as_ref()
+            .is_none_or(|guards| guards.external.is_none())
+        && !filters.any(|filter| matches!(filter, Filter::RewritePath(_)))
+}
+
+impl Conditions {
+    fn hold(&self, head: &Parts, path: &[u8]) -> bool {
+        self.method.as_ref().is_none_or(|method| *method == head.method)
+            && self.headers.iter().all(|(name, wanted)| {
+                headers::joined(&head.headers, name, b",").is_some_and(|value| wanted.matches(&value))
+            })
+            && self
+                .query
+                .iter()
+                .all(|(name, wanted)| parameter(head, name).is_some_and(|value| wanted.matches(&value)))
+            && self
+                .pattern
+                .as_ref()
+                .is_none_or(|pattern| pattern.regex().is_match(path))
+    }
+}
+
+/// Returns the first value of a query parameter.
+fn parameter(head: &Parts, wanted: &str) -> Option<Vec<u8>> {
+    let mut pairs = head
+        .uri
+        .query()?
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let (_, value) = pairs.find(|(name, _)| percent_decode_str(name).eq(wanted.bytes()))?;
+    Some(percent_decode_str(&value.replace('+', " ")).collect())
+}

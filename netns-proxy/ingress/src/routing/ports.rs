@@ -1,0 +1,294 @@
+//! Finds what serves a connection: a listener of a site, or the Ingress table.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, OnceLock},
+};
+
+use arc_swap::ArcSwap;
+use http::request::Parts;
+use rustls::ServerConfig;
+
+use super::{
+    Routed, Table, Target, canonical_name,
+    host_map::{HostMap, Map},
+};
+use crate::{
+    Certificate, ClientValidation, Host, IngressPorts, Mode, RouteTable, Site, SiteListener,
+    refusal::Refusal, tls,
+};
+
+/// What a client speaks first.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Transport {
+    Http,
+    Tls,
+    Tcp,
+}
+
+/// What a TLS handshake has established.
+pub(crate) struct Session {
+    server_name: String,
+    clients: Option<ClientValidation>,
+}
+
+/// How a connection goes on once its SNI is known.
+pub(crate) enum Handshake {
+    Https(Arc<ServerConfig>, Session),
+    Terminate(Arc<ServerConfig>, Arc<Target>),
+    Forward(Arc<Target>),
+}
+
+/// TLS settings that are built at the first handshake.
+#[derive(Default)]
+struct LazyConfig(OnceLock<Arc<ServerConfig>>);
+
+impl LazyConfig {
+    fn get(&self, build: impl FnOnce() -> io::Result<Arc<ServerConfig>>) -> io::Result<Arc<ServerConfig>> {
+        let config = self.0.get().cloned().map_or_else(build, Ok)?;
+        Ok(Arc::clone(self.0.get_or_init(|| config)))
+    }
+}
+
+struct Listener {
+    spec: SiteListener,
+    config: Arc<LazyConfig>,
+}
+
+#[derive(Default)]
+struct Sites {
+    by_address: Map<(Option<IpAddr>, u16), (Transport, HostMap<Listener>)>,
+    tables: Vec<Table>,
+}
+
+/// What serves one local address.
+struct Port<'a> {
+    transport: Transport,
+    listeners: Option<&'a HostMap<Listener>>,
+    ingress: Option<&'a Table>,
+}
+
+impl<'a> Port<'a> {
+    /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, a listener with a host needs routes
+    /// for a name to take it from an Ingress, and one without a host gets only names that no Ingress has.
+    fn listener(&self, name: &str) -> Option<&'a Listener> {
+        let listener = self.listeners?.covering(name).next()?;
+        let Some(ingress) = self.ingress else {
+            return Some(listener);
+        };
+        let is_free = ingress.router.load().hosts.named(name).is_none();
+        let has_routes = listener
+            .spec
+            .table
+            .router
+            .load()
+            .candidates(name)
+            .next()
+            .is_some();
+        let wins = match listener.spec.host {
+            Host::Any => is_free && has_routes,
+            _ => is_free || has_routes,
+        };
+        wins.then_some(listener)
+    }
+}
+
+pub(crate) struct Ports {
+    ingress: Table,
+    pub ingress_ports: ArcSwap<IngressPorts>,
+    certificates: Arc<ArcSwap<HostMap<Certificate>>>,
+    ingress_config: LazyConfig,
+    sites: ArcSwap<Sites>,
+}
+
+impl Ports {
+    pub fn new(ingress: Table) -> Self {
+        Self {
+            ingress,
+            ingress_ports: ArcSwap::default(),
+            certificates: Arc::default(),
+            ingress_config: LazyConfig::default(),
+            sites: ArcSwap::default(),
+        }
+    }
+
+    pub fn set_ingress(&self, table: RouteTable) {
+        let mut certificates = HostMap::default();
+        for (host, certificate) in table.certificates {
+            certificates.get_or_insert(&host, certificate);
+        }
+        self.certificates.store(Arc::new(certificates));
+        self.ingress.set(table.routes);
+    }
+
+    pub fn set_sites(&self, sites: Vec<Site>) {
+        let (old, mut new) = (self.sites.load(), Sites::default());
+        for site in sites {
+            let key = (site.address.map(|address| address.to_canonical()), site.port);
+            for spec in site.listeners {
+                let transport = match spec.mode {
+                    Mode::Http => Transport::Http,
+                    Mode::Tcp => Transport::Tcp,
+                    Mode::Https(_) | Mode::Terminate(_) | Mode::Passthrough => Transport::Tls,
+                };
+                // Unchanged listeners keep their ticket keys.
+                let known = old
+                    .by_address
+                    .get(&key)
+                    .and_then(|(_, listeners)| listeners.get(&spec.host));
+                let config = known
+                    .filter(|known| known.spec.mode == spec.mode)
+                    .map(|known| Arc::clone(&known.config))
+                    .unwrap_or_default();
+                let (first, listeners) = new
+                    .by_address
+                    .entry(key)
+                    .or_insert((transport, HostMap::default()));
+                if *first == transport {
+                    new.tables.push(spec.table.clone());
+                    listeners.get_or_insert(&spec.host.clone(), Listener { spec, config });
+                }
+            }
+        }
+        self.sites.store(Arc::new(new));
+    }
+
+    /// Returns the routes of all tables that can get requests.
+    pub fn targets(&self) -> Vec<Arc<Target>> {
+        let mut targets = Vec::new();
+        for table in [&self.ingress].into_iter().chain(&self.sites.load().tables) {
+            for paths in &table.router.load().ordered {
+                let reachable: std::collections::HashSet<_> = paths.reachable().map(Arc::as_ptr).collect();
+                targets.extend(
+                    paths
+                        .targets
+                        .iter()
+                        .filter(|target| reachable.contains(&Arc::as_ptr(target)))
+                        .cloned(),
+                );
+            }
+        }
+        targets
+    }
+
+    fn port<'a>(&'a self, sites: &'a Sites, local: SocketAddr) -> Option<Port<'a>> {
+        let own = sites.by_address.get(&(Some(local.ip()), local.port()));
+        let site = own.or_else(|| sites.by_address.get(&(None, local.port())));
+        let IngressPorts { address, http, https } = **self.ingress_ports.load();
+        let is_shared =
+            own.is_none() && address.is_none_or(|address| address.is_unspecified() || address == local.ip());
+        let mut ingress = [(http, Transport::Http), (https, Transport::Tls)].into_iter();
+        let ingress = ingress
+            .find_map(|(port, transport)| (is_shared && port == Some(local.port())).then_some(transport));
+        let transport = ingress.or(site.map(|(transport, _)| *transport))?;
+        Some(Port {
+            transport,
+            listeners: site
+                .filter(|(other, _)| *other == transport)
+                .map(|(_, listeners)| listeners),
+            ingress: ingress.map(|_| &self.ingress),
+        })
+    }
+
+    pub fn transport(&self, local: SocketAddr) -> Option<Transport> {
+        self.port(&self.sites.load(), local).map(|port| port.transport)
+    }
+
+    /// Decides on a connection that does not start with HTTP. The name is empty without SNI.
+    pub fn handshake(&self, local: SocketAddr, server_name: &str) -> io::Result<Handshake> {
+        let no_route = || io::Error::other(Refusal::NoRoute);
+        let (sites, name) = (self.sites.load(), canonical_name(server_name));
+        let port = self.port(&sites, local).ok_or_else(no_route)?;
+        let session = |clients| Session {
+            server_name: name.to_string(),
+            clients,
+        };
+        let Some(Listener { spec, config }) = port.listener(&name) else {
+            let router = port.ingress.ok_or_else(no_route)?.router.load();
+            let passthrough = router
+                .candidates(&name)
+                .find_map(|paths| paths.passthrough.clone());
+            return Ok(match passthrough {
+                Some(target) => Handshake::Forward(target),
+                None => Handshake::Https(
+                    self.ingress_config.get(|| self.build_ingress_config())?,
+                    session(None),
+                ),
+            });
+        };
+        let router = spec.table.router.load();
+        let target = || {
+            router
+                .candidates(&name)
+                .find_map(|paths| paths.default_route().cloned())
+                .ok_or_else(no_route)
+        };
+        let (termination, is_http) = match &spec.mode {
+            Mode::Https(termination) => (termination, true),
+            Mode::Terminate(termination) => (termination, false),
+            Mode::Passthrough | Mode::Tcp => return target().map(Handshake::Forward),
+            Mode::Http => return Err(no_route()),
+        };
+        let config = config.get(|| {
+            let certificates = termination.certificates.clone();
+            tls::server::config(
+                move |hello| tls::server::choose(&certificates, hello),
+                termination.clients.as_ref(),
+                is_http,
+            )
+        })?;
+        Ok(match is_http {
+            true => Handshake::Https(config, session(termination.clients.clone())),
+            false => Handshake::Terminate(config, target()?),
+        })
+    }
+
+    fn build_ingress_config(&self) -> io::Result<Arc<ServerConfig>> {
+        let (certificates, fallback) = (Arc::clone(&self.certificates), Certificate::self_signed()?);
+        tls::server::config(
+            move |hello| {
+                let name = canonical_name(hello.server_name().unwrap_or_default());
+                Some(certificates.load().nearest(&name).unwrap_or(&fallback).clone())
+            },
+            None,
+            true,
+        )
+    }
+
+    /// Routes a request for the canonical `name`. Its connection must meet the listener's present TLS settings.
+    pub fn route(
+        &self,
+        local: SocketAddr,
+        session: Option<&Session>,
+        name: &str,
+        head: &Parts,
+    ) -> Result<Routed, Refusal> {
+        let sites = self.sites.load();
+        let port = self.port(&sites, local).ok_or(Refusal::NoRoute)?;
+        let listener = port.listener(name);
+        let table = listener
+            .map(|listener| &listener.spec.table)
+            .or(port.ingress)
+            .ok_or(Refusal::NoRoute)?;
+        let is_meant = match session {
+            None => port.transport == Transport::Http,
+            Some(session) => {
+                let is_checked = listener.is_none_or(|listener| match &listener.spec.mode {
+                    Mode::Https(tls) => {
+                        tls.clients.as_ref().is_none_or(|clients| clients.is_optional)
+                            || tls.clients == session.clients
+                    }
+                    _ => false,
+                });
+                is_checked
+                    && port.listener(&session.server_name).map(std::ptr::from_ref)
+                        == listener.map(std::ptr::from_ref)
+            }
+        };
+        if !is_meant {
+            return Err(Refusal::Misdirected);
+        }
+        table.router.load().route(name, head)
+    }
+}
