@@ -4,6 +4,7 @@
 //! [`members`] → controllers while this member leads.
 
 mod controllers;
+mod gateways;
 mod join;
 pub mod member;
 pub mod members;

@@ -217,7 +217,12 @@ pub async fn start(config: Config) -> Result<Member> {
         pki.clone(),
         stop.clone(),
     ));
+    let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
+    let (gateways, resolving) = crate::gateways::start(&server, has_gateway, load_balancer_pool.is_some());
+    tasks.spawn(run(Box::pin(resolving)));
     let controllers = skiff_controllers::Config {
+        gateways,
+        has_gateway,
         root_ca: pki.follow_ca(),
         certificate_authority: Some(pki.clone()),
         pod_cidr: cluster_cidr.to_string(),

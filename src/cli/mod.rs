@@ -427,7 +427,7 @@ pub struct ServerArgs {
     /// [default: services have the addresses of the nodes]
     #[arg(long, value_name = "ADDRESSES")]
     pub load_balancer_pool: Option<Pool>,
-    /// Built-in components to switch off, separated by commas: hpa, ingress, metrics; the same on every server
+    /// Built-in components to switch off, separated by commas: gateway, hpa, ingress, metrics; the same on every server
     #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
     pub disable: Vec<Component>,
     /// Let container engines on other machines use the image registry on the API port

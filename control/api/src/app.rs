@@ -1,7 +1,9 @@
 //! The state that filters and handlers share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +26,9 @@ use crate::{
     watch,
 };
 
+/// Opens one node's stream of Gateway API configuration.
+pub(crate) type GatewayFeed = Box<dyn Fn() -> BoxStream<'static, Bytes> + Send + Sync>;
+
 /// The state of a running server.
 pub(crate) struct App {
     pub(crate) registry: Registry,
@@ -37,6 +42,7 @@ pub(crate) struct App {
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
+    pub(crate) gateway_feed: Arc<OnceLock<GatewayFeed>>,
     pub(crate) join: Option<Arc<dyn Join>>,
     pub(crate) members: Option<Arc<dyn Members>>,
     /// Permits for the reads that are relayed to the leader.

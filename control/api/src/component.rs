@@ -3,6 +3,8 @@
 /// A built-in component that `--disable` switches off, usually for a third-party replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Component {
+    /// The Gateway API controller, with its GatewayClass.
+    Gateway,
     /// The HorizontalPodAutoscaler controller.
     Hpa,
     /// The default IngressClass, and with it the Ingress controller of every node.
@@ -13,11 +15,12 @@ pub enum Component {
 
 impl Component {
     /// Every component.
-    pub const ALL: [Self; 3] = [Self::Hpa, Self::Ingress, Self::Metrics];
+    pub const ALL: [Self; 4] = [Self::Gateway, Self::Hpa, Self::Ingress, Self::Metrics];
 
     /// Returns the name that `--disable` takes.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Gateway => "gateway",
             Self::Hpa => "hpa",
             Self::Ingress => "ingress",
             Self::Metrics => "metrics",

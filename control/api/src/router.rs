@@ -7,7 +7,7 @@ use tracing::Instrument as _;
 
 use crate::{
     app::App,
-    handlers::{health, join, members, resource, secret_changes, snapshot, stream},
+    handlers::{gateway_config, health, join, members, resource, secret_changes, snapshot, stream},
     images,
     request::{Call, RequestInfo, accept},
     response::{self, Answer, Body},
@@ -18,6 +18,9 @@ use crate::{
 pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Result<Response<Body>, Status> {
     if members::is_ours(&call.info) {
         return Box::pin(members::answer(app, call, member)).await;
+    }
+    if gateway_config::is_ours(&call.info) {
+        return Box::pin(gateway_config::answer(app, call)).await;
     }
     if images::is_ours(&call.info.path) {
         return Box::pin(images::answer(app, call)).await;

@@ -56,6 +56,7 @@ pub enum StartError {
 pub struct Server {
     registry: Registry,
     extensions: Extensions,
+    gateway_feed: Arc<std::sync::OnceLock<crate::app::GatewayFeed>>,
     addresses: Vec<SocketAddr>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -102,7 +103,9 @@ impl Server {
             storage: (*registry).clone(),
             dialer: dialer.clone(),
         };
+        let gateway_feed = Arc::default();
         let app = Arc::new(App {
+            gateway_feed: Arc::clone(&gateway_feed),
             registry: registry.clone(),
             tokens: TokenCache::default(),
             flow: Arc::default(),
@@ -183,6 +186,7 @@ impl Server {
         Ok(Self {
             registry,
             extensions,
+            gateway_feed,
             addresses,
             stop,
             tasks,
@@ -198,6 +202,14 @@ impl Server {
     /// The client of aggregated APIs, for controllers in this process.
     pub fn extensions(&self) -> Extensions {
         self.extensions.clone()
+    }
+
+    /// Sets the source of the nodes' Gateway API configuration. Only the first call counts.
+    pub fn set_gateway_feed(
+        &self,
+        open: impl Fn() -> futures::stream::BoxStream<'static, bytes::Bytes> + Send + Sync + 'static,
+    ) {
+        let _ = self.gateway_feed.set(Box::new(open));
     }
 
     /// The addresses that are listened on.

@@ -114,6 +114,8 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             "list" | "watch" => what.field_selector == format!("spec.nodeName={node}"),
             _ => false,
         },
+        // It has the certificates of served Gateways, and no other part of any Secret.
+        ("internal.skiff.dev", "gatewayconfigs", "") => verb == "watch",
         ("node.k8s.io", "runtimeclasses", "") | ("certificates.k8s.io", "clustertrustbundles", "") => read,
         _ => false,
     };

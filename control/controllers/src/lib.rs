@@ -29,6 +29,7 @@ pub use access::certificate::{CertificateAuthority, Usage};
 pub use lifecycle::node::ranges as pod_ranges;
 pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
+pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::Pool;
 pub use storage::localvolume::RETAINED_BY_RESTORE;
 
@@ -226,6 +227,10 @@ pub struct Config {
     pub node_grace_seconds: u64,
     /// Addresses for Services of type LoadBalancer. Without a pool they get the addresses of the nodes.
     pub load_balancer_pool: Option<Pool>,
+    /// The output of [`resolve_gateways`], or an empty resolution if the Gateway API is disabled.
+    pub gateways: skiff_gateway::Resolutions,
+    /// Whether the Gateway API is enabled.
+    pub has_gateway: bool,
     /// Whether the HorizontalPodAutoscaler controller runs.
     pub has_autoscaler: bool,
     /// The controllers' work queue metrics.

@@ -9,7 +9,7 @@ use crate::{
     access::{accounttoken, aggregation, certificate, resourcequota, rootca, serviceaccount},
     lifecycle::{crd, eviction, expiry, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
-    network::{endpointslice, ingress, ipaddress, loadbalancer},
+    network::{endpointslice, gateway, ingress, ipaddress, loadbalancer},
     scheduler,
     storage::{localvolume, volume},
     workloads::{
@@ -78,6 +78,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("eviction", "node-controller", eviction::Controller::new);
     list.add("disruption", "disruption-controller", disruption::Controller::new);
     list.add("stale-disruption", "disruption-controller", disruption::stale::Controller::new);
+    list.add("gateway", "gateway-controller", |client| gateway::Controller::new(client, config));
     list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
     list.add("ingress-status", "ingress-status-controller", ingress::Controller::new);
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);

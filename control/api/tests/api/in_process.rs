@@ -21,6 +21,8 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         pod_cidr: "10.244.0.0/16".into(),
         node_cidr_mask_size: 24,
         node_grace_seconds: 40,
+        gateways: tokio::sync::watch::channel(None).1,
+        has_gateway: false,
         load_balancer_pool: None,
         has_autoscaler: true,
     };

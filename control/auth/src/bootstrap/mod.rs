@@ -370,6 +370,16 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "gateway-controller",
+        &[
+            "R @ core : configmaps namespaces nodes secrets",
+            "RW @ core : services",
+            "R @ gateway.networking.k8s.io : *",
+            "create delete @ gateway.networking.k8s.io : gatewayclasses",
+            "patch @ gateway.networking.k8s.io : */status",
+        ],
+    ),
+    (
         "service-controller",
         &[
             "R @ core : nodes services",

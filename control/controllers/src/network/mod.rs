@@ -1,6 +1,7 @@
 //! Controllers that publish the endpoints and addresses of Services and Ingresses.
 
 pub mod endpointslice;
+pub mod gateway;
 pub mod ingress;
 pub mod ipaddress;
 pub mod loadbalancer;

@@ -56,6 +56,8 @@ impl Cluster {
             pod_cidr: "10.42.0.0/16".into(),
             node_cidr_mask_size: 24,
             node_grace_seconds: 40,
+            gateways: tokio::sync::watch::channel(None).1,
+            has_gateway: false,
             load_balancer_pool: self.pool.clone(),
             has_autoscaler: false,
             metrics: crate::Metrics::default(),

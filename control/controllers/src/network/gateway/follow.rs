@@ -1,0 +1,98 @@
+//! Feeds the resolver from the store. Unlike a controller, this runs on every server, because each serves its own nodes.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use jiff::Timestamp;
+use skiff_gateway::{Kind, Resolution, Resolver};
+use tokio::sync::watch;
+
+use super::{installed_kinds, resource};
+use crate::{Api, WatchEvent, machinery::seconds};
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The pause after a panic, during which nodes keep their configuration.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// The most batches of events that share a resolution.
+const MAX_BATCHES: usize = 64;
+
+type Output = watch::Sender<Option<Arc<Resolution>>>;
+
+/// Publishes the resolution of the Gateway API's objects until the future is dropped. Watches nothing while the CRDs are absent.
+pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output) {
+    // A member that is still catching up must not tell nodes that their routes are gone.
+    while api
+        .get(resource(Kind::Namespace), "", "kube-system")
+        .await
+        .is_err()
+    {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let mut kind_changes = api.kind_changes();
+    loop {
+        let kinds = installed_kinds(&*api);
+        let changed =
+            async { while kind_changes.next().await.is_some() && installed_kinds(&*api) == kinds {} };
+        let resolver = Resolver::new(has_pool, output.borrow().as_deref());
+        tokio::select! {
+            () = changed => {}
+            () = follow(&*api, &kinds, resolver, &output) => {}
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Returns when a watch has fallen behind, so that everything must be listed again.
+async fn follow(api: &dyn Api, kinds: &BTreeSet<Kind>, mut resolver: Resolver, output: &Output) {
+    if kinds.is_empty() {
+        output.send_replace(Some(Arc::new(resolver.resolve(""))));
+        return std::future::pending().await;
+    }
+    let watch = |kind: Kind| {
+        let wanted: fn(&str) -> bool = match kind {
+            Kind::ConfigMap => |json| json.contains(r#""ca.crt":"#),
+            _ => |_| true,
+        };
+        api.watch(resource(kind), wanted)
+            .map(move |events| (kind, events))
+            .boxed()
+    };
+    let mut batches = stream::select_all(kinds.iter().copied().map(watch)).ready_chunks(MAX_BATCHES);
+    let (mut unlisted, mut objects, mut is_first) = (kinds.clone(), Vec::new(), true);
+    while let Some(batches) = batches.next().await {
+        for (kind, events) in batches {
+            for event in events {
+                match event {
+                    WatchEvent::Listing if unlisted.contains(&kind) => {}
+                    WatchEvent::Listing => return,
+                    WatchEvent::Applied(json) => objects.push((kind, json, true)),
+                    WatchEvent::Deleted(json) => objects.push((kind, json, false)),
+                    WatchEvent::Synced => drop(unlisted.remove(&kind)),
+                }
+            }
+        }
+        if objects.is_empty() && !is_first {
+            continue;
+        }
+        let (objects, is_listed) = (std::mem::take(&mut objects), unlisted.is_empty());
+        let work = tokio::task::spawn_blocking(move || {
+            for (kind, json, exists) in objects {
+                if let Err(error) = resolver.set(kind, json, exists) {
+                    tracing::warn!(kind = kind.name(), %error, "object can't be decoded");
+                }
+            }
+            let is_due = is_listed && (is_first || resolver.has_changes());
+            let now = seconds(Timestamp::now()).0.to_string();
+            (is_due.then(|| resolver.resolve(&now)), resolver)
+        });
+        let Ok((resolution, returned)) = work.await else {
+            tracing::error!("resolving Gateways panicked and will be retried");
+            return tokio::time::sleep(RESTART_DELAY).await;
+        };
+        resolver = returned;
+        if let Some(resolution) = resolution {
+            is_first = false;
+            output.send_replace(Some(Arc::new(resolution)));
+        }
+    }
+}

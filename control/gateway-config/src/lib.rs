@@ -1,0 +1,128 @@
+//! The Gateway API as nodes see it: listeners and routes whose references a server has resolved and checked.
+//!
+//! A node reads [`Message`]s, one JSON value per line, from [`PATH`], and answers with a [`Report`] in an annotation of its Node.
+//! Both cross releases: add only fields that have a default, and that an older node may ignore. A new access rule must be a
+//! [`Filter`], because an unknown one closes its rule.
+
+mod route;
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::route::*;
+
+/// The stream of messages. Only nodes may read it, because it has private keys.
+pub const PATH: &str = "/apis/internal.skiff.dev/v1/gatewayconfigs?watch=true";
+/// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services anyway, and open the stream
+/// when they see it. Its ports are those of the listeners on the nodes' addresses.
+pub const MARKER_SERVICE: (&str, &str) = ("kube-system", "skiff-gateway");
+/// Annotation of a Node: its [`Report`], as JSON.
+pub const REPORT_ANNOTATION: &str = "skiff.dev/gateway";
+
+/// One line of the stream.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub enum Message {
+    /// Adds or replaces the item with this key.
+    Set(String, Item),
+    /// Removes an item.
+    Remove(String),
+    /// Applies the messages so far. The first one of a stream also removes all items that were not set. Sent at least every minute.
+    Commit,
+}
+
+/// A part of the configuration.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub enum Item {
+    /// A listener.
+    Listener(Listener),
+    /// A route.
+    Route(Route),
+    /// A certificate.
+    Certificate {
+        /// The chain, in PEM.
+        chain: String,
+        /// The private key, in PEM.
+        key: String,
+    },
+    /// CA certificates, in PEM.
+    Roots(String),
+}
+
+/// Where listeners get their traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Socket {
+    /// An address of the pool; `None`: the nodes' own.
+    pub address: Option<IpAddr>,
+    /// The port.
+    pub port: u16,
+    /// UDP or TCP.
+    pub udp: bool,
+}
+
+/// The protocol of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Protocol {
+    /// `HTTP`.
+    Http,
+    /// `HTTPS`.
+    Https,
+    /// `TLS` in mode `Terminate`.
+    Terminate,
+    /// `TLS` in mode `Passthrough`.
+    Passthrough,
+    /// `TCP`.
+    Tcp,
+    /// `UDP`.
+    Udp,
+}
+
+impl Protocol {
+    /// Whether connections start with a TLS handshake.
+    pub fn is_tls(self) -> bool {
+        self.terminates_tls() || self == Self::Passthrough
+    }
+
+    /// Whether the listener needs a certificate.
+    pub fn terminates_tls(self) -> bool {
+        matches!(self, Self::Https | Self::Terminate)
+    }
+}
+
+/// A listener. Those of one socket are compatible.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Listener {
+    /// `namespace/name` of its Gateway.
+    pub gateway: String,
+    /// Its address and port.
+    pub socket: Socket,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// A name, a wildcard, or empty for all.
+    pub host: String,
+    /// Keys of [`Item::Certificate`]s. A listener that needs one and has none refuses its hosts, so that no other listener gets them.
+    pub certificates: Vec<String>,
+    /// The check of client certificates.
+    pub clients: Option<Clients>,
+}
+
+/// The check of client certificates.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Clients {
+    /// The key of an [`Item::Roots`].
+    pub roots: String,
+    /// Whether clients without a valid certificate pass too.
+    pub optional: bool,
+}
+
+/// The state of a node's sockets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The only address of its own that the node listens on.
+    pub address: Option<IpAddr>,
+    /// The sockets that it serves.
+    pub open: Vec<Socket>,
+    /// The others, each with the cause.
+    pub failed: Vec<(Socket, String)>,
+}

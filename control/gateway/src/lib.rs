@@ -1,0 +1,41 @@
+//! Resolves the objects of the Gateway API into the configuration of nodes, and into statuses. No I/O.
+//!
+//! The main path is [`Resolver::resolve`] in `resolver.rs`.
+//!
+//! ```text
+//! JSON ─► objects ─► gateways, policies (certificates) ─► routes ─► Resolution ─┬─► feed ───► nodes
+//!                                                                               └─► status ─► the leader's writes
+//! ```
+
+mod certificates;
+mod feed;
+mod gateways;
+mod hostname;
+mod kind;
+mod listeners;
+mod objects;
+mod policies;
+mod resolver;
+mod routes;
+mod spec;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    feed::feed,
+    gateways::Gateway,
+    kind::Kind,
+    objects::Meta,
+    resolver::{Resolution, Resolutions, Resolver, TlsListener},
+    status::{Fault, NodeState, Update},
+};
+
+/// The API group.
+pub const GROUP: &str = "gateway.networking.k8s.io";
+/// The `controllerName` of the GatewayClasses that skiff serves.
+pub const CONTROLLER: &str = "skiff.dev/gateway";
+/// The GatewayClass that skiff creates.
+pub const BUILT_IN_CLASS: &str = "skiff";
+/// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made for.
+pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";

@@ -1,0 +1,352 @@
+//! Keeps all inputs, and resolves again only what a change can affect.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    mem,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use skiff_gateway_config::Protocol;
+
+use crate::{
+    BUILT_IN_CLASS, Fault, Gateway, Kind, Meta, Update,
+    certificates::{Certificates, Source},
+    feed::{Items, Snapshot},
+    gateways::{self, Parents},
+    objects::{ByKey, Object, Objects, Service},
+    policies::Policies,
+    routes::{self, Binding, Patterns, Scope},
+    spec, status,
+};
+
+/// The limit on the estimated memory of one namespace's routes on a node. Older routes go first.
+const NAMESPACE_BYTES: usize = 64 << 20;
+
+/// Follows the latest resolution, which is `None` until all inputs have been listed.
+pub type Resolutions = tokio::sync::watch::Receiver<Option<Arc<Resolution>>>;
+
+/// The outcome for all objects at one moment.
+#[derive(Default)]
+pub struct Resolution {
+    /// The Gateways of skiff's classes, oldest first.
+    pub gateways: Arc<[Gateway]>,
+    /// The UIDs of the Gateways whose class has another controller.
+    pub foreign_gateways: Arc<BTreeSet<String>>,
+    /// Whether the built-in class exists.
+    pub has_class: bool,
+    /// The statuses to write, except those of [`Self::gateway_updates`].
+    pub updates: Vec<Arc<Update>>,
+    /// By the listener's key.
+    pub(crate) attached_routes: HashMap<String, usize>,
+    pub(crate) snapshot: Arc<Snapshot>,
+}
+
+/// An accepted listener that needs a certificate, whether it has one or not.
+pub struct TlsListener<'a> {
+    /// `Gateway` or `ListenerSet`.
+    pub kind: &'static str,
+    /// The object that has the listener.
+    pub owner: &'a Meta,
+    /// Its Gateway.
+    pub gateway: &'a Meta,
+    /// A name, a wildcard, or empty.
+    pub hostname: &'a str,
+    /// The names of its Secrets in the owner's namespace.
+    pub secrets: &'a [String],
+}
+
+impl Resolution {
+    /// Returns the listeners of served Gateways that terminate TLS.
+    pub fn tls_listeners(&self) -> impl Iterator<Item = TlsListener<'_>> {
+        let served = self.gateways.iter().filter(|gateway| gateway.is_served);
+        let owners = served.flat_map(|gateway| gateway.owners().map(|owner| (gateway.meta(), owner)));
+        owners.flat_map(|(gateway, (kind, owner, listeners))| {
+            let terminating = listeners
+                .iter()
+                .filter(|one| one.refusal.is_none() && one.protocol.is_some_and(Protocol::terminates_tls));
+            terminating.map(move |one| TlsListener {
+                kind: kind.name(),
+                owner,
+                gateway,
+                hostname: &one.spec.hostname,
+                secrets: &one.own_secrets,
+            })
+        })
+    }
+}
+
+/// A route with the results that are still current.
+struct CachedRoute {
+    object: Object<spec::Route>,
+    patterns: Patterns,
+    binding: Option<Binding>,
+    /// Whether it was within the limit, and the status to write for that case.
+    status: Option<(bool, Option<Arc<Update>>)>,
+}
+
+/// The results that do not depend on routes.
+#[derive(Default)]
+struct Frame {
+    gateways: Arc<[Gateway]>,
+    foreign_gateways: Arc<BTreeSet<String>>,
+    parents: Parents,
+    policies: Policies,
+    certificates: Certificates,
+    items: Items,
+    class_updates: Vec<Arc<Update>>,
+}
+
+/// The changes since the last resolution.
+#[derive(Default, PartialEq)]
+struct Changes {
+    some_route: bool,
+    frame: bool,
+    all_routes: bool,
+    namespaces: HashSet<String>,
+    services: HashSet<String>,
+}
+
+/// The state of the Gateway API in a cluster.
+#[derive(Default)]
+pub struct Resolver {
+    has_pool: bool,
+    objects: Objects,
+    /// By namespace, then by creation time, name and kind.
+    routes: BTreeMap<String, BTreeMap<(String, String, Kind), CachedRoute>>,
+    frame: Frame,
+    changes: Changes,
+    snapshot: Arc<Snapshot>,
+}
+
+impl Resolver {
+    /// Starts without objects. With a pool, each Gateway has an address of its own. `previous` is the last resolution that nodes got.
+    pub fn new(has_pool: bool, previous: Option<&Resolution>) -> Self {
+        let snapshot = previous
+            .map(|previous| Arc::clone(&previous.snapshot))
+            .unwrap_or_default();
+        Self {
+            has_pool,
+            snapshot,
+            ..Self::default()
+        }
+    }
+
+    /// Records the new state of an object, or the last state of one that no longer `exists`.
+    ///
+    /// # Errors
+    /// The object does not have the Gateway API's schema. It then counts as absent.
+    pub fn set(&mut self, kind: Kind, json: Bytes, exists: bool) -> serde_json::Result<()> {
+        let (meta, json) = (Meta::parse(&json)?, exists.then_some(json));
+        let (key, objects, changes) = (meta.key(), &mut self.objects, &mut self.changes);
+        match kind {
+            Kind::GatewayClass => replace(&mut objects.classes, meta, json, changes)?,
+            Kind::Gateway => replace(&mut objects.gateways, meta, json, changes)?,
+            Kind::ListenerSet => replace(&mut objects.listener_sets, meta, json, changes)?,
+            Kind::BackendTlsPolicy => replace(&mut objects.policies, meta, json, changes)?,
+            Kind::ReferenceGrant => {
+                changes.all_routes = true;
+                replace(&mut objects.grants, meta, json, changes)?;
+            }
+            Kind::Namespace => {
+                objects.namespaces.remove(&key);
+                objects.namespaces.extend(json.map(|_| (key, meta.labels)));
+                changes.frame |= !objects.listener_sets.is_empty();
+                changes.namespaces.insert(meta.name);
+            }
+            Kind::Service => {
+                let new = json
+                    .map(|json| Object::parse(meta, json))
+                    .transpose()?
+                    .map(Service::from);
+                let old = objects.services.remove(&key);
+                if old != new {
+                    changes.frame |= old.iter().chain(&new).any(|service| service.address.is_some())
+                        || self.frame.policies.of_service(&key).next().is_some();
+                    changes.services.insert(key.clone());
+                }
+                objects.services.extend(new.map(|new| (key, new)));
+            }
+            Kind::Secret | Kind::ConfigMap => {
+                let key = (kind, key);
+                changes.frame |= self.frame.certificates.consulted.contains(&key);
+                let old = objects.sources.remove(&key);
+                objects
+                    .sources
+                    .extend(json.and_then(|json| Some((key, Source::new(json, old)?))));
+            }
+            Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => {
+                self.set_route(kind, meta, json)?
+            }
+        }
+        Ok(())
+    }
+
+    fn set_route(&mut self, kind: Kind, meta: Meta, json: Option<Bytes>) -> serde_json::Result<()> {
+        self.changes.some_route = true;
+        let routes = self.routes.entry(meta.namespace.clone()).or_default();
+        let key = (meta.creation_timestamp.clone(), meta.name.clone(), kind);
+        let old = routes.remove(&key);
+        if let Some(json) = json {
+            let object = Object::parse(meta, json)?;
+            let unchanged = old.filter(|old| old.object.spec == object.spec);
+            let (patterns, binding) = unchanged
+                .map(|old| (old.patterns, old.binding))
+                .unwrap_or_default();
+            routes.insert(
+                key,
+                CachedRoute {
+                    object,
+                    patterns,
+                    binding,
+                    status: None,
+                },
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether anything that matters has changed since the last resolution.
+    pub fn has_changes(&self) -> bool {
+        self.changes != Changes::default()
+    }
+
+    /// Resolves all objects. `now` is the time of transitions, in RFC 3339.
+    pub fn resolve(&mut self, now: &str) -> Resolution {
+        if self.changes.frame {
+            let old = mem::replace(&mut self.frame, Frame::new(&self.objects, self.has_pool, now));
+            self.changes.all_routes |=
+                old.parents != self.frame.parents || old.policies != self.frame.policies;
+        }
+        self.bind_routes(now);
+        let frame = &self.frame;
+        let (mut items, mut updates) = (frame.items.clone(), frame.class_updates.clone());
+        items.reserve(self.snapshot.items.len());
+        let mut attached: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut ancestors: HashMap<&str, BTreeSet<&str>> = HashMap::new();
+        for route in self.routes.values().flat_map(BTreeMap::values) {
+            updates.extend(route.status.as_ref().and_then(|(_, update)| update.clone()));
+            let (Some(binding), Some((true, _))) = (&route.binding, &route.status) else {
+                continue;
+            };
+            items.extend(binding.item.clone());
+            for listener in &binding.listeners {
+                *attached.entry(listener).or_default() += 1;
+            }
+            for policy in &binding.findings.policies {
+                ancestors
+                    .entry(policy)
+                    .or_default()
+                    .extend(binding.gateways.iter().map(String::as_str));
+            }
+        }
+        for (key, policy) in &frame.policies.by_key {
+            let gateways = ancestors.remove(&**key).unwrap_or_default();
+            updates
+                .extend(status::of_policy(&self.objects.policies[key], policy, &gateways, now).map(Arc::new));
+            let roots = policy.tls.as_ref().ok().and_then(|tls| tls.roots.as_deref());
+            if let Some(key) = roots.filter(|_| !gateways.is_empty()) {
+                items.insert(key.into(), frame.certificates.items[key].clone());
+            }
+        }
+        self.snapshot = self.snapshot.advance(items);
+        Resolution {
+            gateways: Arc::clone(&frame.gateways),
+            foreign_gateways: Arc::clone(&frame.foreign_gateways),
+            has_class: self.objects.classes.contains_key(&format!("/{BUILT_IN_CLASS}")),
+            updates,
+            attached_routes: attached
+                .into_iter()
+                .map(|(key, count)| (key.to_owned(), count))
+                .collect(),
+            snapshot: Arc::clone(&self.snapshot),
+        }
+    }
+
+    /// Brings the binding and the status of every route up to date.
+    fn bind_routes(&mut self, now: &str) {
+        let changes = mem::take(&mut self.changes);
+        let scope = Scope {
+            objects: &self.objects,
+            parents: &self.frame.parents,
+            policies: &self.frame.policies,
+        };
+        let over_limit = Fault::unsupported(format!(
+            "the routes of this namespace would take more than {} MiB on each node",
+            NAMESPACE_BYTES >> 20
+        ));
+        self.routes.retain(|_, routes| !routes.is_empty());
+        for (namespace, routes) in &mut self.routes {
+            let are_all_stale = changes.all_routes || changes.namespaces.contains(namespace);
+            let mut room = NAMESPACE_BYTES;
+            for ((_, _, kind), route) in routes {
+                let is_stale = |binding: &Binding| {
+                    let has_new_room = binding.item.is_none() && (1..=room).contains(&binding.cost);
+                    are_all_stale
+                        || has_new_room
+                        || binding
+                            .findings
+                            .services
+                            .iter()
+                            .any(|key| changes.services.contains(key))
+                };
+                if route.binding.as_ref().is_some_and(is_stale) {
+                    (route.binding, route.status) = (None, None);
+                }
+                let binding = route
+                    .binding
+                    .get_or_insert_with(|| routes::bind(scope, *kind, &route.object, &mut route.patterns));
+                let fits = binding.cost <= room;
+                if fits {
+                    room -= binding.cost;
+                } else {
+                    // The limit protects this process too.
+                    (binding.item, binding.listeners) = (None, Vec::new());
+                }
+                if route.status.as_ref().is_none_or(|(fitted, _)| *fitted != fits) {
+                    let update =
+                        status::of_route(*kind, &route.object, binding, (!fits).then_some(&over_limit), now);
+                    route.status = Some((fits, update.map(Arc::new)));
+                }
+            }
+        }
+    }
+}
+
+fn replace<S: DeserializeOwned + Default>(
+    objects: &mut ByKey<S>,
+    meta: Meta,
+    json: Option<Bytes>,
+    changes: &mut Changes,
+) -> serde_json::Result<()> {
+    changes.frame = true;
+    objects.remove(&meta.key());
+    if let Some(json) = json {
+        objects.insert(meta.key(), Arc::new(Object::parse(meta, json)?));
+    }
+    Ok(())
+}
+
+impl Frame {
+    fn new(objects: &Objects, has_pool: bool, now: &str) -> Self {
+        let (mut certificates, mut items) = (Certificates::default(), Items::new());
+        let (gateways, foreign) = gateways::resolve(objects, &mut certificates, has_pool);
+        for gateway in &gateways {
+            gateway.add_items(&certificates.items, &mut items);
+        }
+        let classes = objects
+            .classes
+            .values()
+            .filter_map(|class| status::of_class(class, now));
+        Self {
+            parents: gateways.iter().flat_map(Gateway::parents).collect(),
+            policies: Policies::resolve(objects, &mut certificates),
+            class_updates: classes.map(Arc::new).collect(),
+            gateways: gateways.into(),
+            foreign_gateways: Arc::new(foreign),
+            certificates,
+            items,
+        }
+    }
+}

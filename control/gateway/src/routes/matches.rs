@@ -1,0 +1,132 @@
+//! Checks the matches of HTTPRoutes, and turns those of GRPCRoutes into paths.
+
+use std::collections::HashMap;
+
+use http::{HeaderName, Method};
+use serde_json::Value;
+use skiff_gateway_config::{Match, Text};
+
+use crate::{Fault, Kind, spec};
+
+/// The limits of the nodes' proxy on one regular expression.
+const MAX_COMPILED_BYTES: usize = 64 * 1024;
+const MAX_LENGTH: usize = 4096;
+/// Bounds the time that one route takes to resolve.
+const MAX_PATTERNS: usize = 128;
+/// A node's memory for one condition, without its strings.
+const CONDITION_BYTES: usize = 96;
+
+/// Remembers which regular expressions of a route are valid, because compiling them is the slow part of resolving it.
+#[derive(Default)]
+pub struct Patterns(HashMap<String, bool>);
+
+impl Patterns {
+    fn check(&mut self, text: &str) -> Result<Text, Fault> {
+        if self.0.len() == MAX_PATTERNS && !self.0.contains_key(text) {
+            return Err(Fault::unsupported(format!(
+                "a route can have {MAX_PATTERNS} regular expressions"
+            )));
+        }
+        let compiles = || {
+            let mut builder = regex::bytes::RegexBuilder::new(&format!("^(?:{text})$"));
+            builder
+                .unicode(false)
+                .dot_matches_new_line(true)
+                .size_limit(MAX_COMPILED_BYTES);
+            text.len() <= MAX_LENGTH
+                && regex_syntax::ast::parse::Parser::new().parse(text).is_ok()
+                && builder.build().is_ok()
+        };
+        if *self.0.entry(text.to_owned()).or_insert_with(compiles) {
+            return Ok(Text::Pattern(text.to_owned()));
+        }
+        Err(Fault::unsupported(format!(
+            "the regular expression {text:?} is invalid or too large"
+        )))
+    }
+
+    fn condition(&mut self, kind: Option<&str>, value: &str) -> Result<Text, Fault> {
+        match kind.unwrap_or("Exact") {
+            "Exact" => Ok(Text::Exact(value.to_owned())),
+            "RegularExpression" => self.check(value),
+            other => Err(Fault::unsupported(format!("unknown type of match {other:?}"))),
+        }
+    }
+
+    /// Of entries with the same name, the first counts.
+    fn conditions(
+        &mut self,
+        entries: &[spec::Typed],
+        normalize: fn(&str) -> String,
+    ) -> Result<Vec<(String, Text)>, Fault> {
+        let mut found: Vec<(String, Text)> = Vec::new();
+        for entry in entries {
+            let name = normalize(&entry.name);
+            if found.iter().all(|(known, _)| *known != name) {
+                found.push((name, self.condition(entry.r#type.as_deref(), &entry.value)?));
+            }
+        }
+        Ok(found)
+    }
+}
+
+pub fn resolve(kind: Kind, spec: &spec::Match, patterns: &mut Patterns) -> Result<Match, Fault> {
+    let path = match (kind, &spec.path) {
+        (Kind::GrpcRoute, _) => grpc_path(&spec.method, patterns)?,
+        (Kind::HttpRoute, None) => Text::Prefix("/".to_owned()),
+        (Kind::HttpRoute, Some(path)) => match path.r#type.as_deref() {
+            None | Some("PathPrefix") => Text::Prefix(path.value.clone()),
+            other => patterns.condition(other, &path.value)?,
+        },
+        _ => return Ok(Match::default()),
+    };
+    let method = spec.method.as_str();
+    if method.is_some_and(|method| method.parse::<Method>().is_err())
+        || spec
+            .headers
+            .iter()
+            .any(|header| header.name.parse::<HeaderName>().is_err())
+    {
+        return Err(Fault::unsupported("a match has an invalid method or header name"));
+    }
+    Ok(Match {
+        path: Some(path),
+        method: method.map(str::to_owned),
+        headers: patterns.conditions(&spec.headers, str::to_ascii_lowercase)?,
+        query: patterns.conditions(&spec.query_params, str::to_owned)?,
+    })
+}
+
+fn grpc_path(spec: &Value, patterns: &mut Patterns) -> Result<Text, Fault> {
+    let [kind, service, method] =
+        ["type", "service", "method"].map(|field| spec[field].as_str().filter(|text| !text.is_empty()));
+    match (kind.unwrap_or("Exact"), service, method) {
+        ("Exact", Some(service), Some(method)) => Ok(Text::Exact(format!("/{service}/{method}"))),
+        ("Exact", _, None) => Ok(Text::Prefix(format!("/{}", service.unwrap_or_default()))),
+        ("Exact", None, Some(method)) => patterns.check(&format!("/[^/]+/{}", regex::escape(method))),
+        _ => {
+            // Anchors would match nowhere in the middle of a path.
+            let [service, method] = [service, method].map(|part| {
+                part.unwrap_or("[^/]+")
+                    .trim_start_matches('^')
+                    .trim_end_matches('$')
+            });
+            patterns.condition(kind, &format!("/(?:{service})/(?:{method})"))
+        }
+    }
+}
+
+/// Estimates a node's memory for the conditions of a match that it holds `copies` times. Copies share their regular expressions.
+pub fn cost(one: &Match, copies: usize) -> usize {
+    let named = one
+        .headers
+        .iter()
+        .chain(&one.query)
+        .map(|(name, text)| (name.len(), text));
+    let all = named.chain(one.path.iter().map(|text| (0, text)));
+    all.map(|(name, text)| match text {
+        Text::Exact(text) | Text::Prefix(text) => copies * (CONDITION_BYTES + name + text.len()),
+        Text::Pattern(_) => copies * (CONDITION_BYTES + name) + MAX_COMPILED_BYTES,
+    })
+    .sum()
+}

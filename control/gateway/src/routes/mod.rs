@@ -1,0 +1,181 @@
+//! Attaches a route to listeners, and resolves its rules.
+
+mod matches;
+mod rules;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use skiff_gateway_config::{Attachment, Item, Route, Rule};
+
+pub use self::{matches::Patterns, rules::Findings};
+use crate::{
+    Fault, Kind,
+    feed::encode,
+    gateways::{Parent, Parents},
+    hostname,
+    listeners::Listener,
+    objects::{Object, Objects},
+    policies::Policies,
+    spec::{self, Reference},
+};
+
+/// A node's memory for one match on one host of one listener, without the strings.
+const ENTRY_BYTES: usize = 512;
+/// The ratio of a node's memory for rules to their JSON.
+const RULE_FACTOR: usize = 4;
+
+/// Everything that a route depends on.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    pub objects: &'a Objects,
+    pub parents: &'a Parents,
+    pub policies: &'a Policies,
+}
+
+/// A resolved route. It is empty if no parent is skiff's.
+#[derive(Default)]
+pub struct Binding {
+    /// The references to skiff's parents, each with the reason why it does not accept the route.
+    pub parents: Vec<(Reference, Option<Fault>)>,
+    /// The keys of the listeners and of the Gateways that accept it.
+    pub listeners: Vec<String>,
+    pub gateways: BTreeSet<String>,
+    pub findings: Findings,
+    /// The item for nodes, if any listener is served.
+    pub item: Option<(Arc<str>, Bytes)>,
+    /// An estimate of its memory on a node, in bytes.
+    pub cost: usize,
+}
+
+pub fn bind(scope: Scope<'_>, kind: Kind, route: &Object<spec::Route>, patterns: &mut Patterns) -> Binding {
+    let (mut binding, mut attached) = (Binding::default(), BTreeMap::new());
+    for reference in &route.spec.parent_refs {
+        let key = reference
+            .kind_or(Kind::Gateway)
+            .map(|kind| (kind, reference.key(&route.meta.namespace)));
+        let Some(parent) = key.and_then(|key| scope.parents.get(&key)) else {
+            continue;
+        };
+        let selected = select(scope.objects, kind, route, reference, parent);
+        attached.extend(
+            selected
+                .iter()
+                .flatten()
+                .map(|&listener| (&listener.key, (parent, listener))),
+        );
+        binding.parents.push((reference.clone(), selected.err()));
+    }
+    if binding.parents.is_empty() {
+        return binding;
+    }
+    let rules;
+    (rules, binding.findings) = rules::resolve(scope, kind, route, patterns);
+    if let Some(fault) = binding
+        .findings
+        .invalid
+        .as_ref()
+        .filter(|_| !binding.findings.has_valid_rule)
+    {
+        for (_, refusal) in &mut binding.parents {
+            refusal.get_or_insert_with(|| fault.clone());
+        }
+    } else {
+        binding.listeners = attached.keys().map(|key| (*key).clone()).collect();
+    }
+    binding.gateways = attached
+        .values()
+        .map(|(parent, _)| parent.gateway.clone())
+        .collect();
+    let served = attached
+        .values()
+        .filter(|(parent, listener)| parent.is_served && listener.has_port);
+    let attachments = served.map(|(parent, listener)| Attachment {
+        listener: listener.key.clone(),
+        hosts: hostname::intersect(&listener.spec.hostname, &route.spec.hostnames),
+        identity: parent.identity.clone(),
+    });
+    let attachments: Vec<_> = attachments.collect();
+    if attachments.is_empty() || rules.is_empty() {
+        return binding;
+    }
+    let owner = route.meta.key();
+    // Nodes hold the rules once for each client certificate.
+    let copies = attachments
+        .iter()
+        .map(|one| &one.identity)
+        .collect::<BTreeSet<_>>()
+        .len();
+    let matches = cost_of_matches(&owner, &attachments, &rules);
+    let key = format!("{}/{owner}", kind.name());
+    let created = route.meta.creation_timestamp.clone();
+    let line = encode(
+        &key,
+        Item::Route(Route {
+            kind: kind.name().to_owned(),
+            owner,
+            created,
+            attachments,
+            rules,
+        }),
+    );
+    binding.cost = matches + line.len() * RULE_FACTOR * copies;
+    binding.item = Some((key.into(), line));
+    binding
+}
+
+/// Returns the listeners of a parent that take the route; at least one.
+fn select<'p>(
+    objects: &Objects,
+    kind: Kind,
+    route: &Object<spec::Route>,
+    reference: &Reference,
+    parent: &'p Parent,
+) -> Result<Vec<&'p Listener>, Fault> {
+    let mut listeners: Vec<_> = parent.listeners.iter().collect();
+    let mut narrow = |reason, message: &str, keep: &dyn Fn(&Listener) -> bool| {
+        listeners.retain(|listener| keep(listener));
+        if listeners.is_empty() {
+            Err(Fault::new(reason, message))
+        } else {
+            Ok(())
+        }
+    };
+    narrow(
+        "NoMatchingParent",
+        "the parent has no such listener",
+        &|listener| {
+            reference
+                .section_name
+                .as_ref()
+                .is_none_or(|name| *name == listener.spec.name)
+                && reference.port.is_none_or(|port| port == listener.spec.port)
+        },
+    )?;
+    narrow(
+        "NotAllowedByListeners",
+        "no listener allows this kind of route from this namespace",
+        &|listener| {
+            let allowed = &listener.spec.allowed_routes.namespaces;
+            listener.kinds.contains(&kind)
+                && objects.admits(allowed, "Same", &parent.namespace, &route.meta.namespace)
+        },
+    )?;
+    narrow(
+        "NoMatchingListenerHostname",
+        "no listener has one of the route's host names",
+        &|listener| !hostname::intersect(&listener.spec.hostname, &route.spec.hostnames).is_empty(),
+    )?;
+    Ok(listeners)
+}
+
+fn cost_of_matches(owner: &str, attachments: &[Attachment], rules: &[Rule]) -> usize {
+    let hosts = || attachments.iter().flat_map(|attachment| &attachment.hosts);
+    let count = hosts().count();
+    let entries: usize = hosts().map(|host| ENTRY_BYTES + owner.len() + host.len()).sum();
+    let all = rules.iter().flat_map(|rule| &rule.matches);
+    all.map(|one| entries + matches::cost(one, count)).sum()
+}

@@ -1,0 +1,295 @@
+//! Tests of the resolver, through its inputs and the lines that nodes get.
+
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::StreamExt as _;
+use serde_json::{Value, json};
+use skiff_gateway_config::{Filter, Item, Message, Report, Route};
+
+use super::*;
+
+const NOW: &str = "2026-01-01T00:00:00Z";
+
+struct Cluster(Resolver);
+
+impl Cluster {
+    /// Has the Gateway `edge/main`, which is open to all namespaces, and the Service `shop/web`.
+    fn new() -> Self {
+        let mut cluster = Self(Resolver::new(false, None));
+        let listener = json!({"name": "web", "port": 80, "protocol": "HTTP", "hostname": "*.test",
+            "allowedRoutes": {"namespaces": {"from": "All"}}});
+        cluster.gateway("edge/main", json!({"listeners": [listener]}));
+        cluster.set(
+            Kind::Service,
+            "shop/web",
+            json!({"spec": {"ports": [{"port": 80}]}}),
+        );
+        cluster
+    }
+
+    /// Null deletes the object.
+    fn set(&mut self, kind: Kind, key: &str, mut object: Value) {
+        let ((namespace, name), exists) = (key.split_once('/').unwrap(), !object.is_null());
+        object["metadata"] = json!({"namespace": namespace, "name": name, "uid": key, "generation": 1});
+        self.0.set(kind, object.to_string().into(), exists).unwrap();
+    }
+
+    fn gateway(&mut self, key: &str, mut spec: Value) {
+        spec["gatewayClassName"] = json!("skiff");
+        self.set(Kind::Gateway, key, json!({"spec": spec}));
+    }
+
+    fn items(&mut self) -> BTreeMap<String, Item> {
+        let parse = |line: &bytes::Bytes| match serde_json::from_slice(line).unwrap() {
+            Message::Set(key, item) => (key, item),
+            _ => panic!("not an item"),
+        };
+        self.0.resolve(NOW).snapshot.items.values().map(parse).collect()
+    }
+
+    fn route(&mut self, key: &str) -> Option<Route> {
+        match self.items().remove(&format!("HTTPRoute/{key}"))? {
+            Item::Route(route) => Some(route),
+            _ => None,
+        }
+    }
+
+    /// Returns the status to write, if no node can listen on port 80.
+    fn status(&mut self, key: &str) -> Value {
+        let resolution = self.0.resolve(NOW);
+        let sockets = resolution.gateways.iter().flat_map(Gateway::sockets);
+        let (failed, open): (Vec<_>, _) = sockets.partition(|socket| socket.port == 80);
+        let failed = failed
+            .into_iter()
+            .map(|socket| (socket, "denied".to_owned()))
+            .collect();
+        let nodes = [NodeState {
+            name: "one".into(),
+            addresses: vec![[192, 0, 2, 1].into()],
+            report: Report {
+                address: None,
+                open,
+                failed,
+            },
+        }];
+        let gateways = resolution
+            .gateways
+            .iter()
+            .flat_map(|gateway| resolution.gateway_updates(gateway, &nodes, None, NOW));
+        let found = gateways
+            .map(Arc::new)
+            .chain(resolution.updates.clone())
+            .find(|update| update.meta.key() == key);
+        found.map(|update| update.status.clone()).unwrap_or_default()
+    }
+}
+
+fn route(rules: Value) -> Value {
+    json!({"spec": {"parentRefs": [{"namespace": "edge", "name": "main"}], "rules": rules}})
+}
+
+fn to_web() -> Value {
+    json!({"backendRefs": [{"namespace": "shop", "name": "web", "port": 80}]})
+}
+
+fn grant(kind: &str, namespace: &str, to: &str) -> Value {
+    json!({"spec": {"from": [{"group": GROUP, "kind": kind, "namespace": namespace}], "to": [{"group": "", "kind": to}]}})
+}
+
+fn reasons(entry: &Value) -> Vec<&str> {
+    let conditions = entry["conditions"].as_array().unwrap().iter();
+    conditions
+        .map(|condition| condition["reason"].as_str().unwrap())
+        .collect()
+}
+
+#[test]
+fn a_backend_follows_its_grant_its_service_and_its_policy() {
+    let mut cluster = Cluster::new();
+    cluster.set(Kind::HttpRoute, "blog/r", route(json!([to_web()])));
+    let policy = json!({"spec": {"targetRefs": [{"name": "web"}], "validation": {"caCertificateRefs": [{"name": "absent"}]}}});
+    for (kind, object, reason, is_reached) in [
+        (
+            Kind::ReferenceGrant,
+            grant("GRPCRoute", "blog", "Service"),
+            "RefNotPermitted",
+            false,
+        ),
+        (
+            Kind::ReferenceGrant,
+            grant("HTTPRoute", "blog", "Service"),
+            "ResolvedRefs",
+            true,
+        ),
+        (Kind::BackendTlsPolicy, policy, "ResolvedRefs", false),
+        (Kind::BackendTlsPolicy, Value::Null, "ResolvedRefs", true),
+        (Kind::Service, Value::Null, "BackendNotFound", false),
+        (Kind::ReferenceGrant, Value::Null, "RefNotPermitted", false),
+    ] {
+        cluster.set(kind, "shop/web", object);
+        assert_eq!(
+            reasons(&cluster.status("blog/r")["parents"][0]),
+            ["Accepted", reason]
+        );
+        assert_eq!(
+            cluster.route("blog/r").unwrap().rules[0].backends[0]
+                .target
+                .is_some(),
+            is_reached
+        );
+    }
+}
+
+#[test]
+fn filters_that_cannot_be_honoured_fail_their_requests() {
+    let mut cluster = Cluster::new();
+    let split = json!({"set": [{"name": "a", "value": "b\r\nc: d"}]});
+    for (filter, reason) in [
+        (json!({"type": "ExternalAuth"}), "UnsupportedValue"),
+        (json!({"type": "ExtensionRef"}), "InvalidKind"),
+        (
+            json!({"type": "RequestHeaderModifier", "requestHeaderModifier": split}),
+            "UnsupportedValue",
+        ),
+    ] {
+        cluster.set(
+            Kind::HttpRoute,
+            "shop/r",
+            route(json!([{"filters": [filter]}, to_web()])),
+        );
+        assert_eq!(cluster.route("shop/r").unwrap().rules[0].filters, [Filter::Fail]);
+        assert!(reasons(&cluster.status("shop/r")["parents"][0]).contains(&reason));
+    }
+    let of_newer_server = json!({"type": "Authenticate", "realm": "x"});
+    assert_eq!(
+        serde_json::from_value::<Filter>(of_newer_server).unwrap(),
+        Filter::Fail
+    );
+}
+
+#[test]
+fn a_status_is_written_once_and_keeps_other_controllers_entries() {
+    let (mut cluster, mut object) = (Cluster::new(), route(json!([to_web()])));
+    cluster.set(Kind::HttpRoute, "shop/r", object.clone());
+    let foreign = json!({"controllerName": "example.com/other", "parentRef": {"name": "x"}});
+    object["status"] = json!({"parents": [cluster.status("shop/r")["parents"][0], foreign]});
+    cluster.set(Kind::HttpRoute, "shop/r", object);
+    assert!(cluster.0.resolve("2027-01-01T00:00:00Z").updates.is_empty());
+    cluster.set(Kind::Gateway, "edge/main", Value::Null);
+    assert_eq!(cluster.status("shop/r"), json!({"parents": [foreign]}));
+    assert!(cluster.items().is_empty());
+}
+
+#[test]
+fn conflicts_and_bind_failures_show_in_the_status() {
+    let mut cluster = Cluster::new();
+    for (port, protocol, host, reason) in [
+        (80, "TCP", "", "ProtocolConflict"),
+        (80, "HTTP", "*.test", "HostnameConflict"),
+        (80, "HTTP", "bank.test", "HostnameConflict"),
+        (80, "HTTP", "shop.example", "PortUnavailable"),
+        (81, "HTTP", "bank.test", "Accepted"),
+    ] {
+        cluster.gateway(
+            "shop/g",
+            json!({"listeners": [{"name": "l", "port": port, "protocol": protocol, "hostname": host}]}),
+        );
+        assert_eq!(reasons(&cluster.status("shop/g")["listeners"][0])[0], reason);
+        assert_eq!(
+            cluster.items().contains_key("Gateway/shop/g/l"),
+            !reason.ends_with("Conflict")
+        );
+    }
+}
+
+#[test]
+fn nodes_get_a_key_only_while_a_listener_may_use_it() {
+    let mut cluster = Cluster::new();
+    let pair = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+    let secret = |key: &str| {
+        json!({"type": "kubernetes.io/tls",
+        "data": {"tls.crt": BASE64_STANDARD.encode(pair.cert.pem()), "tls.key": BASE64_STANDARD.encode(key)}})
+    };
+    let mut spec = json!({"listeners": [{"name": "l", "port": 443, "protocol": "HTTPS",
+        "tls": {"certificateRefs": [{"namespace": "vault", "name": "s"}]}}]});
+    cluster.gateway("shop/g", spec.clone());
+    for (kind, object, reason, is_sent) in [
+        (
+            Kind::Secret,
+            secret(&pair.signing_key.serialize_pem()),
+            "RefNotPermitted",
+            false,
+        ),
+        (
+            Kind::ReferenceGrant,
+            grant("Gateway", "shop", "Secret"),
+            "ResolvedRefs",
+            true,
+        ),
+        // The last valid certificate stays.
+        (Kind::Secret, secret("broken"), "InvalidCertificateRef", true),
+    ] {
+        cluster.set(kind, "vault/s", object);
+        assert_eq!(reasons(&cluster.status("shop/g")["listeners"][0])[2], reason);
+        assert_eq!(cluster.items().contains_key("certificate/vault/s"), is_sent);
+    }
+    spec["tls"] =
+        json!({"frontend": {"default": {"validation": {"caCertificateRefs": [{"name": "absent"}]}}}});
+    cluster.gateway("shop/g", spec);
+    let items = cluster.items();
+    assert!(!items.contains_key("certificate/vault/s"));
+    assert!(matches!(&items["Gateway/shop/g/l"], Item::Listener(closed) if closed.certificates.is_empty()));
+}
+
+#[test]
+fn a_namespace_over_its_limit_loses_only_its_own_newest_routes() {
+    let mut cluster = Cluster::new();
+    let matches = vec![json!({"path": {"type": "RegularExpression", "value": "/a+"}}); 600];
+    let keys = ["blog/a", "blog/b", "shop/c"];
+    for key in keys {
+        cluster.set(Kind::HttpRoute, key, route(json!([{"matches": matches}])));
+    }
+    assert_eq!(keys.map(|key| cluster.route(key).is_some()), [true, false, true]);
+    assert_eq!(
+        reasons(&cluster.status("blog/b")["parents"][0])[0],
+        "UnsupportedValue"
+    );
+    cluster.set(Kind::HttpRoute, "blog/a", Value::Null);
+    assert_eq!(keys.map(|key| cluster.route(key).is_some()), [false, true, true]);
+}
+
+#[tokio::test]
+async fn a_node_gets_only_what_has_changed_since_it_last_read() {
+    let (mut cluster, (output, resolutions)) = (Cluster::new(), tokio::sync::watch::channel(None));
+    let mut lines = pin!(feed(resolutions));
+    let some = || route(json!([to_web()]));
+    for (changes, expected) in [
+        (
+            vec![("shop/a", some())],
+            "+Gateway/edge/main/web +HTTPRoute/shop/a",
+        ),
+        (vec![("shop/a", some()), ("shop/b", some())], "+HTTPRoute/shop/b"),
+        (
+            vec![("shop/a", Value::Null), ("shop/c", some())],
+            "+HTTPRoute/shop/c -HTTPRoute/shop/a",
+        ),
+    ] {
+        for (key, object) in changes {
+            cluster.set(Kind::HttpRoute, key, object);
+            output.send_replace(Some(Arc::new(cluster.0.resolve(NOW))));
+        }
+        let mut seen = Vec::new();
+        loop {
+            seen.push(
+                match serde_json::from_slice(&lines.next().await.unwrap()).unwrap() {
+                    Message::Set(key, _) => format!("+{key}"),
+                    Message::Remove(key) => format!("-{key}"),
+                    Message::Commit => break,
+                },
+            );
+        }
+        seen.sort();
+        assert_eq!(seen.join(" "), expected);
+    }
+}

@@ -1,0 +1,30 @@
+//! Connects the resolver of the Gateway API to the store and to this member's nodes.
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use skiff_api::Server;
+use skiff_gateway::Resolutions;
+
+use crate::controllers::ControllerApi;
+
+/// Returns the resolutions, and the future that keeps them current.
+pub(crate) fn start(
+    server: &Server,
+    is_enabled: bool,
+    has_pool: bool,
+) -> (Resolutions, impl Future<Output = ()> + Send + use<>) {
+    let (output, resolutions) = tokio::sync::watch::channel(None);
+    let for_nodes = resolutions.clone();
+    server.set_gateway_feed(move || skiff_gateway::feed(for_nodes.clone()).boxed());
+    let api = ControllerApi::new(server.registry(), server.extensions(), "gateway-controller");
+    let resolving = async move {
+        if is_enabled {
+            return skiff_controllers::resolve_gateways(Arc::new(api), has_pool, output).await;
+        }
+        // Nodes that have served Gateways close their listeners.
+        output.send_replace(Some(Arc::default()));
+        std::future::pending().await
+    };
+    (resolutions, resolving)
+}
