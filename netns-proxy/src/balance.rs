@@ -92,6 +92,8 @@ pub(crate) struct Requester {
 pub(crate) struct Balancer {
     /// The allowed client ranges; `None` allows all.
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
+    /// For UDP; empty if all backends are alike.
+    pub groups: Vec<crate::WeightedGroup>,
     candidates: Vec<Candidate>,
     affinity: Option<Duration>,
     preferences: HashMap<IpAddr, Preference>,

@@ -13,6 +13,8 @@ pub enum Claimant<'a> {
     External(&'a str),
     /// A server of this process, through [`Proxy::host_listener`](crate::Proxy::host_listener).
     Server,
+    /// A listener of the Gateway whose `namespace/name` starts this string.
+    Gateway(&'a str),
 }
 
 /// A port that has another owner.

@@ -140,13 +140,13 @@ impl Listeners {
         &self,
         namespace: &Namespace,
         address: SocketAddr,
-        foreign: bool,
+        bind: crate::netns::Bind,
     ) -> io::Result<TcpListener> {
         let id = namespace.id()?;
         if let Some(found) = take(&mut self.found.lock(), id, address) {
             return Ok(found);
         }
-        let listener = namespace.listener(address, foreign).await?;
+        let listener = namespace.listener(address, bind).await?;
         sockets::offer(id.to_string(), &listener);
         if let Some(keeper) = &self.keeper
             && let Ok(listener) = listener.try_clone()

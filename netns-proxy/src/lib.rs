@@ -29,6 +29,7 @@ pub mod share;
 mod source;
 pub mod succession;
 pub mod udp;
+mod weights;
 mod worker;
 
 use std::{
@@ -52,6 +53,7 @@ use parking_lot::RwLock;
 use port::{Environment, RunningPort, Shared};
 pub use predial::{Predial, Predialer};
 use tokio_util::task::AbortOnDropHandle;
+pub use weights::WeightedGroup;
 use worker::Workers;
 
 /// Transport protocol of a port.
@@ -214,6 +216,14 @@ impl Proxy {
     /// # Errors
     /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
     pub async fn set(&self, service: Service) -> Result<(), PortError> {
+        self.set_weighted(service, &[]).await
+    }
+
+    /// Like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`.
+    ///
+    /// # Errors
+    /// As [`Self::set`].
+    pub async fn set_weighted(&self, service: Service, groups: &[WeightedGroup]) -> Result<(), PortError> {
         let mut services = self.services.lock().await;
         let running = services.entry(service.name.clone()).or_default();
         let key = |port: &Port| (port.protocol, port.port, port.name.clone());
@@ -233,6 +243,7 @@ impl Proxy {
             let entry = running
                 .entry(key(port))
                 .or_insert_with(|| RunningPort::new(&self.environment, &service.name, port));
+            entry.shared().balancer.lock().groups = groups.to_vec();
             entry.retain(&self.environment, &service, port).await;
         }
         let shared = running.values().map(RunningPort::shared).collect();
@@ -282,15 +293,43 @@ impl Proxy {
         host.try_bind(protocol, address).await
     }
 
+    /// Asks the guard about a listener on the host.
+    ///
+    /// # Errors
+    /// The port has another owner.
+    pub fn check_port(
+        &self,
+        claimant: Claimant<'_>,
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> Result<(), Reserved> {
+        self.environment.check(claimant, protocol, address)
+    }
+
     /// Listens on an address of the host for another server in this process. Like a node port, the socket survives an
-    /// agent restart.
+    /// agent restart. A `foreign` address need not be the host's yet. `siblings` are the server's other sockets with this port, whose
+    /// addresses may overlap with the new one: the more specific socket gets a connection.
     ///
     /// # Errors
     /// As bind(2): `AddrInUse`, `PermissionDenied`.
-    pub async fn host_listener(&self, address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    pub async fn host_listener(
+        &self,
+        address: SocketAddr,
+        foreign: bool,
+        siblings: &[&std::net::TcpListener],
+    ) -> io::Result<std::net::TcpListener> {
         let Environment { listeners, host, .. } = &*self.environment;
         self.environment.check(Claimant::Server, Protocol::Tcp, address)?;
-        listeners.listener(host, address, false).await
+        // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share of the clients.
+        let reuse = |socket, is_on| rustix::net::sockopt::set_socket_reuseport(socket, is_on);
+        siblings.iter().try_for_each(|socket| reuse(socket, true))?;
+        let bind = netns::Bind {
+            foreign,
+            overlapping: !siblings.is_empty(),
+        };
+        let listener = listeners.listener(host, address, bind).await;
+        siblings.iter().try_for_each(|socket| reuse(socket, false))?;
+        listener
     }
 
     /// Removes a service and its listeners. Established TCP connections stay.

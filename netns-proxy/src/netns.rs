@@ -155,6 +155,15 @@ impl SharedThread {
     }
 }
 
+/// Options for binding a TCP listener.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bind {
+    /// The address need not be assigned in the namespace yet.
+    pub foreign: bool,
+    /// It may overlap with those of sockets that have `SO_REUSEPORT`.
+    pub overlapping: bool,
+}
+
 impl Namespace {
     /// Starts a thread that enters the namespace behind `netns` (an open `/proc/<pid>/ns/net` or bind mount).
     ///
@@ -284,11 +293,11 @@ impl Namespace {
     /// # Errors
     /// As bind(2) and listen(2): `AddrInUse`, `AddrNotAvailable`.
     pub async fn tcp_listener(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        self.listener(address, false).await
+        self.listener(address, Bind::default()).await
     }
 
-    /// Like [`Self::tcp_listener`]. A `foreign` address need not be assigned in this namespace yet.
-    pub(crate) async fn listener(&self, address: SocketAddr, foreign: bool) -> io::Result<TcpListener> {
+    /// Like [`Self::tcp_listener`], with options.
+    pub(crate) async fn listener(&self, address: SocketAddr, bind: Bind) -> io::Result<TcpListener> {
         self.run(move || {
             let socket = Socket::new(
                 Domain::for_address(address),
@@ -296,13 +305,15 @@ impl Namespace {
                 Some(Protocol::TCP),
             )?;
             socket.set_reuse_address(true)?;
-            if foreign {
+            socket.set_reuse_port(bind.overlapping)?;
+            if bind.foreign {
                 set_free_bind(&socket, address)?;
             }
             if address.is_ipv6() {
                 socket.set_only_v6(!address.ip().is_unspecified())?;
             }
             listen(&socket, &SockAddr::from(address))?;
+            socket.set_reuse_port(false)?;
             Ok(socket.into())
         })
         .await?

@@ -19,7 +19,7 @@ use crate::{
     handover::Listeners,
     kernel::{Carrier, Counts, Front},
     metrics::{BackendReport, PortMetrics, PortReport},
-    netns::Namespace,
+    netns::{Bind, Namespace},
     parking::Parking,
     predial::ClientKey,
     succession::Task,
@@ -411,8 +411,11 @@ impl RunningPort {
         let shared = Arc::clone(&self.shared);
         match shared.protocol {
             Protocol::Tcp => {
-                let foreign = place == ListenerScope::External;
-                let listen = |address| environment.listeners.listener(namespace, address, foreign);
+                let bind = Bind {
+                    foreign: place == ListenerScope::External,
+                    overlapping: false,
+                };
+                let listen = |address| environment.listeners.listener(namespace, address, bind);
                 let listener = match listen(address).await {
                     Err(error) if no_ipv6(&error, address) => listen(ipv4_instead(address)).await?,
                     other => other?,

@@ -353,10 +353,12 @@ async fn begin(
         client: key.client.ip().to_canonical(),
         inside: socket.inside,
     };
-    let picked = port
-        .balancer
-        .lock()
-        .pick(asking, &[], Clock::now(), &mut rand::rng());
+    let picked = {
+        let (mut balancer, mut random) = (port.balancer.lock(), rand::rng());
+        let backends = balancer.loads().map(|load| load.address);
+        let excluded = crate::weights::excluded(&balancer.groups, backends, &mut random);
+        balancer.pick(asking, &excluded, Clock::now(), &mut random)
+    };
     let Some(load) = picked else { return };
     let backend = load.address;
     // Owns the count from here on, even if the flow is denied.

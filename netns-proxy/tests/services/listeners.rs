@@ -202,7 +202,7 @@ async fn a_reserved_port_is_closed_and_stays_closed_while_the_cluster_address_wo
     let error = proxy.set(web).await.unwrap_err();
     ensure!(error.address == external && error.source.to_string() == "the port is reserved for the test");
     ensure!(ask(external).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
-    ensure!(proxy.host_listener(external).await.is_err());
+    ensure!(proxy.host_listener(external, false, &[]).await.is_err());
     ensure!(ask(to).await? == 1);
     Ok(())
 }

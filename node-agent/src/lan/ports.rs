@@ -1,4 +1,4 @@
-//! Opens the cluster's NodePorts and Ingress ports on the machine, with the Service proxy. The backends are the nodes.
+//! Opens the cluster's NodePorts, Ingress ports and Gateway ports on the machine, with the Service proxy. The backends are the nodes.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,10 @@ use std::{
 
 use anyhow::Result;
 use futures::TryStreamExt as _;
-use k8s_openapi::api::{core::v1::Service, networking::v1::Ingress};
+use k8s_openapi::api::{
+    core::v1::{Service, ServicePort},
+    networking::v1::Ingress,
+};
 use kube::{
     Api, Client,
     config::{KubeConfigOptions, Kubeconfig},
@@ -19,6 +22,7 @@ use kube::{
 };
 use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
+use skiff_gateway_config::MARKER_SERVICE;
 use skiff_netns_proxy::{
     self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
 };
@@ -37,6 +41,7 @@ type Ports = BTreeSet<(Protocol, u16)>;
 #[derive(Clone, Default, PartialEq)]
 struct Demand {
     node_ports: Ports,
+    gateway_ports: Ports,
     has_ingress: bool,
 }
 
@@ -84,6 +89,7 @@ impl Publisher {
         loop {
             let Demand {
                 node_ports,
+                gateway_ports,
                 has_ingress,
             } = demand.borrow_and_update().clone();
             let nodes = self.nodes.borrow_and_update().clone();
@@ -94,7 +100,11 @@ impl Publisher {
             let mut errors = Vec::new();
             for (name, addresses, ports) in [
                 ("NodePort", &config.node_port_addresses[..], node_ports),
-                ("Ingress", config.ingress.address.as_slice(), ingress.collect()),
+                (
+                    "Ingress",
+                    config.ingress.address.as_slice(),
+                    ingress.chain(gateway_ports).collect(),
+                ),
             ] {
                 if let Err(error) = proxy.set(service(name, addresses, ports, &nodes)).await {
                     errors.push(format!(
@@ -170,15 +180,16 @@ async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) ->
     loop {
         tokio::select! {
             event = service_events.try_next() => if is_complete(event?) {
-                ports = Some(services.state().iter().flat_map(|service| node_ports(service)).collect());
+                ports = Some(services.state().iter().flat_map(|service| ports_of(service, |port| port.node_port)).collect());
             },
             event = ingress_events.try_next() => if is_complete(event?) {
                 has_ingress = Some(!ingresses.is_empty());
             },
         }
         if let (Some(node_ports), Some(has_ingress)) = (ports.clone(), has_ingress) {
+let marker = services.get(&reflector::ObjectRef::new(MARKER_SERVICE.1).within(MARKER_SERVICE.0));
             let next = Demand {
-                node_ports,
+gateway_ports: marker.iter().flat_map(|service| ports_of(service, |port| Some(port.port))).collect(),                node_ports,
                 has_ingress,
             };
             demand.send_if_modified(|known| std::mem::replace(known, next) != *known || is_first);
@@ -192,15 +203,18 @@ fn is_complete<K>(event: Option<watcher::Event<K>>) -> bool {
     !matches!(event, Some(watcher::Event::Init | watcher::Event::InitApply(_)))
 }
 
-fn node_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
+fn ports_of(
+    service: &Service,
+    number: fn(&ServicePort) -> Option<i32>,
+) -> impl Iterator<Item = (Protocol, u16)> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.filter_map(|port| {
+    ports.filter_map(move |port| {
         let protocol = match port.protocol.as_deref() {
             None | Some("TCP") => Protocol::Tcp,
             Some("UDP") => Protocol::Udp,
             Some(_) => return None,
         };
-        let number = u16::try_from(port.node_port?).ok()?;
+        let number = u16::try_from(number(port)?).ok()?;
         (number != 0).then_some((protocol, number))
     })
 }

@@ -1,4 +1,4 @@
-//! Brings up the pod network, the Service proxy, DNS, the paths to other nodes and the Ingress, in that order.
+//! Brings up the pod network, the Service proxy, DNS, the paths to other nodes, the Ingress and Gateways, in that order.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
 use crate::{
-    context::Context, custom_dns, ingress, peers, pod_network, relay::ClusterDialer, services,
+    context::Context, custom_dns, gateway, ingress, peers, pod_network, relay::ClusterDialer, services,
     status::NetworkStatus,
 };
 
@@ -45,7 +45,8 @@ pub(crate) async fn run(
                 // Clients queued on an inherited listener may need backends on other nodes.
                 let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
                 let _ = proxy_up.send(Some(outputs));
-                ingress::start(Arc::clone(&context), dialer, services, ingress);
+                ingress::start(Arc::clone(&context), Arc::clone(&dialer), Arc::clone(&services), Arc::clone(&ingress));
+gateway::start(&context, dialer, services, &ingress);
                 let network = context.network().await;
                 context.tasks.spawn(async move {
                     network.pods_attached().await;

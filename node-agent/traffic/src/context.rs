@@ -1,6 +1,9 @@
 //! The state that Services, the Ingress, policies and peers share.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use skiff_netns_proxy::Proxy;
 use skiff_node_client::NodeContext;
@@ -8,7 +11,10 @@ use skiff_pod_network::PodNetwork;
 use skiff_tasks::Tasks;
 use tokio::sync::watch;
 
-use crate::config::Config;
+use crate::{
+    config::Config,
+    http_ports::{HttpPorts, Place, Port},
+};
 
 pub(crate) struct Context {
     pub config: Config,
@@ -19,6 +25,7 @@ pub(crate) struct Context {
     /// Set once, when the pod network is up.
     pub network: watch::Sender<Option<Arc<PodNetwork>>>,
     pub proxy: OnceLock<Arc<Proxy>>,
+    pub http_ports: HttpPorts,
 }
 
 impl Context {
@@ -39,6 +46,19 @@ impl Context {
     /// Returns the pod network if it is up.
     pub fn network_now(&self) -> Option<Arc<PodNetwork>> {
         self.network.borrow().clone()
+    }
+
+    /// Has the HTTP proxy serve a port of the host, unless it does already.
+    pub async fn open_http_port(
+        &self,
+        http: &skiff_ingress::Proxy,
+        place: Place,
+        port: u16,
+    ) -> io::Result<Arc<Port>> {
+        let binder = self
+            .proxy()
+            .ok_or_else(|| io::Error::other("the Service proxy is not running"))?;
+        self.http_ports.open(binder, http, place, port).await
     }
 
     /// Returns the proxy if it is up.

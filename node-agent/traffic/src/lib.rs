@@ -6,18 +6,22 @@
 //! API server ──Services, EndpointSlices──► services ──► netns-proxy (listeners, DNS)
 //! API server ──coredns-custom────────────► custom_dns ► netns-proxy (DNS)
 //! API server ──Ingresses, Secrets────────► ingress ───► skiff-ingress
+//! API server ──resolved Gateways─────────► gateway ───► skiff-ingress, netns-proxy (UDP)
 //! API server ──Nodes─────────────────────► peers ─────► pod network (tunnel), relay (streams between agents)
 //! API server ──policies, pods────────────► policy ────► pod network (rules)
 //! ```
 
 mod access;
+mod annotation;
 mod bring_up;
 mod config;
 mod context;
 mod custom_dns;
 mod data_path;
 mod events;
+mod gateway;
 mod host_ports;
+mod http_ports;
 mod ingress;
 mod peers;
 mod pod_network;
@@ -146,6 +150,7 @@ impl Traffic {
                 kubelet_port,
                 network: watch::Sender::new(None),
                 proxy: OnceLock::new(),
+                http_ports: http_ports::HttpPorts::default(),
             }),
             services: Arc::default(),
             ingress: Arc::default(),

@@ -99,6 +99,8 @@ pub(crate) struct ClusterDialer {
     control: tokio::runtime::Handle,
     /// The backends of served Ingresses.
     ingress_backends: RwLock<HashSet<SocketAddr>>,
+    /// Those of Gateways.
+    gateway_backends: RwLock<HashSet<SocketAddr>>,
 }
 
 /// The other nodes, each with its dialer.
@@ -141,6 +143,7 @@ impl ClusterDialer {
             transfers,
             control: tokio::runtime::Handle::current(),
             ingress_backends: RwLock::default(),
+            gateway_backends: RwLock::default(),
         })
     }
 
@@ -207,6 +210,11 @@ impl ClusterDialer {
     /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this node's proxy does.
     pub fn set_ingress_backends(&self, backends: HashSet<SocketAddr>) {
         *self.ingress_backends.write() = backends;
+    }
+
+    /// Like [`Self::set_ingress_backends`], for the routes of Gateways.
+    pub fn set_gateway_backends(&self, backends: HashSet<SocketAddr>) {
+        *self.gateway_backends.write() = backends;
     }
 
     /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port, and a handle whose drop
@@ -308,7 +316,9 @@ impl ClusterDialer {
         if !self.may_speak_for(node, client.ip()) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
-        let is_ingress = client == INGRESS_CLIENT && self.ingress_backends.read().contains(&backend);
+        let is_ingress = client == INGRESS_CLIENT
+            && (self.ingress_backends.read().contains(&backend)
+                || self.gateway_backends.read().contains(&backend));
         // A loopback client belongs to the peer's host, and has no privileges here.
         if !is_ingress && !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));

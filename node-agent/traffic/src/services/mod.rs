@@ -55,6 +55,9 @@ pub(crate) struct Table {
     synced: watch::Sender<bool>,
     pub host_pods: host_network::Requests,
     pub subscription: subscription::Subscription,
+    pub gateway_subscription: subscription::Subscription,
+    /// Whether the cluster has Gateways to serve; `None` until the Services have been applied.
+    pub has_gateways: watch::Sender<Option<bool>>,
 }
 
 impl Default for Table {
@@ -64,6 +67,8 @@ impl Default for Table {
             synced: watch::Sender::new(false),
             host_pods: host_network::Requests::default(),
             subscription: subscription::Subscription::default(),
+            gateway_subscription: subscription::Subscription::with_udp(),
+            has_gateways: watch::Sender::default(),
         }
     }
 }
@@ -261,6 +266,7 @@ async fn run(
             }
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
+            () = table.gateway_subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
         let ready = cache.services_listed && cache.slices_listed && applied.reservations.is_ready();
@@ -273,6 +279,7 @@ async fn run(
         } else {
             table.subscription.publish(&cache, &dirty);
         }
+        table.gateway_subscription.publish(&cache, &dirty);
         if is_first {
             // Replaced at once, because a name that is briefly missing would be reported as nonexistent.
             outputs.dns.replace(cache.records());
@@ -296,6 +303,11 @@ async fn run(
         }
         if changed {
             applied.balancers.publish(&context);
+            let (namespace, name) = skiff_gateway_config::MARKER_SERVICE;
+            let has_gateways = cache.services.contains_key(&format!("{namespace}/{name}"));
+            table
+                .has_gateways
+                .send_if_modified(|known| known.replace(has_gateways) != *known);
         }
         names
             .update(&context, &table.host_pods, &outputs.dns, changed, || {

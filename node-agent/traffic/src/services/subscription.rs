@@ -1,4 +1,4 @@
-//! Shares the endpoints of selected Services with the Ingress controller, which therefore needs no watch of its own.
+//! Shares the endpoints of selected Services with the Ingress and with Gateways, which therefore need no watch of their own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,23 +20,32 @@ pub(crate) enum Resolved {
     ExternalName,
     /// It has this annotation, by which another ingress controller restricts access.
     Restricted(String),
-    /// The TCP ports with their usable endpoints.
+    /// The ports with their usable endpoints.
     Ports(Vec<(ServicePort, Vec<Backend>)>),
 }
 
 /// The requested Services by `namespace/name`. One that is absent has not been resolved yet.
 pub(crate) type Services = BTreeMap<String, Arc<Resolved>>;
 
-/// The Services that the one subscriber follows.
+/// The Services that one subscriber follows.
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
     wanted: Mutex<BTreeSet<String>>,
     /// Wakes the Service loop when `wanted` changes.
     pub(super) requested: Notify,
     resolved: watch::Sender<Services>,
+    /// Whether it gets UDP ports besides the TCP ones.
+    has_udp: bool,
 }
 
 impl Subscription {
+    pub(super) fn with_udp() -> Self {
+        Self {
+            has_udp: true,
+            ..Self::default()
+        }
+    }
+
     /// Replaces the set of Services to resolve.
     pub fn request(&self, names: BTreeSet<String>) {
         let mut wanted = self.wanted.lock();
@@ -59,7 +68,7 @@ impl Subscription {
             let mut changed = false;
             for name in wanted.iter() {
                 if dirty.contains(name) || !services.contains_key(name) {
-                    let new = Arc::new(resolve(cache, name));
+                    let new = Arc::new(resolve(cache, name, self.has_udp));
                     changed |= services.insert(name.clone(), Arc::clone(&new)) != Some(new);
                 }
             }
@@ -68,7 +77,7 @@ impl Subscription {
     }
 }
 
-fn resolve(cache: &ServiceCache, name: &str) -> Resolved {
+fn resolve(cache: &ServiceCache, name: &str, has_udp: bool) -> Resolved {
     let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
         return Resolved::Missing;
     };
@@ -84,7 +93,10 @@ fn resolve(cache: &ServiceCache, name: &str) -> Resolved {
     };
     let slices = convert::of_family(&cache.slices_of(name), family);
     let ports = spec.ports.iter().flatten();
-    let ports = ports.filter(|port| convert::protocol(port.protocol.as_deref()) == Some(Protocol::Tcp));
+    let ports = ports.filter(|port| {
+        convert::protocol(port.protocol.as_deref())
+            .is_some_and(|protocol| has_udp || protocol == Protocol::Tcp)
+    });
     let backends = |port| convert::backends(port, &slices, convert::Reach::Cluster(&cache.location));
     Resolved::Ports(ports.map(|port| (port.clone(), backends(port))).collect())
 }

@@ -1,5 +1,6 @@
 //! The built-in Ingress, and the modes of the Service proxy.
 
+pub mod gateway;
 mod proxy_mode;
 
 use std::{

@@ -18,6 +18,7 @@ use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
+use skiff_gateway_config::{REPORT_ANNOTATION, Report};
 use skiff_names::ingress::LISTENERS;
 use skiff_netns_proxy::{Claimant, Handover, PortGuard as _, Protocol, Proxy};
 use skiff_pod_network::versioned;
@@ -48,6 +49,9 @@ struct Observed {
     /// The ports of the API servers that were last seen on this machine.
     server_ports: BTreeSet<u16>,
     ingress: Option<IngressListeners>,
+    /// The TCP sockets that Gateways have open. No address stands for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    gateways: Vec<(Option<IpAddr>, u16)>,
 }
 
 impl Observed {
@@ -206,12 +210,22 @@ impl Reservations {
         let annotation = node.annotations().get(LISTENERS);
         self.observed.ingress = annotation.and_then(|text| serde_json::from_str(text).ok());
         self.knows_ingress = true;
+        let annotation = node.annotations().get(REPORT_ANNOTATION);
+        let report: Report = annotation
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+        let tcp = report.open.iter().filter(|socket| !socket.udp);
+        self.observed.gateways = tcp
+            .map(|socket| (socket.address.or(report.address), socket.port))
+            .collect();
     }
 
     fn own_ports(&self, context: &Context) -> Vec<OwnPort> {
         let mut ports = self.fixed.clone();
         let servers = self.observed.server_ports.iter();
         ports.extend(servers.map(|port| own_port(Protocol::Tcp, None, *port, Purpose::Api)));
+        let gateways = self.observed.gateways.iter();
+        ports.extend(gateways.map(|(ip, port)| own_port(Protocol::Tcp, *ip, *port, Purpose::Gateway)));
         let Some(IngressListeners { http, https }) = self.observed.ingress else {
             return ports;
         };

@@ -25,6 +25,8 @@ pub(super) enum Purpose {
     /// An Ingress exists, but another listener was there first. A host port or a load balancer that has the port keeps it: it may be
     /// the cluster's own ingress controller, which any tenant could otherwise stop by creating an Ingress.
     WaitingIngress,
+    /// A Gateway listens on it.
+    Gateway,
 }
 
 impl Purpose {
@@ -34,6 +36,7 @@ impl Purpose {
             Self::Kubelet => "the kubelet endpoint",
             Self::Forwarder => "the API forwarder",
             Self::Tunnel => "the tunnel between nodes",
+            Self::Gateway => "a Gateway",
             Self::Relay => "the relay between nodes",
             Self::Ingress | Self::WaitingIngress => "the built-in Ingress",
         }
@@ -111,6 +114,15 @@ impl Claims {
         namespace.filter(|_| applies).map(String::as_str)
     }
 
+    /// Whether a Gateway would take a Service's port. On one address it may have those of its namespace, as its own Service is there.
+    fn excludes_gateway(&self, gateway: &str, protocol: Protocol, address: SocketAddr) -> bool {
+        let is_in_the_way = |((other, at), namespace): (&(Protocol, SocketAddr), &String)| {
+            let is_own = *at == address && gateway.split('/').next() == Some(namespace);
+            (*other, at.port()) == (protocol, address.port()) && overlaps(at.ip(), address.ip()) && !is_own
+        };
+        self.node_port(protocol, address).is_some() || self.balancers.iter().any(is_in_the_way)
+    }
+
     fn balancer(&self, protocol: Protocol, address: SocketAddr) -> Option<&str> {
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         self.balancers.get(&(protocol, address)).map(String::as_str)
@@ -128,13 +140,15 @@ impl PortGuard for Rules {
     fn check(&self, claimant: Claimant<'_>, protocol: Protocol, address: SocketAddr) -> Result<(), Reserved> {
         let namespace = match claimant {
             Claimant::External(service) => service.split('/').next(),
-            Claimant::HostPort | Claimant::Server => None,
+            Claimant::HostPort | Claimant::Server | Claimant::Gateway(_) => None,
         };
         let balancer = self.claims.balancer(protocol, address);
         let is_in_the_way = |own: &&OwnPort| {
             let is_same = own.protocol == protocol && own.address.port() == address.port();
             let applies = match own.purpose {
-                Purpose::Ingress => claimant != Claimant::Server,
+                Purpose::Ingress | Purpose::Gateway => {
+                    !matches!(claimant, Claimant::Server | Claimant::Gateway(_))
+                }
                 Purpose::WaitingIngress => namespace.is_some() && namespace != balancer,
                 _ => true,
             };
@@ -149,7 +163,12 @@ impl PortGuard for Rules {
             None if namespace.is_some_and(|own| assigned.any(|other| other != own)) => {
                 "a Service of another namespace"
             }
-            None => return Ok(()),
+            None => match claimant {
+                Claimant::Gateway(name) if self.claims.excludes_gateway(name, protocol, address) => {
+                    "a Service"
+                }
+                _ => return Ok(()),
+            },
         };
         Err(Reserved {
             owner: owner.to_owned(),
@@ -231,6 +250,23 @@ mod tests {
         ] {
             let allowed = [&serving, &waiting].map(|rules| allows(rules, claimant, address));
             assert_eq!(allowed, [if_serving, if_waiting], "{claimant:?} at {address}");
+        }
+    }
+
+    #[test]
+    fn a_gateway_shares_only_with_the_ingress_and_other_gateways() {
+        let gateway = Claimant::Gateway("blue/edge");
+        for (purpose, is_shared) in [
+            (Purpose::Api, false),
+            (Purpose::Kubelet, false),
+            (Purpose::Ingress, true),
+            (Purpose::Gateway, true),
+        ] {
+            let rules = rules("[::]:9000", purpose);
+            assert_eq!(allows(&rules, gateway, "192.0.2.7:9000"), is_shared);
+            assert!(!allows(&rules, RED, "192.0.2.7:9000"));
+            assert!(!allows(&rules, gateway, "[::]:30080") && !allows(&rules, gateway, "[::]:80"));
+            assert!(allows(&rules, gateway, "192.0.2.1:80"));
         }
     }
 

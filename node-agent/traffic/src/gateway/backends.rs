@@ -1,0 +1,153 @@
+//! Keeps the proxy's backend groups equal to the endpoints of the Service ports that routes use.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use skiff_gateway_config::{Route, Rule};
+use skiff_ingress::{BackendGroup, BackendProtocol, Proxy};
+use tokio::sync::watch;
+
+use crate::{
+    relay::ClusterDialer,
+    services::{
+        Table,
+        subscription::{Resolved, Services},
+    },
+};
+
+/// `namespace/name` of a Service, and one of its ports.
+type ServicePort = (String, u16);
+
+pub(super) fn group_name(service: &str, port: u16) -> String {
+    format!("gateway:{service}:{port}")
+}
+
+/// Counts the references of routes to each Service port.
+#[derive(Default)]
+pub(super) struct Uses {
+    counts: BTreeMap<ServicePort, isize>,
+    has_new: bool,
+}
+
+impl Uses {
+    /// `change` is 1 for a route that comes, and -1 for one that goes.
+    pub fn count(&mut self, route: &Route, change: isize) {
+        let before = self.counts.len();
+        for target in route.rules.iter().flat_map(Rule::targets) {
+            *self
+                .counts
+                .entry((target.service.clone(), target.port))
+                .or_default() += change;
+        }
+        self.has_new |= self.counts.len() > before;
+    }
+
+    fn services(&self) -> BTreeSet<String> {
+        self.counts.keys().map(|(service, _)| service.clone()).collect()
+    }
+}
+
+pub(super) struct Backends {
+    pub uses: Uses,
+    table: Arc<Table>,
+    services: watch::Receiver<Services>,
+    dialer: Arc<ClusterDialer>,
+    proxy: Proxy,
+    /// The state of the Service that each group was made from.
+    applied: HashMap<ServicePort, Arc<Resolved>>,
+}
+
+impl Backends {
+    pub fn new(table: Arc<Table>, dialer: Arc<ClusterDialer>, proxy: Proxy) -> Self {
+        Self {
+            uses: Uses::default(),
+            services: table.gateway_subscription.subscribe(),
+            applied: HashMap::new(),
+            table,
+            dialer,
+            proxy,
+        }
+    }
+
+    /// Sets the groups that routes have begun to use. The Service loop answers at once.
+    pub async fn add_used(&mut self) {
+        if std::mem::take(&mut self.uses.has_new) {
+            self.table.gateway_subscription.request(self.uses.services());
+            let used = &self.uses.counts;
+            let _ = self
+                .services
+                .wait_for(|known| used.keys().all(|(name, _)| known.contains_key(name)))
+                .await;
+            self.apply();
+        }
+    }
+
+    pub fn remove_unused(&mut self) {
+        let unused: Vec<_> = self.uses.counts.extract_if(.., |_, count| *count == 0).collect();
+        for (key, _) in &unused {
+            self.applied.remove(key);
+            self.proxy.remove_backends(&group_name(&key.0, key.1));
+        }
+        if !unused.is_empty() {
+            self.table.gateway_subscription.request(self.uses.services());
+            self.admit_peers();
+        }
+    }
+
+    /// Waits for a change of endpoints, and applies it. Cancel-safe.
+    pub async fn follow(&mut self) {
+        // The sender is in `self.table`.
+        let _ = self.services.changed().await;
+        self.apply();
+    }
+
+    fn apply(&mut self) {
+        let services = self.services.borrow_and_update();
+        for key @ (name, port) in self.uses.counts.keys() {
+            if let Some(service) = services.get(name)
+                && self
+                    .applied
+                    .get(key)
+                    .is_none_or(|known| !Arc::ptr_eq(known, service))
+            {
+                self.proxy
+                    .set_backends(&group_name(name, *port), group(service, *port, "TCP"));
+                self.applied.insert(key.clone(), Arc::clone(service));
+            }
+        }
+        drop(services);
+        self.admit_peers();
+    }
+
+    fn admit_peers(&self) {
+        let all = self
+            .applied
+            .iter()
+            .flat_map(|((_, port), service)| group(service, *port, "TCP").backends);
+        self.dialer
+            .set_gateway_backends(all.map(|backend| backend.address).collect());
+    }
+
+    /// Returns the endpoints of a UDP port.
+    pub fn udp(&self, service: &str, port: u16) -> Vec<skiff_netns_proxy::Backend> {
+        let known = self.applied.get(&(service.to_owned(), port));
+        known
+            .map(|service| group(service, port, "UDP").backends)
+            .unwrap_or_default()
+    }
+}
+
+fn group(service: &Resolved, number: u16, protocol: &str) -> BackendGroup {
+    let Resolved::Ports(ports) = service else {
+        return BackendGroup::default();
+    };
+    let found = ports.iter().find(|(port, _)| {
+        port.port == i32::from(number) && port.protocol.as_deref().unwrap_or("TCP") == protocol
+    });
+    found.map_or_else(BackendGroup::default, |(port, backends)| BackendGroup {
+        protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+        backends: backends.clone(),
+    })
+}

@@ -1,0 +1,126 @@
+//! Serves Gateways on this node. A server has resolved them already (`skiff-gateway-config`).
+//!
+//! ```text
+//! server ─► stream ─► tables (translate, tls) ─┬─► skiff-ingress (HTTP, TLS, TCP)
+//! Services (services::subscription) ─► backends ┴─► sockets ─► the Service proxy (UDP), annotation of the Node
+//! ```
+
+mod backends;
+mod sockets;
+mod stream;
+mod tables;
+mod tls;
+mod translate;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::StreamExt as _;
+use skiff_gateway_config::{REPORT_ANNOTATION, Report};
+use skiff_ingress::Proxy;
+use skiff_netns_proxy::succession::{self, Loading};
+use tokio::{sync::watch, time::Instant};
+
+use self::{backends::Backends, sockets::Sockets, tables::Tables};
+use crate::{annotation, context::Context, ingress, relay::ClusterDialer, services};
+
+/// How long the Ingress waits for the Gateways' routes. Inherited sockets are closed after 10 s.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts the controller, after that of the Ingress. It does nothing until the cluster has a Gateway.
+pub(crate) fn start(
+    context: &Arc<Context>,
+    dialer: Arc<ClusterDialer>,
+    services: Arc<services::Table>,
+    ingress: &ingress::State,
+) {
+    let Some(proxy) = ingress.proxy().cloned() else {
+        return;
+    };
+    let report = watch::Sender::default();
+    context.tasks.spawn(annotation::publish(
+        Arc::clone(context),
+        REPORT_ANNOTATION,
+        report.subscribe(),
+    ));
+    let controller = Controller {
+        context: Arc::clone(context),
+        backends: Backends::new(Arc::clone(&services), dialer, proxy.clone()),
+        tables: Tables::default(),
+        sockets: Sockets::default(),
+        ingress: ingress.listeners(),
+        loading: Some(succession::loading("gateway")),
+        services,
+        proxy,
+        report,
+    };
+    context.tasks.spawn_until_stop(controller.run());
+}
+
+struct Controller {
+    context: Arc<Context>,
+    services: Arc<services::Table>,
+    proxy: Proxy,
+    backends: Backends,
+    tables: Tables,
+    sockets: Sockets,
+    /// `None` until the Ingress has its routes and ports.
+    ingress: watch::Receiver<Option<ingress::Status>>,
+    report: watch::Sender<Option<Report>>,
+    loading: Option<Loading>,
+}
+
+impl Controller {
+    async fn run(mut self) {
+        let loaded = self.context.http_ports.gateways_loaded.clone();
+        let mut has_gateways = self.services.has_gateways.subscribe();
+        if has_gateways
+            .wait_for(Option::is_some)
+            .await
+            .is_ok_and(|has| *has == Some(false))
+        {
+            loaded.cancel();
+            self.publish(Report::default());
+            let _ = has_gateways.wait_for(|has| *has == Some(true)).await;
+        }
+        let mut batches = stream::follow(self.context.node.client.clone());
+        let mut is_configured = false;
+        loop {
+            let retry = self.sockets.retry;
+            tokio::select! {
+                Some(batch) = batches.next() => {
+                    self.apply(batch).await;
+                    is_configured = true;
+                }
+                () = self.backends.follow(), if is_configured => {}
+                Ok(()) = self.ingress.changed(), if is_configured => {}
+                () = tokio::time::sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
+                () = tokio::time::sleep(WARM_UP_TIMEOUT), if !loaded.is_cancelled() => {}
+            }
+            loaded.cancel();
+            // Clients of the Ingress may be queued on a shared port, so its routes must be there too.
+            let ingress = self.ingress.borrow().clone();
+            if let Some(ingress) = ingress.filter(|_| is_configured) {
+                let wanted = sockets::wanted(&self.tables, &self.backends, &ingress);
+                let report = self.sockets.reconcile(&self.context, &self.proxy, wanted).await;
+                self.publish(report);
+            }
+        }
+    }
+
+    /// Backends are added before their routes, and removed after them.
+    async fn apply(&mut self, batch: stream::Batch) {
+        let has_new_sites = self.tables.update(batch, &self.proxy, &mut self.backends.uses);
+        self.backends.add_used().await;
+        self.tables.publish();
+        if has_new_sites {
+            self.proxy.set_sites(self.tables.sites());
+        }
+        self.backends.remove_unused();
+    }
+
+    fn publish(&mut self, report: Report) {
+        self.report
+            .send_if_modified(|known| known.replace(report) != *known);
+        self.loading = None;
+    }
+}

@@ -1,0 +1,189 @@
+//! The listeners and routes of this node. A route is translated when it changes, and only its listeners' tables are set again.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use skiff_gateway_config::{self as config, Item, Listener, Protocol};
+use skiff_ingress::{Host, Mode, Proxy, Route, Site, SiteListener, Table};
+
+use super::{backends::Uses, stream::Batch, tls::Keyring, translate};
+
+/// Orders routes: the creation time, `namespace/name`, and the key.
+type Rank = (String, String, String);
+
+struct ListenerTable {
+    listener: Listener,
+    table: Table,
+    entries: BTreeMap<Rank, Vec<Arc<Route>>>,
+    /// Whether `table` lacks a change of `entries`.
+    is_dirty: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Tables {
+    keyring: Keyring,
+    listeners: BTreeMap<String, ListenerTable>,
+    routes: HashMap<String, config::Route>,
+}
+
+impl Tables {
+    /// Takes changes in, without an effect on traffic yet. Returns whether [`Self::sites`] has changed.
+    pub fn update(
+        &mut self,
+        Batch {
+            mut items,
+            is_complete,
+        }: Batch,
+        proxy: &Proxy,
+        uses: &mut Uses,
+    ) -> bool {
+        if is_complete {
+            for key in self
+                .routes
+                .keys()
+                .chain(self.listeners.keys())
+                .chain(self.keyring.keys())
+            {
+                items.entry(key.clone()).or_default();
+            }
+        }
+        // The keys of the listeners and certificates that have changed, and of the routes to translate.
+        let (mut changed, mut stale) = (HashSet::new(), HashSet::new());
+        for (key, item) in items {
+            match item {
+                Some(Item::Route(route)) if self.routes.get(&key) == Some(&route) => {}
+                Some(Item::Route(route)) => {
+                    self.remove_route(&key, uses);
+                    uses.count(&route, 1);
+                    self.routes.insert(key.clone(), route);
+                    stale.insert(key);
+                }
+                Some(Item::Listener(listener))
+                    if self
+                        .listeners
+                        .get(&key)
+                        .is_some_and(|known| known.listener == listener) => {}
+                Some(Item::Listener(listener)) => {
+                    // A new table, so that new routes never meet the listener's old settings.
+                    let new = ListenerTable {
+                        listener,
+                        table: proxy.new_table(),
+                        entries: BTreeMap::new(),
+                        is_dirty: false,
+                    };
+                    self.listeners.insert(key.clone(), new);
+                    changed.insert(key);
+                }
+                other => {
+                    self.remove_route(&key, uses);
+                    if self.listeners.remove(&key).is_some() || self.keyring.set(&key, other.as_ref()) {
+                        changed.insert(key);
+                    }
+                }
+            }
+        }
+        if !changed.is_empty() {
+            let affected = self
+                .routes
+                .iter()
+                .filter(|(_, route)| dependencies(route).any(|key| changed.contains(key)));
+            stale.extend(affected.map(|(key, _)| key.clone()));
+        }
+        stale.iter().for_each(|key| self.translate(key));
+        !changed.is_empty()
+    }
+
+    fn remove_route(&mut self, key: &str, uses: &mut Uses) {
+        let Some(route) = self.routes.remove(key) else {
+            return;
+        };
+        uses.count(&route, -1);
+        for attachment in &route.attachments {
+            if let Some(known) = self.listeners.get_mut(&attachment.listener) {
+                known.entries.remove(&rank(key, &route));
+                known.is_dirty = true;
+            }
+        }
+    }
+
+    fn translate(&mut self, key: &str) {
+        let route = &self.routes[key];
+        let is_passthrough = |key: &str| {
+            self.listeners
+                .get(key)
+                .is_some_and(|known| known.listener.protocol == Protocol::Passthrough)
+        };
+        let translated = translate::route(route, &mut self.keyring, is_passthrough);
+        for (attachment, entries) in route.attachments.iter().zip(translated) {
+            if let Some(known) = self.listeners.get_mut(&attachment.listener) {
+                known.entries.insert(rank(key, route), entries);
+                known.is_dirty = true;
+            }
+        }
+    }
+
+    /// Gives the changed routes to the proxy.
+    pub fn publish(&mut self) {
+        for known in self.listeners.values_mut() {
+            if std::mem::take(&mut known.is_dirty) {
+                known
+                    .table
+                    .set(known.entries.values().flatten().cloned().collect());
+            }
+        }
+    }
+
+    /// Returns each listener with its oldest route.
+    pub fn listeners(&self) -> impl Iterator<Item = (&Listener, Option<&config::Route>)> {
+        let oldest = |known: &ListenerTable| self.routes.get(&known.entries.keys().next()?.2);
+        self.listeners
+            .values()
+            .map(move |known| (&known.listener, oldest(known)))
+    }
+
+    pub fn sites(&self) -> Vec<Site> {
+        let mut sites: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for ListenerTable { listener, table, .. } in self.listeners.values() {
+            let termination = || self.keyring.termination(listener).unwrap_or_default();
+            let mode = match listener.protocol {
+                
+                Protocol::Udp => continue,
+                Protocol::Http => Mode::Http,
+                Protocol::Https => Mode::Https(termination()),
+                Protocol::Terminate => Mode::Terminate(termination()),
+                Protocol::Passthrough => Mode::Passthrough,
+                Protocol::Tcp => Mode::Tcp,
+            };
+            sites.entry(listener.socket).or_default().push(SiteListener {
+                host: Host::parse(&listener.host),
+                mode,
+                table: table.clone(),
+            });
+        }
+        sites
+            .into_iter()
+            .map(|(socket, listeners)| Site {
+                address: socket.address,
+                port: socket.port,
+                listeners,
+            })
+            .collect()
+    }
+}
+
+fn rank(key: &str, route: &config::Route) -> Rank {
+    (route.created.clone(), route.owner.clone(), key.to_owned())
+}
+
+/// Returns the keys of the items that a route's translation depends on.
+fn dependencies(route: &config::Route) -> impl Iterator<Item = &String> {
+    let targets = route.rules.iter().flat_map(config::Rule::targets);
+    let roots = targets.filter_map(|target| target.tls.as_ref()?.roots.as_ref());
+    route
+        .attachments
+        .iter()
+        .flat_map(|one| one.identity.iter().chain([&one.listener]))
+        .chain(roots)
+}

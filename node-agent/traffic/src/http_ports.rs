@@ -1,0 +1,110 @@
+//! The host's TCP ports on which the HTTP proxy listens. The Ingress and Gateways can share one.
+
+use std::{
+    collections::HashMap,
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use skiff_ingress::Server;
+use skiff_netns_proxy::Proxy;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+/// How long requests may take to finish after their port has closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The addresses that a port is opened on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Place {
+    /// One of the node's, or all.
+    Node(Option<IpAddr>),
+    /// One of the pool, which the node need not have.
+    Pool(IpAddr),
+}
+
+/// An open port. Dropping it leaves the socket open in the process that holds it for the next agent.
+pub(crate) struct Port {
+    pub address: SocketAddr,
+    server: Server,
+    /// A duplicate of the server's socket.
+    socket: TcpListener,
+}
+
+impl Port {
+    /// Gives the port up. After its last user it closes at once, and requests finish in the background.
+    pub fn close(self: Arc<Self>) {
+        if let Some(port) = Arc::into_inner(self) {
+            tokio::spawn(port.server.stop(DRAIN_TIMEOUT));
+            shut_down(&port.socket);
+        }
+    }
+}
+
+/// Ends listening for all holders of the socket, such as the monitor or systemd, which keep it across restarts of the agent.
+fn shut_down(socket: &TcpListener) {
+    let _ = rustix::net::shutdown(socket, rustix::net::Shutdown::Both);
+}
+
+/// All open ports.
+#[derive(Default)]
+pub(crate) struct HttpPorts {
+    open: Mutex<HashMap<(Place, u16), Weak<Port>>>,
+    /// Cancelled once the proxy has the Gateways' routes. The Ingress waits for that, because their clients may be queued on its ports.
+    pub gateways_loaded: CancellationToken,
+}
+
+impl HttpPorts {
+    /// Has `http` serve a port, unless it does already.
+    pub async fn open(
+        &self,
+        binder: &Proxy,
+        http: &skiff_ingress::Proxy,
+        place: Place,
+        number: u16,
+    ) -> io::Result<Arc<Port>> {
+        let mut open = self.open.lock().await;
+        open.retain(|_, port| port.strong_count() > 0);
+        if let Some(port) = open.get(&(place, number)).and_then(Weak::upgrade) {
+            return Ok(port);
+        }
+        let same_number = open.iter().filter(|((_, other), _)| *other == number);
+        let siblings: Vec<_> = same_number.filter_map(|(_, port)| port.upgrade()).collect();
+        let sockets: Vec<_> = siblings.iter().map(|port| &port.socket).collect();
+        let bound = bind(binder, place, number, &sockets).await;
+        // Their users may have left meanwhile.
+        siblings.into_iter().for_each(Port::close);
+        let original = bound?;
+        let socket = original.try_clone().inspect_err(|_| shut_down(&original))?;
+        let address = socket.local_addr()?;
+        let server = http.serve(vec![original]).inspect_err(|_| shut_down(&socket))?;
+        let port = Arc::new(Port {
+            address,
+            server,
+            socket,
+        });
+        open.insert((place, number), Arc::downgrade(&port));
+        Ok(port)
+    }
+}
+
+async fn bind(binder: &Proxy, place: Place, port: u16, siblings: &[&TcpListener]) -> io::Result<TcpListener> {
+    let listen =
+        |ip: IpAddr| binder.host_listener((ip, port).into(), matches!(place, Place::Pool(_)), siblings);
+    if let Place::Pool(ip) | Place::Node(Some(ip)) = place {
+        return listen(ip).await;
+    }
+    match listen(Ipv6Addr::UNSPECIFIED.into()).await {
+        Err(error)
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)
+            ) =>
+        {
+            listen(Ipv4Addr::UNSPECIFIED.into()).await
+        }
+        bound => bound,
+    }
+}
