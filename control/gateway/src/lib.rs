@@ -27,7 +27,7 @@ pub use self::{
     gateways::Gateway,
     kind::Kind,
     objects::Meta,
-    resolver::{Resolution, Resolutions, Resolver, TlsListener},
+    resolver::{Resolution, Resolutions, Resolver},
     status::{Fault, NodeState, Update},
 };
 

@@ -29,8 +29,6 @@ pub struct Listener {
     /// The kinds of routes that it takes.
     pub kinds: Vec<Kind>,
     pub certificates: Vec<String>,
-    /// The names of the Secrets that it refers to in its own namespace.
-    pub own_secrets: Vec<String>,
     pub clients: Option<Clients>,
     /// Why it is not accepted.
     pub refusal: Option<Fault>,
@@ -120,11 +118,6 @@ impl Listener {
             let (key, fault) = certificates.certificate(objects, (kind, namespace), &reference, INVALID);
             self.certificates.extend(key);
             self.note(fault);
-            if reference.kind_or(Kind::Secret) == Some(Kind::Secret)
-                && reference.namespace.is_none_or(|named| named == namespace)
-            {
-                self.own_secrets.push(reference.name);
-            }
         }
     }
 

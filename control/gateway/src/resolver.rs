@@ -8,7 +8,6 @@ use std::{
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use skiff_gateway_config::Protocol;
 
 use crate::{
     BUILT_IN_CLASS, Fault, Gateway, Kind, Meta, Update,
@@ -43,37 +42,10 @@ pub struct Resolution {
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
-/// An accepted listener that needs a certificate, whether it has one or not.
-pub struct TlsListener<'a> {
-    /// `Gateway` or `ListenerSet`.
-    pub kind: &'static str,
-    /// The object that has the listener.
-    pub owner: &'a Meta,
-    /// Its Gateway.
-    pub gateway: &'a Meta,
-    /// A name, a wildcard, or empty.
-    pub hostname: &'a str,
-    /// The names of its Secrets in the owner's namespace.
-    pub secrets: &'a [String],
-}
-
-impl Resolution {
-    /// Returns the listeners of served Gateways that terminate TLS.
-    pub fn tls_listeners(&self) -> impl Iterator<Item = TlsListener<'_>> {
-        let served = self.gateways.iter().filter(|gateway| gateway.is_served);
-        let owners = served.flat_map(|gateway| gateway.owners().map(|owner| (gateway.meta(), owner)));
-        owners.flat_map(|(gateway, (kind, owner, listeners))| {
-            let terminating = listeners
-                .iter()
-                .filter(|one| one.refusal.is_none() && one.protocol.is_some_and(Protocol::terminates_tls));
-            terminating.map(move |one| TlsListener {
-                kind: kind.name(),
-                owner,
-                gateway,
-                hostname: &one.spec.hostname,
-                secrets: &one.own_secrets,
-            })
-        })
+/// Shows no content, which includes private keys.
+impl std::fmt::Debug for Resolution {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Resolution").finish_non_exhaustive()
     }
 }
 

@@ -187,9 +187,13 @@ async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) ->
             },
         }
         if let (Some(node_ports), Some(has_ingress)) = (ports.clone(), has_ingress) {
-let marker = services.get(&reflector::ObjectRef::new(MARKER_SERVICE.1).within(MARKER_SERVICE.0));
+            let marker = services.get(&reflector::ObjectRef::new(MARKER_SERVICE.1).within(MARKER_SERVICE.0));
             let next = Demand {
-gateway_ports: marker.iter().flat_map(|service| ports_of(service, |port| Some(port.port))).collect(),                node_ports,
+                gateway_ports: marker
+                    .iter()
+                    .flat_map(|service| ports_of(service, |port| Some(port.port)))
+                    .collect(),
+                node_ports,
                 has_ingress,
             };
             demand.send_if_modified(|known| std::mem::replace(known, next) != *known || is_first);

@@ -45,8 +45,13 @@ pub(crate) async fn run(
                 // Clients queued on an inherited listener may need backends on other nodes.
                 let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
                 let _ = proxy_up.send(Some(outputs));
-                ingress::start(Arc::clone(&context), Arc::clone(&dialer), Arc::clone(&services), Arc::clone(&ingress));
-gateway::start(&context, dialer, services, &ingress);
+                ingress::start(
+                    Arc::clone(&context),
+                    Arc::clone(&dialer),
+                    Arc::clone(&services),
+                    Arc::clone(&ingress),
+                );
+                gateway::start(&context, dialer, services, &ingress);
                 let network = context.network().await;
                 context.tasks.spawn(async move {
                     network.pods_attached().await;

@@ -27,8 +27,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the Ingress has a listener's port for another protocol.
 fn is_blocked(ingress: &ingress::Status, listener: &Listener) -> bool {
-let Socket { address, port, udp } = listener.socket;
-let [is_http, is_https] = [ingress.http, ingress.https].map(|open| open.is_some_and(|open| open.port() == port));
+    let Socket { address, port, udp } = listener.socket;
+    let [is_http, is_https] =
+        [ingress.http, ingress.https].map(|open| open.is_some_and(|open| open.port() == port));
     let differs = is_http && listener.protocol != Protocol::Http || is_https && !listener.protocol.is_tls();
     address.is_none() && !udp && differs
 }
@@ -45,11 +46,7 @@ pub(super) enum Demand {
 /// Each with `namespace/name` of a Gateway that has it.
 type Demands<'a> = BTreeMap<Socket, (&'a str, Demand)>;
 
-pub(super) fn wanted<'a>(
-    tables: &'a Tables,
-    backends: &Backends,
-    ingress: &ingress::Status,
-) -> Demands<'a> {
+pub(super) fn wanted<'a>(tables: &'a Tables, backends: &Backends, ingress: &ingress::Status) -> Demands<'a> {
     let demands = tables.listeners().map(|(listener, route)| {
         let demand = if listener.socket.udp {
             let shares = route

@@ -148,7 +148,6 @@ impl Tables {
         for ListenerTable { listener, table, .. } in self.listeners.values() {
             let termination = || self.keyring.termination(listener).unwrap_or_default();
             let mode = match listener.protocol {
-                
                 Protocol::Udp => continue,
                 Protocol::Http => Mode::Http,
                 Protocol::Https => Mode::Https(termination()),
