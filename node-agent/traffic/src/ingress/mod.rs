@@ -31,9 +31,10 @@ use skiff_ingress_rules::class::Class;
 use skiff_netns_proxy::exposition::Exposition;
 use tokio::{sync::watch, time::Instant};
 
+pub(crate) use self::listeners::Status;
 use self::{
     connector::Connector,
-    listeners::{Listeners, Status},
+    listeners::Listeners,
     mirror::Mirror,
     secrets::Secrets,
     source::Source,
@@ -72,6 +73,11 @@ impl State {
         let Status { http, https, .. } = self.status.borrow().clone().unwrap_or_default();
         let routes = self.proxy().map(Proxy::report).unwrap_or_default();
         json!({ "listeners": { "http": http, "https": https }, "routes": routes })
+    }
+
+    /// Follows the listeners, which are `None` until the first routes are in place.
+    pub fn listeners(&self) -> watch::Receiver<Option<Status>> {
+        self.status.subscribe()
     }
 
     /// Returns the route metrics.

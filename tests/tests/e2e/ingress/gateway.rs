@@ -175,7 +175,11 @@ fn a_gateway_keeps_its_pool_address_beside_the_ingress(user: User) -> Result<()>
     const ADDRESS: &str = "192.168.50.200";
     let lan = Lan::new()?;
     let node = lan.host(user)?;
-    node.up(format!("{} --load-balancer-pool={ADDRESS}", node.node_options()))
+    node.up([
+        node.node_options(),
+        vec![format!("--load-balancer-pool={ADDRESS}")],
+    ]
+    .concat())
         .ok()?;
     node.link()
         .netns()
