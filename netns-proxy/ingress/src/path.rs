@@ -12,6 +12,8 @@ pub(crate) enum Reading {
     Strict,
     /// `%2F`, `\` and `%5C` do too, and `;parameters` are ignored.
     Lenient,
+    /// Case is ignored as well, as in Express and ASP.NET. This reading only keeps requests from passing an access rule.
+    Folded,
 }
 
 /// Whether `path` is already normalized and equal to both of its readings. True for most requests.
@@ -46,6 +48,14 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
     (!has_parent(&normalized)).then_some(normalized)
 }
 
+/// Removes `;parameters` before anything is decoded, as servlet containers do.
+pub(crate) fn without_parameters(path: &str) -> String {
+    let names = path
+        .split('/')
+        .map(|segment| segment.split(';').next().unwrap_or_default());
+    names.collect::<Vec<_>>().join("/")
+}
+
 /// Whether any backend could find a `..` segment in `path`.
 pub(crate) fn has_parent(path: &str) -> bool {
     read(path, Reading::Lenient)
@@ -75,6 +85,7 @@ pub(crate) fn looks_like_authority(path: &str) -> bool {
 pub(crate) fn read(path: &str, reading: Reading) -> Cow<'_, [u8]> {
     let decoded = match reading {
         Reading::Strict => decode(path, |byte| !b"/%".contains(&byte)),
+        Reading::Folded => Some(read(path, Reading::Lenient).to_ascii_lowercase()),
         Reading::Lenient => decode(path, |_| true).map(|decoded| {
             let mut joined = Vec::with_capacity(decoded.len());
             let mut is_directory = false;

@@ -1,4 +1,4 @@
-//! The access rules of other ingress controllers. None is implemented, so the routes that one would protect answer 403.
+//! The access rules of other ingress controllers. The routes that an unimplemented one would protect answer 403.
 
 use std::cmp::Reverse;
 
@@ -18,10 +18,11 @@ pub(crate) struct Restriction {
 }
 
 impl Restriction {
-    pub fn of(metadata: &ObjectMeta) -> Option<Self> {
+    /// Reviews the annotations whose key `counts`.
+    pub fn of(metadata: &ObjectMeta, counts: impl Fn(&str) -> bool) -> Option<Self> {
         let all = metadata.annotations.as_ref()?.iter();
         let mut found = annotations::review(all.map(|(key, value)| (key.as_str(), value.as_str())));
-        found.retain(|(_, effect)| *effect != Effect::Ignored);
+        found.retain(|(key, effect)| *effect != Effect::Ignored && counts(key));
         found.sort_by_key(|(_, effect)| Reverse(*effect));
         let covers_hosts = found.first()?.1 == Effect::RestrictsHosts;
         let keys = found.iter().take(MAX_NAMED).map(|(key, _)| format!("{key:?}"));
@@ -38,17 +39,41 @@ impl Restriction {
 
 /// Returns the annotations by which a Service may restrict access, as those of Kong, AWS and HAProxy can.
 pub(crate) fn access_rule(service: &ObjectMeta) -> Option<String> {
-    Restriction::of(service).map(|restriction| restriction.annotations)
+    Restriction::of(service, |_| true).map(|restriction| restriction.annotations)
 }
 
 /// Returns a prefix of all that `path` matches, if another controller would read it as a regular expression or a glob.
 pub(crate) fn pattern_prefix(path: &str) -> Option<&str> {
     let (literal, pattern) = path.split_at(path.find(['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'])?);
+    if has_outer_alternative(pattern) {
+        return Some("/");
+    }
     // The usual ways to end a path element.
-    if pattern == "$" || pattern.starts_with("(/|$)") {
+    if pattern == "$"
+        || ["(/|$)", "($|/)", "(?:/|$)", "(/.*)"]
+            .iter()
+            .any(|end| pattern.starts_with(end))
+    {
         return Some(literal);
     }
     Some(&literal[..=literal.rfind('/')?])
+}
+
+/// Whether a `|` stands outside of all groups.
+fn has_outer_alternative(pattern: &str) -> bool {
+    let (mut depth, mut is_in_class, mut bytes) = (0, false, pattern.bytes());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'[' | b']' => is_in_class = byte == b'[',
+            _ if is_in_class => {}
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            b'|' if depth <= 0 => return true,
+            _ => {}
+        }
+    }
+    false
 }
 
 #[cfg(test)]
@@ -63,6 +88,7 @@ mod tests {
             ("/admin/?(.*)", Some("/admin/")),
             ("/api/v[0-9]+", Some("/api/")),
             ("/admin.*", Some("/")),
+            ("/a/[(]|/b", Some("/")),
             ("/index.html", None),
         ] {
             assert_eq!(pattern_prefix(path), prefix, "{path}");

@@ -35,6 +35,12 @@ impl Pattern {
         Self::new(text, "^(?i:", ")")
     }
 
+    /// Matches the values that start with exactly this text.
+    pub fn literal_prefix(text: &str) -> Result<Self, PatternError> {
+        let escaped = Self::new(&regex::escape(text), "^", "")?;
+        Ok(Self(Arc::new((text.to_owned(), escaped.regex().clone()))))
+    }
+
     /// Compiles an expression that may match any part of a value.
     pub fn anywhere(text: &str) -> Result<Self, PatternError> {
         Self::new(text, "", "")

@@ -80,7 +80,7 @@ impl ValueMatch {
 /// most headers, the most query parameters, and the earlier route.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Conditions {
-    /// A second condition on the path.
+    /// A second condition on the path of a [`PathMatch::Prefix`], which confines it.
     pub pattern: Option<Pattern>,
     /// The method.
     pub method: Option<Method>,
@@ -108,16 +108,29 @@ pub struct Route {
 }
 
 impl Route {
+    /// Returns the regular expression for the path, if there is one.
+    pub fn pattern(&self) -> Option<&Pattern> {
+        match &self.path {
+            PathMatch::Pattern(pattern) => Some(pattern),
+            _ => self.conditions.pattern.as_ref(),
+        }
+    }
+
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        self.owner.split('/').next()
+    }
+
     /// Whether it is a default backend, or its prefix or pattern matches `/`.
     pub(crate) fn is_catch_all(&self) -> bool {
-        let matches_root = |pattern: &Pattern| pattern.regex().is_match(b"/");
-        self.conditions.pattern.as_ref().is_none_or(matches_root)
-            && match &self.path {
-                PathMatch::Prefix(prefix) => prefix.len() <= 1,
-                PathMatch::Pattern(pattern) => matches_root(pattern),
-                PathMatch::Default => true,
-                PathMatch::Exact(_) | PathMatch::Passthrough => false,
-            }
+        let is_broad = match &self.path {
+            PathMatch::Prefix(prefix) => prefix.len() <= 1,
+            PathMatch::Pattern(_) | PathMatch::Default => true,
+            PathMatch::Exact(_) | PathMatch::Passthrough => false,
+        };
+        is_broad
+            && self
+                .pattern()
+                .is_none_or(|pattern| pattern.regex().is_match(b"/"))
     }
 }
 

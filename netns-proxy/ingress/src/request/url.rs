@@ -6,7 +6,7 @@ use regex::bytes::Captures;
 
 use super::Facts;
 use crate::{
-    PathMatch, PathRewrite, Redirect, Route, Template,
+    PathRewrite, Redirect, Route, Template,
     model::Piece,
     path::{self, Reading},
     peer::{default_port, scheme},
@@ -75,17 +75,10 @@ pub(super) fn expand(template: &Template, facts: &Facts, captures: Option<&Captu
 /// Fills in a template with the captures of the route's own pattern, if it has one.
 pub(super) fn expand_for(route: &Route, template: &Template, facts: &Facts) -> String {
     let path = path::read(facts.uri.path(), Reading::Strict);
-    let pattern = match &route.path {
-        PathMatch::Pattern(pattern) => Some(pattern),
-        _ => route.conditions.pattern.as_ref(),
-    };
-    expand(
-        template,
-        facts,
-        pattern
-            .and_then(|pattern| pattern.regex().captures(&path))
-            .as_ref(),
-    )
+    let captures = route
+        .pattern()
+        .and_then(|pattern| pattern.regex().captures(&path));
+    expand(template, facts, captures.as_ref())
 }
 
 /// Returns the rewritten path with its query. Only a template can give a whole URL.

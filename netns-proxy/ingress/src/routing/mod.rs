@@ -138,26 +138,51 @@ impl Router {
                     .default_route()
             })
         };
+        let has_guards = || self.candidates(name).any(Paths::has_guards);
+        let evades_guards = |path: &str, target: &Target| {
+            let folded = || {
+                select(&path::read(path, Reading::Folded), Reading::Folded)?
+                    .route
+                    .rule
+                    .guards
+                    .as_ref()
+            };
+            has_guards()
+                && (path::looks_like_authority(path)
+                    || folded().is_some_and(|guards| {
+                        target
+                            .route
+                            .rule
+                            .guards
+                            .as_ref()
+                            .is_none_or(|own| !Arc::ptr_eq(own, guards) && own != guards)
+                    }))
+        };
         let original = head.uri.path();
         let literal = select(original.as_bytes(), Reading::Strict);
-        if path::is_plain(original)
-            || self.candidates(name).all(|paths| paths.ignores_paths) && path::is_valid(original)
+        let is_plain = path::is_plain(original);
+        if is_plain && !has_guards()
+            || self.candidates(name).all(|paths| paths.ignores_paths)
+                && (is_plain || path::is_valid(original))
         {
             return Ok((Arc::clone(literal.ok_or(Refusal::NoRoute)?), None));
         }
         let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;
-        let [strict, lenient] = [Reading::Strict, Reading::Lenient]
-            .map(|reading| select(&path::read(&normalized, reading), reading));
-        let target = strict.ok_or(Refusal::NoRoute)?;
-        let agrees = |other: Option<&Arc<Target>>| other.is_some_and(|other| Arc::ptr_eq(target, other));
-        let hides_path =
-            |path| path::looks_like_authority(path) && self.candidates(name).any(|paths| paths.has_guards);
-        if !agrees(lenient) || hides_path(&normalized) {
+        let target =
+            select(&path::read(&normalized, Reading::Strict), Reading::Strict).ok_or(Refusal::NoRoute)?;
+        let is_target = |other: Option<&Arc<Target>>| other.is_some_and(|other| Arc::ptr_eq(target, other));
+        let agrees = |path: &str, reading| is_plain || is_target(select(&path::read(path, reading), reading));
+        let is_clear = |path: &str| agrees(path, Reading::Lenient) && !evades_guards(path, target);
+        let is_clear_to_servlets =
+            || path::normalize(&path::without_parameters(&normalized)).is_some_and(|path| is_clear(&path));
+        if !is_clear(&normalized) || normalized.contains(';') && !is_clear_to_servlets() {
             return Err(Refusal::InvalidPath);
         }
-        let decoded = || select(&path::read(original, Reading::Strict), Reading::Strict);
         let is_kept = normalized == original
-            || agrees(literal) && agrees(decoded()) && !path::has_parent(original) && !hides_path(original);
+            || is_target(literal)
+                && agrees(original, Reading::Strict)
+                && !path::has_parent(original)
+                && !evades_guards(original, target);
         Ok((Arc::clone(target), (!is_kept).then_some(normalized)))
     }
 }

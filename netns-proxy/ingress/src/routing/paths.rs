@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{Target, host_map::Map};
 use crate::{
-    Conditions, Filter, PathMatch, Route, headers,
+    Conditions, Filter, PathMatch, Pattern, Route, headers,
     path::{self, Reading},
 };
 
@@ -59,7 +59,7 @@ struct Index {
 }
 
 impl Index {
-    fn new(targets: &[&Arc<Target>], reading: fn(&PathKey) -> &Arc<[u8]>) -> Self {
+    fn new(targets: &[&Arc<Target>], reading: fn(&PathKey) -> Arc<[u8]>) -> Self {
         let mut index = Self::default();
         for target in targets {
             let Some(key) = &target.key else { continue };
@@ -67,7 +67,7 @@ impl Index {
                 PathMatch::Exact(_) => &mut index.exact,
                 _ => &mut index.prefixes,
             };
-            add(map.entry(Arc::clone(reading(key))).or_default(), target);
+            add(map.entry(reading(key)).or_default(), target);
         }
         index.lengths = index.prefixes.keys().map(|prefix| prefix.len()).collect();
         index.lengths.sort_unstable_by_key(|length| Reverse(*length));
@@ -93,12 +93,13 @@ pub(super) struct Paths {
     strict: Index,
     /// Set only if it differs.
     lenient: Option<Box<Index>>,
+    /// Set only if a route has access rules.
+    folded: Option<Box<Index>>,
     patterns: Candidates,
     defaults: Candidates,
     pub passthrough: Option<Arc<Target>>,
     /// Whether no spelling of a path can change what happens to a request.
     pub ignores_paths: bool,
-    pub has_guards: bool,
 }
 
 impl Paths {
@@ -108,11 +109,13 @@ impl Paths {
         let is_ambiguous = targets
             .iter()
             .any(|target| target.key.as_ref().is_some_and(PathKey::is_ambiguous));
+        let has_guards = targets.iter().any(|target| target.route.rule.guards.is_some());
         let mut paths = Self {
-            strict: Index::new(&ranked, |key| &key.strict),
-            lenient: is_ambiguous.then(|| Box::new(Index::new(&ranked, |key| &key.lenient))),
+            strict: Index::new(&ranked, |key| Arc::clone(&key.strict)),
+            lenient: is_ambiguous.then(|| Box::new(Index::new(&ranked, |key| Arc::clone(&key.lenient)))),
             ignores_paths: targets.iter().all(|target| ignores_path(target)),
-            has_guards: targets.iter().any(|target| target.route.rule.guards.is_some()),
+            folded: has_guards
+                .then(|| Box::new(Index::new(&ranked, |key| key.lenient.to_ascii_lowercase().into()))),
             ..Self::default()
         };
         for target in ranked {
@@ -139,12 +142,28 @@ impl Paths {
         self.defaults.last()
     }
 
+    pub fn has_guards(&self) -> bool {
+        self.folded.is_some()
+    }
+
     pub fn select(&self, head: &Parts, path: &[u8], reading: Reading) -> Option<&Arc<Target>> {
-        let index = match (reading, &self.lenient) {
-            (Reading::Lenient, Some(lenient)) => lenient,
-            _ => &self.strict,
+        let index = match reading {
+            Reading::Strict => None,
+            Reading::Lenient => self.lenient.as_deref(),
+            Reading::Folded => self.folded.as_deref(),
         };
-        let holds = |target: &&Arc<Target>| target.route.conditions.hold(head, path);
+        let index = index.unwrap_or(&self.strict);
+        let matches = |pattern: &Pattern| {
+            let literal = pattern.as_str().as_bytes();
+            let is_folded_prefix = || {
+                path.get(..literal.len())
+                    .is_some_and(|start| start.eq_ignore_ascii_case(literal))
+            };
+            pattern.regex().is_match(path) || matches!(reading, Reading::Folded) && is_folded_prefix()
+        };
+        let holds = |target: &&Arc<Target>| {
+            target.route.conditions.hold(head) && target.route.pattern().is_none_or(matches)
+        };
         if let Some(exact) = index
             .exact
             .get(path)
@@ -152,36 +171,46 @@ impl Paths {
         {
             return Some(exact);
         }
-        let prefix = index
-            .lengths
+        let mut prefixes =
+            index
+                .lengths
+                .iter()
+                .filter_map(|&length| match path.split_at_checked(length)? {
+                    (prefix, [] | [b'/', ..]) => {
+                        Some((length, index.prefixes.get(prefix)?.iter().find(holds)?))
+                    }
+                    _ => None,
+                });
+        let (length, mut best) = prefixes.next().unzip();
+        // Among the patterns of one namespace the longest wins, whichever prefixes confine them.
+        if let Some(best) = best.as_mut().filter(|best| best.route.pattern().is_some()) {
+            for (_, other) in prefixes {
+                if other.route.namespace() == best.route.namespace() && rank(&other.route) > rank(&best.route)
+                {
+                    *best = other;
+                }
+            }
+        }
+        let mut longer = self
+            .patterns
             .iter()
-            .find_map(|&length| match path.split_at_checked(length)? {
-                (prefix, [] | [b'/', ..]) => Some((length, index.prefixes.get(prefix)?.iter().find(holds)?)),
-                _ => None,
-            });
-        let to_beat = prefix.map_or(0, |(length, target)| length.max(rank(&target.route).0));
-        let pattern = self.patterns.iter().filter(holds).find(|target| {
-            matches!(&target.route.path, PathMatch::Pattern(pattern) if pattern.as_str().len() >= to_beat && pattern.regex().is_match(path))
-        });
-        pattern
-            .or(prefix.map(|(_, target)| target))
+            .take_while(|target| Some(rank(&target.route).0) >= length);
+        longer
+            .find(holds)
+            .or(best)
             .or_else(|| self.defaults.iter().find(holds))
     }
 }
 
 fn rank(route: &Route) -> (usize, bool, usize, usize) {
     let Conditions {
-        pattern,
         method,
         headers,
         query,
+        ..
     } = &route.conditions;
-    let pattern = match &route.path {
-        PathMatch::Pattern(pattern) => Some(pattern),
-        _ => pattern.as_ref(),
-    };
     (
-        pattern.map_or(0, |pattern| pattern.as_str().len()),
+        route.pattern().map_or(0, |pattern| pattern.as_str().len()),
         method.is_some(),
         headers.len(),
         query.len(),
@@ -215,7 +244,8 @@ fn ignores_path(target: &Target) -> bool {
 }
 
 impl Conditions {
-    fn hold(&self, head: &Parts, path: &[u8]) -> bool {
+    /// Checks all but the pattern.
+    fn hold(&self, head: &Parts) -> bool {
         self.method.as_ref().is_none_or(|method| *method == head.method)
             && self.headers.iter().all(|(name, wanted)| {
                 headers::joined(&head.headers, name, b",").is_some_and(|value| wanted.matches(&value))
@@ -224,10 +254,6 @@ impl Conditions {
                 .query
                 .iter()
                 .all(|(name, wanted)| parameter(head, name).is_some_and(|value| wanted.matches(&value)))
-            && self
-                .pattern
-                .as_ref()
-                .is_none_or(|pattern| pattern.regex().is_match(path))
     }
 }
 

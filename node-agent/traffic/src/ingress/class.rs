@@ -4,20 +4,43 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::ResourceExt as _;
-use skiff_ingress_rules::class::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in};
+use skiff_ingress_rules::{
+    class::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in},
+    nginx,
+};
 
-/// Reads the fields of an IngressClass that the rule needs.
-pub(super) fn of(class: IngressClass) -> Class {
+/// The fields of an IngressClass that routing depends on.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Summary {
+    pub rule: Class,
+    pub has_nginx_defaults: bool,
+}
+
+/// All classes, by name.
+pub(super) type Classes = BTreeMap<String, Summary>;
+
+pub(super) fn of(class: IngressClass) -> Summary {
     let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
-    Class::new(
-        controller,
-        class.annotations().get(DEFAULT_ANNOTATION).map(String::as_str),
-    )
+    let annotation = |key| class.annotations().get(key).map(String::as_str);
+    Summary {
+        rule: Class::new(controller, annotation(DEFAULT_ANNOTATION)),
+        has_nginx_defaults: annotation(nginx::DEFAULTS_ANNOTATION) == Some(nginx::DEFAULTS),
+    }
 }
 
 /// Returns whether the nodes serve an Ingress that names this class.
-pub(super) fn is_served(named: Option<&str>, classes: &BTreeMap<String, Class>) -> bool {
-    is_built_in(named, classes.iter().map(|(name, class)| (name.as_str(), *class)))
+pub(super) fn is_served(named: Option<&str>, classes: &Classes) -> bool {
+    is_built_in(
+        named,
+        classes.iter().map(|(name, class)| (name.as_str(), class.rule)),
+    )
+}
+
+/// Returns whether an Ingress that names this class gets the defaults of ingress-nginx.
+pub(super) fn has_nginx_defaults(named: Option<&str>, classes: &Classes) -> bool {
+    classes.iter().any(|(name, class)| {
+        class.has_nginx_defaults && named.map_or(class.rule.is_default, |named| named == name)
+    })
 }
 
 /// Returns the class that an Ingress names, by its field or else by the legacy annotation.
@@ -36,9 +59,15 @@ mod tests {
     #[test]
     fn an_ingress_without_a_class_is_served_only_if_no_other_controller_may_want_it() {
         let served = |classes: &[(&str, bool, bool)]| {
-            let classes = classes
-                .iter()
-                .map(|&(name, is_ours, is_default)| (name.to_owned(), Class { is_ours, is_default }));
+            let classes = classes.iter().map(|&(name, is_ours, is_default)| {
+                (
+                    name.to_owned(),
+                    Summary {
+                        rule: Class { is_ours, is_default },
+                        has_nginx_defaults: false,
+                    },
+                )
+            });
             let classes = classes.collect();
             [None, Some("skiff"), Some("other")].map(|named| is_served(named, &classes))
         };

@@ -64,8 +64,12 @@ where
             }
             Event::Apply(object) => {
                 let (key, objects) = (key(&object), self.objects.get_or_insert_default());
-                let old = objects.insert(key.clone(), (self.summarize)(object));
-                return old.as_ref() != objects.get(&key);
+                let new = (self.summarize)(object);
+                // An equal summary keeps its identity.
+                if objects.get(&key) != Some(&new) {
+                    objects.insert(key, new);
+                    return true;
+                }
             }
             Event::Delete(object) => {
                 return self

@@ -6,12 +6,16 @@
 //! Secrets (secrets) ──────────────────┘                └─► events
 //! ```
 
+mod annotations;
 mod certificate;
 mod class;
 mod connector;
+mod groups;
 mod listeners;
 mod mirror;
+mod patterns;
 mod secrets;
+mod shards;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -27,18 +31,19 @@ use futures::FutureExt as _;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
-use skiff_ingress_rules::class::Class;
 use skiff_netns_proxy::exposition::Exposition;
 use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::listeners::Status;
 use self::{
     connector::Connector,
+    groups::Groups,
     listeners::Listeners,
     mirror::Mirror,
     secrets::Secrets,
+    shards::Shards,
     source::Source,
-    translate::{Plan, translate},
+    translate::Inputs,
 };
 use crate::{
     context::Context,
@@ -119,11 +124,16 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         .spawn(listeners::publish(Arc::clone(&context), state.status.subscribe()));
     let controller = Controller {
         classes: Mirror::new(context.node.client.clone(), class::of),
-        ingresses: Mirror::new(context.node.client.clone(), Source::of),
+        ingresses: Mirror::new(context.node.client.clone(), |ingress| {
+            Arc::new(Source::of(ingress))
+        }),
         secrets: Secrets::new(context.node.client.clone(), &context.tasks),
         services: table.subscription.subscribe(),
         listeners: Listeners::default(),
-        applied: Plan::default(),
+        shards: Shards::default(),
+        groups: Groups::default(),
+        changes: Changes::default(),
+        has_secrets: false,
         warm_up_deadline: None,
         problems,
         proxy,
@@ -135,19 +145,31 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
     context.tasks.spawn_until_stop(controller.run());
 }
 
+/// The inputs that have changed since they were last read.
+#[derive(Default)]
+struct Changes {
+    classes: bool,
+    ingresses: bool,
+    secrets: bool,
+    services: bool,
+}
+
 struct Controller {
     context: Arc<Context>,
     dialer: Arc<ClusterDialer>,
     table: Arc<Table>,
     state: Arc<State>,
     proxy: Proxy,
-    classes: Mirror<IngressClass, Class>,
-    ingresses: Mirror<Ingress, Source>,
+    classes: Mirror<IngressClass, class::Summary>,
+    ingresses: Mirror<Ingress, Arc<Source>>,
     secrets: Secrets,
     services: watch::Receiver<Services>,
     listeners: Listeners,
-    /// The proxy's current configuration.
-    applied: Plan,
+    shards: Shards,
+    groups: Groups,
+    changes: Changes,
+    /// Whether the table has the Secrets that the listeners wait for.
+    has_secrets: bool,
     /// Set while any Ingress is served.
     warm_up_deadline: Option<Instant>,
     problems: watch::Sender<BTreeSet<Problem>>,
@@ -184,90 +206,121 @@ impl Controller {
         let needs_classes = self.classes.objects.is_some()
             || self.ingresses.objects.as_ref().is_some_and(|all| !all.is_empty());
         tokio::select! {
-            () = self.classes.changed(), if needs_classes => {}
-            () = self.ingresses.changed() => {}
-            () = self.secrets.changed() => {}
-            Ok(()) = self.services.changed() => {}
+            () = self.classes.changed(), if needs_classes => self.changes.classes = true,
+            () = self.ingresses.changed() => self.changes.ingresses = true,
+            () = self.secrets.changed() => self.changes.secrets = true,
+            Ok(()) = self.services.changed() => self.changes.services = true,
         }
     }
 
-    async fn reconcile(&mut self) {
-        let mut served: Vec<&Source> = match (&self.ingresses.objects, &self.classes.objects) {
-            (Some(ingresses), Some(classes)) => ingresses
+    /// Brings the proxy up to date. Returns `None` while an input is missing, and else whether anything was translated.
+    fn configure(&mut self) -> Option<bool> {
+        let (ingresses, none) = (self.ingresses.objects.as_ref()?, class::Classes::new());
+        let classes = self
+            .classes
+            .objects
+            .as_ref()
+            .or(ingresses.is_empty().then_some(&none))?;
+        let (changes, cluster_domain) = (
+            std::mem::take(&mut self.changes),
+            &self.context.config.cluster_domain,
+        );
+        if changes.ingresses || changes.classes {
+            let served = ingresses
                 .values()
-                .filter(|ingress| class::is_served(ingress.class.as_deref(), classes))
-                .collect(),
-            (Some(ingresses), None) if ingresses.is_empty() => Vec::new(),
-            _ => return,
-        };
-        served.sort_by_key(|ingress| ingress.seniority());
-
-        let secrets = served
-            .iter()
-            .flat_map(|ingress| ingress.secrets().map(|(name, _)| ingress.qualify(name)));
-        self.secrets.request(secrets.collect());
-        let wanted: BTreeSet<String> = served.iter().flat_map(|ingress| ingress.services()).collect();
-        let services = self.services.borrow_and_update().clone();
-        let has_services = wanted.iter().all(|name| services.contains_key(name));
-        self.table.subscription.request(wanted);
-        // The Service loop answers at once. Until then the old routes are better than 503.
-        if !has_services {
-            return;
+                .filter(|ingress| class::is_served(ingress.class.as_deref(), classes));
+            if self.shards.assign(&served.collect::<Vec<_>>(), cluster_domain) {
+                self.secrets.request(self.shards.secrets().cloned().collect());
+                self.table
+                    .subscription
+                    .request(self.shards.services().cloned().collect());
+            }
         }
+        if changes.classes {
+            self.shards.invalidate(None);
+        }
+        if changes.services {
+            let services = self.services.borrow_and_update().clone();
+            for name in self.groups.observe(services) {
+                self.shards.invalidate(Some(&name));
+            }
+        }
+        let secrets = self.secrets.loaded();
+        // The notice of a Secret may lag, and the listeners must not open before it is in the table.
+        let is_warming_up = self.listeners.status == Status::default();
+        if changes.secrets || is_warming_up {
+            self.shards.compare_secrets(&secrets);
+        }
+        self.has_secrets = !is_warming_up || self.shards.secrets().all(|key| secrets.contains_key(key));
+        let inputs = Inputs {
+            services: &self.groups.services,
+            secrets: &secrets,
+            classes,
+            cluster_domain,
+        };
+        // The Service loop answers at once. Until then the old routes are better than 503.
+        if self.shards.lacks_service(inputs) {
+            return None;
+        }
+        let (table, has_new_groups) = self.shards.translate(inputs).unzip();
+        // Backends are added before their routes, and removed after them.
+        let unused = (has_new_groups == Some(true)).then(|| self.groups.replace(self.shards.plans()));
+        self.groups.apply(&self.proxy, &self.dialer);
+        if let Some(table) = table {
+            self.proxy.set_table(table);
+        }
+        unused
+            .iter()
+            .flatten()
+            .for_each(|name| self.proxy.remove_backends(name));
+        Some(has_new_groups.is_some())
+    }
 
-        let is_complete = self.secrets.is_complete();
-        let mut plan = translate(&served, &services, &self.secrets.loaded());
-        plan.bridge_certificates(&self.applied);
-        apply(&self.proxy, &self.dialer, &self.applied, &plan);
-        if served.is_empty() {
+    async fn reconcile(&mut self) {
+        let Some(is_translated) = self.configure() else {
+            return;
+        };
+        let known_errors = self.listeners.status.errors.clone();
+        if self.shards.is_empty() {
             self.warm_up_deadline = None;
             self.listeners.close();
         } else {
             let deadline = *self
                 .warm_up_deadline
                 .get_or_insert_with(|| Instant::now() + WARM_UP_TIMEOUT);
-            if is_complete || deadline <= Instant::now() {
+            if self.has_secrets || deadline <= Instant::now() {
                 self.warm_up_deadline = Some(deadline.min(Instant::now()));
                 self.listeners.open(&self.context, &self.proxy).await;
             }
         }
 
         let status = &self.listeners.status;
-        for error in &status.errors {
-            let message = format!("a node {error} (`skiff status` names the node)");
-            plan.problems.extend(
-                served
-                    .iter()
-                    .map(|ingress| ingress.problem("FailedToListen", message.clone())),
-            );
-        }
-        if served.is_empty() || *status != Status::default() {
+        if self.shards.is_empty() || *status != Status::default() {
             self.state
                 .status
                 .send_if_modified(|known| known.replace(status.clone()) != *known);
         }
-        if plan.problems != self.applied.problems {
-            self.problems.send_replace(plan.problems.clone());
+        if is_translated || status.errors != known_errors {
+            self.report_problems();
         }
-        self.applied = plan;
     }
-}
 
-/// Applies the differences between two plans to the proxy. Backends are added before their routes, and removed after them.
-fn apply(proxy: &Proxy, dialer: &ClusterDialer, old: &Plan, new: &Plan) {
-    if old.groups != new.groups {
-        let backends = new.groups.values().flat_map(|group| &group.backends);
-        dialer.set_ingress_backends(backends.map(|backend| backend.address).collect());
-    }
-    for (name, group) in &new.groups {
-        if old.groups.get(name) != Some(group) {
-            proxy.set_backends(name, group.clone());
+    fn report_problems(&self) {
+        let mut problems: BTreeSet<_> = self
+            .shards
+            .plans()
+            .flat_map(|plan| &plan.problems)
+            .cloned()
+            .collect();
+        for error in &self.listeners.status.errors {
+            let message = format!("a node {error} (`skiff status` names the node)");
+            problems.extend(
+                self.shards
+                    .ingresses()
+                    .map(|ingress| ingress.problem("FailedToListen", message.clone())),
+            );
         }
-    }
-    if old.table != new.table {
-        proxy.set_table(new.table.clone());
-    }
-    for name in old.groups.keys().filter(|name| !new.groups.contains_key(*name)) {
-        proxy.remove_backends(name);
+        self.problems
+            .send_if_modified(|known| std::mem::replace(known, problems) != *known);
     }
 }

@@ -1,6 +1,9 @@
 //! The part of an Ingress that routing depends on.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::{Arc, LazyLock},
+};
 
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
@@ -9,9 +12,10 @@ use skiff_ingress::{Host, PathMatch};
 use skiff_ingress_rules::{
     Size,
     claims::{self, Claim, Record},
+    nginx,
 };
 
-use super::class;
+use super::{annotations::Settings, class, patterns::Patterns, secrets::credentials_key};
 use crate::{access::Restriction, events::Problem};
 
 /// An Ingress without its status and most of its metadata, so that changes to those cause no work.
@@ -26,7 +30,12 @@ pub(super) struct Source {
     pub spec: IngressSpec,
     /// The limit that the Ingress exceeds, such as `1000 paths`.
     pub exceeded: Option<String>,
+    /// Its access rules, whether they are implemented or not.
     pub restriction: Option<Restriction>,
+    /// The access rule that cannot be honoured, for messages. It closes the routes.
+    pub closure: Option<String>,
+    pub settings: Arc<Settings>,
+    pub patterns: Patterns,
     /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be open.
     pub unserved_services: BTreeSet<String>,
     late_claims: Record,
@@ -37,6 +46,9 @@ pub(super) struct Source {
 pub(super) struct SourceRoute<'a> {
     pub host: Host,
     pub path: PathMatch,
+    /// The path as it is written; `None` for a default backend.
+    pub text: Option<&'a str>,
+    pub is_implementation_specific: bool,
     pub backend: &'a IngressBackend,
     pub standing: Standing<'a>,
 }
@@ -70,7 +82,14 @@ impl Source {
 
     pub fn of(ingress: Ingress) -> Self {
         let exceeded = ingress.spec.as_ref().and_then(exceeded_limit);
-        let restriction = Restriction::of(&ingress.metadata);
+        let settings = settings(&ingress);
+        let unsupported = Restriction::of(&ingress.metadata, |key| !nginx::is_implemented(key));
+        let closure = unsupported
+            .map(|rule| format!("{} is not supported", rule.annotations))
+            .or_else(|| settings.closure.clone());
+        let restriction = Restriction::of(&ingress.metadata, |_| {
+            closure.is_some() || settings.access.restricts()
+        });
         let unserved = ingress
             .spec
             .as_ref()
@@ -81,6 +100,9 @@ impl Source {
             .map(str::trim);
         Self {
             restriction,
+            closure,
+            settings,
+            patterns: Patterns::default(),
             unserved_services: unserved.map(service_names).unwrap_or_default(),
             late_claims: Record::parse(annotation(claims::ANNOTATION)),
             shared_with: shared_with
@@ -167,6 +189,8 @@ impl Source {
                 routes.push(SourceRoute {
                     host: Host::parse(host),
                     path: condition,
+                    text: Some(text),
+                    is_implementation_specific: path.path_type == "ImplementationSpecific",
                     backend: &path.backend,
                     standing: self.standing(claim),
                 });
@@ -176,6 +200,8 @@ impl Source {
             routes.extend(self.host_names().map(|host| SourceRoute {
                 host: Host::parse(host),
                 path: PathMatch::Default,
+                text: None,
+                is_implementation_specific: false,
                 backend,
                 standing: self.standing(Claim::DefaultBackend(host)),
             }));
@@ -183,11 +209,39 @@ impl Source {
         routes
     }
 
-    /// Returns `namespace/name` of each Service that it names.
-    pub fn services(&self) -> impl Iterator<Item = String> {
+    /// Returns `namespace/name` of each Service that it may name.
+    pub fn services(&self, cluster_domain: &str) -> impl Iterator<Item = String> {
+        let auth = self.settings.access.auth_service(&self.namespace, cluster_domain);
         service_names(&self.spec)
             .into_iter()
             .map(|name| self.qualify(&name))
+            .chain(auth.map(|(key, _)| key))
+    }
+
+    /// Returns the keys of all Secrets that it needs.
+    pub fn secret_keys(&self) -> impl Iterator<Item = String> {
+        let credentials = self
+            .settings
+            .secrets()
+            .map(|name| credentials_key(self.qualify(name)));
+        self.secrets()
+            .map(|(name, _)| self.qualify(name))
+            .chain(credentials)
+    }
+
+    /// Returns the hosts that a `tls` entry applies to, also without a Secret.
+    pub fn tls_hosts(&self) -> impl Iterator<Item = &str> {
+        let entries = self
+            .spec
+            .tls
+            .iter()
+            .flatten()
+            .map(|tls| tls.hosts.as_deref().unwrap_or_default());
+        let implied = entries.clone().any(<[_]>::is_empty).then(|| self.host_names());
+        entries
+            .flatten()
+            .map(String::as_str)
+            .chain(implied.into_iter().flatten())
     }
 
     /// Returns the name of each Secret with the hosts of its entry. Repeated entries are skipped.
@@ -199,6 +253,22 @@ impl Source {
             seen.insert((name, hosts))
                 .then(|| (name, hosts.iter().map(|host| Host::parse(host)).collect()))
         })
+    }
+}
+
+/// Most Ingresses have no annotation, and share one value.
+fn settings(ingress: &Ingress) -> Arc<Settings> {
+    static NONE: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
+    match ingress
+        .annotations()
+        .keys()
+        .any(|key| key.starts_with(nginx::PREFIX))
+    {
+        true => Arc::new(Settings::parse(
+            ingress.annotations(),
+            ingress.metadata.namespace.as_deref().unwrap_or_default(),
+        )),
+        false => Arc::clone(&NONE),
     }
 }
 

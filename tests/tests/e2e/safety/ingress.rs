@@ -193,8 +193,8 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
 }
 
 fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
-    const RULE: &str = "nginx.ingress.kubernetes.io/auth-url";
-    const OTHER: &str = "nginx.ingress.kubernetes.io/proxy-body-size";
+    const RULE: &str = "nginx.ingress.kubernetes.io/auth-snippet";
+    const OTHER: &str = "nginx.ingress.kubernetes.io/proxy-buffer-size";
     let lan = Lan::new()?;
     let host = start(&lan, user)?;
     let (blue, red) = (tenant(&host, "blue")?, host.namespace()?);

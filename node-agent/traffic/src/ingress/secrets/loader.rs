@@ -23,7 +23,7 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    Loaded,
+    CREDENTIALS, Credentials, Loaded,
     queue::{Queue, namespace_of},
     signal::{self, Signal},
 };
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A server of release 0.2.0 signals no changes. Then up to [`POLL_BATCH`] Secrets are read again this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_BATCH: usize = 20;
-/// The limit on the `tls.crt` of all Secrets of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
+/// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
 const NAMESPACE_BYTES: usize = 32 << 20;
 
 /// A read failed, and has been logged.
@@ -122,7 +122,7 @@ impl Loader {
                 for queue in self.polled.iter_mut().chain([&mut self.due]) {
                     queue.push(&key);
                 }
-                let bucket = bucket(&key);
+                let bucket = bucket(key.trim_end_matches(CREDENTIALS));
                 self.wanted.insert(key, bucket);
             }
         }
@@ -195,13 +195,25 @@ impl Loader {
             let bytes = secret.data.as_ref().and_then(|data| data.get(name));
             bytes.map_or(&[][..], |bytes| &bytes.0)
         };
-        let (size, own) = (data("tls.crt").len(), self.sizes.get(key).unwrap_or(&0));
+        let size = match key.ends_with(CREDENTIALS) {
+            true => secret
+                .data
+                .iter()
+                .flatten()
+                .map(|(key, value)| key.len() + value.0.len())
+                .sum(),
+            false => data("tls.crt").len(),
+        };
+        let own = self.sizes.get(key).unwrap_or(&0);
         let others = self.namespace_sizes.get(namespace_of(key)).unwrap_or(&0) - own;
         let error = if others + size > NAMESPACE_BYTES {
             format!(
-                "the certificates of its namespace exceed {} MiB",
+                "the certificates and credentials of its namespace exceed {} MiB",
                 NAMESPACE_BYTES >> 20
             )
+        } else if key.ends_with(CREDENTIALS) {
+            self.set_size(key, size);
+            return Loaded::Credentials(Credentials::of(secret));
         } else {
             match Certificate::from_pem(data("tls.crt"), data("tls.key")) {
                 Ok(certificate) => {
@@ -235,14 +247,24 @@ impl Loader {
 
 /// Reads a Secret; `None` if it does not exist or has another type.
 async fn read(client: Client, key: &str) -> ReadResult {
+    let secret = key.trim_end_matches(CREDENTIALS);
+    if secret != key
+        && let Some(found) = read_typed(client.clone(), secret, "Opaque").await?
+    {
+        return Ok(Some(found));
+    }
+    read_typed(client, secret, "kubernetes.io/tls").await
+}
+
+async fn read_typed(client: Client, key: &str, kind: &str) -> ReadResult {
     let (namespace, name) = key.split_once('/').unwrap_or_default();
     // The Node authorizer allows exactly this selector.
-    let selected = ListParams::default().fields(&format!("metadata.name={name},type=kubernetes.io/tls"));
+    let selected = ListParams::default().fields(&format!("metadata.name={name},type={kind}"));
     let api = Api::<Secret>::namespaced(client, namespace);
     match timeout(READ_TIMEOUT, api.list(&selected)).await {
         Ok(Ok(list)) => return Ok(list.items.into_iter().next()),
-        Ok(Err(error)) => debug!(%error, key, "reading a TLS Secret failed; retrying"),
-        Err(_) => debug!(key, "reading a TLS Secret timed out; retrying"),
+        Ok(Err(error)) => debug!(%error, key, "reading a Secret failed; retrying"),
+        Err(_) => debug!(key, "reading a Secret timed out; retrying"),
     }
     sleep(jittered(RETRY_DELAY)).await;
     Err(ReadFailed)

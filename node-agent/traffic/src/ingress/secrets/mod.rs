@@ -1,4 +1,4 @@
-//! Reads the TLS Secrets that Ingresses name, over a fixed number of connections.
+//! Reads the Secrets that Ingresses name, over a fixed number of connections.
 //!
 //! ```text
 //! wanted names ───────────────────┐
@@ -6,6 +6,7 @@
 //! a timer, with an older server ──┘
 //! ```
 
+mod credentials;
 mod loader;
 mod queue;
 mod signal;
@@ -21,10 +22,19 @@ use kube::Client;
 use skiff_tasks::Tasks;
 use tokio::{sync::watch, time::Instant};
 
+pub(super) use self::credentials::Credentials;
 use super::certificate::NamedCertificate;
 
-/// Each change is followed by a translation of all Ingresses, so many Secrets that arrive one by one share a few.
+/// Each change is followed by a translation, so many Secrets that arrive one by one share a few.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Ends the key of a Secret that is read as [`Credentials`]. No name contains it.
+const CREDENTIALS: &str = "#credentials";
+
+/// Returns the key under which to request the Secret `namespace/name` for an annotation.
+pub(super) fn credentials_key(secret: String) -> String {
+    secret + CREDENTIALS
+}
 
 /// The state of one Secret.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +42,7 @@ pub(super) enum Loaded {
     /// It does not exist, or has another type.
     Missing,
     Valid(NamedCertificate),
+    Credentials(Credentials),
     /// It cannot be used. The certificate that it held before stays in service.
     Invalid {
         error: String,
@@ -42,7 +53,7 @@ pub(super) enum Loaded {
 impl Loaded {
     pub fn certificate(&self) -> Option<&NamedCertificate> {
         match self {
-            Self::Missing => None,
+            Self::Missing | Self::Credentials(_) => None,
             Self::Valid(certificate) => Some(certificate),
             Self::Invalid { previous, .. } => previous.as_ref(),
         }
@@ -79,6 +90,7 @@ impl Secrets {
     }
 
     /// Whether every requested Secret has been read.
+    #[cfg(test)]
     pub fn is_complete(&self) -> bool {
         let (wanted, loaded) = (self.wanted.borrow(), self.loaded());
         wanted.iter().all(|key| loaded.contains_key(key))

@@ -1,4 +1,4 @@
-//! Tests of the access rules that are not implemented.
+//! Tests of the access rules that cannot be honoured.
 
 use super::*;
 

@@ -1,14 +1,21 @@
 //! Tests of the translation.
 
 mod access;
+mod annotations;
 mod claims;
+mod shards;
 
 use std::collections::BTreeMap;
 
 use skiff_ingress::{BackendProtocol, Certificate, Host};
 use skiff_netns_proxy::Backend;
 
-use super::{certificate::NamedCertificate, secrets::Loaded, *};
+use super::{
+    certificate::NamedCertificate,
+    secrets::Loaded,
+    translate::{Plan, translate},
+    *,
+};
 use crate::services::subscription::Resolved;
 
 fn ingress(key: &str, year: u32, spec: Value) -> Source {
@@ -85,11 +92,26 @@ fn plan(ingresses: &[Source], secrets: &[(&str, Loaded)]) -> Plan {
         .iter()
         .map(|(key, loaded)| ((*key).to_owned(), loaded.clone()))
         .collect();
-    translate(&ingresses.iter().collect::<Vec<_>>(), &services(), &secrets)
+    let nginx = json!({"metadata": {"annotations": {"skiff.dev/defaults": "ingress-nginx"}}});
+    let inputs = Inputs {
+        services: &services(),
+        secrets: &secrets,
+        classes: &[(
+            "nginx".to_owned(),
+            class::of(serde_json::from_value(nginx).unwrap()),
+        )]
+        .into(),
+        cluster_domain: "cluster.local",
+    };
+    translate(&ingresses.iter().collect::<Vec<_>>(), inputs)
 }
 
 fn group(route: &skiff_ingress::Route) -> &str {
-    &route.rule.backends[0].upstream.group
+    route
+        .rule
+        .backends
+        .first()
+        .map_or("", |backend| &backend.upstream.group)
 }
 
 fn routes(plan: &Plan) -> Vec<String> {
@@ -133,7 +155,9 @@ fn ports_resolve_by_name_or_number_and_a_default_backend_covers_the_hosts_of_its
             "b/rest  Default b/web:80",
         ]
     );
-    let rpc = &plan.groups["a/web:81"];
+    let mut groups = Groups::default();
+    groups.observe(services());
+    let rpc = groups.group(&plan.groups["a/web:81"]);
     assert_eq!(
         (rpc.protocol, rpc.backends[0].address.port()),
         (BackendProtocol::H2c, 9090)
@@ -305,7 +329,7 @@ fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
     assert_eq!(before.table.certificates, expected);
     assert_eq!(problems(&before), [""; 0]);
     let mut renamed = plan(&site("unread"), &secrets);
-    renamed.bridge_certificates(&before);
+    renamed.bridge_certificates(&before.table.certificates);
     assert_eq!(renamed.table.certificates, expected);
 }
 
@@ -346,7 +370,7 @@ fn an_ingress_over_a_limit_gets_one_event_and_no_routes_or_watches() {
     }
     for spec in specs(1) {
         let source = ingress("a/site", 2020, spec);
-        assert_eq!(source.secrets().count() + source.services().count(), 0);
+        assert_eq!(source.secrets().count() + source.services("").count(), 0);
         let other = ingress("b/rest", 2021, json!({"defaultBackend": web()}));
         let plan = plan(&[source, other], &[]);
         assert_eq!(routes(&plan), ["b/rest  Default b/web:80"]);

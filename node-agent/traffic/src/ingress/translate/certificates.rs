@@ -81,7 +81,7 @@ impl<'a> Translator<'a> {
     fn collect_offers(&mut self, ingress: &'a Source, offers: &mut Vec<Offer<'a>>) {
         let rule_hosts = ingress.hosts();
         for (secret, mut hosts) in ingress.secrets() {
-            let loaded = self.secrets.get(&ingress.qualify(secret));
+            let loaded = self.inputs.secrets.get(&ingress.qualify(secret));
             match loaded {
                 Some(Loaded::Missing) => {
                     let message =
@@ -92,7 +92,7 @@ impl<'a> Translator<'a> {
                     let message = format!("Secret {secret:?} cannot be used: {error}");
                     self.warn(ingress, "InvalidCertificate", message);
                 }
-                Some(Loaded::Valid(_)) | None => {}
+                Some(Loaded::Valid(_) | Loaded::Credentials(_)) | None => {}
             }
             let certificate = loaded.and_then(Loaded::certificate);
             let is_guess = hosts.is_empty() && certificate.is_none();

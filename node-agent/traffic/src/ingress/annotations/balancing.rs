@@ -1,0 +1,114 @@
+//! Cookie affinity and canaries.
+
+use skiff_ingress::{Affinity, Field, Override, Pattern, ValueMatch};
+
+use super::reader::{Invalid, Reader, cookie_name, header_name, number};
+
+/// The affinity cookie.
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::ingress) struct Cookie {
+    name: String,
+    path: Option<String>,
+    attributes: String,
+}
+
+impl Cookie {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        reader.word("affinity", &["cookie"])?;
+        // A client stays with its endpoint in both modes.
+        reader.word("affinity-mode", &["balanced", "persistent"]);
+        let age = reader
+            .get("session-cookie-max-age", number)
+            .or_else(|| reader.get("session-cookie-expires", number));
+        let attributes = [
+            age.map(|age| format!("; Max-Age={age}")),
+            reader
+                .get("session-cookie-domain", attribute)
+                .map(|domain| format!("; Domain={domain}")),
+            reader
+                .word("session-cookie-samesite", &["None", "Lax", "Strict"])
+                .map(|mode| format!("; SameSite={mode}")),
+            reader
+                .is_on("session-cookie-secure")
+                .then(|| "; Secure".to_owned()),
+        ];
+        Some(Self {
+            name: reader
+                .get("session-cookie-name", cookie_name)
+                .unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
+            path: reader.get("session-cookie-path", attribute).map(str::to_owned),
+            attributes: attributes.into_iter().flatten().collect(),
+        })
+    }
+
+    /// Returns the affinity of a route below `prefix`.
+    pub fn affinity(&self, prefix: &str) -> Affinity {
+        let path = self.path.as_deref().or(attribute(prefix).ok()).unwrap_or("/");
+        Affinity {
+            cookie: self.name.clone(),
+            attributes: format!("; Path={path}; HttpOnly{}", self.attributes),
+            pins_backend: true,
+        }
+    }
+}
+
+fn attribute(value: &str) -> Result<&str, Invalid> {
+    let is_one = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';');
+    is_one
+        .then_some(value)
+        .ok_or(Invalid::Expected("text without spaces or semicolons"))
+}
+
+/// Which requests an Ingress takes from the one with the same host and path.
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::ingress) struct Canary {
+    /// Of the main backend, and of the canary's.
+    pub weights: [u32; 2],
+    pub overrides: Vec<Override>,
+    pub is_sticky: bool,
+}
+
+impl Canary {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        if !reader.is_on("canary") {
+            return None;
+        }
+        let words = |field: Field| {
+            [("never", 0), ("always", 1)].map(|(word, backend)| Override {
+                field: field.clone(),
+                value: ValueMatch::Exact(word.to_owned()),
+                backend,
+            })
+        };
+        let mut overrides = Vec::new();
+        if let Some(field) = reader.get("canary-by-header", header_name).map(Field::Header) {
+            let exact = reader.get("canary-by-header-value", |value| {
+                Ok(ValueMatch::Exact(value.to_owned()))
+            });
+            let pattern = |text| Ok(ValueMatch::Pattern(Pattern::anywhere(text)?));
+            match exact.or_else(|| reader.get("canary-by-header-pattern", pattern)) {
+                Some(value) => overrides.push(Override {
+                    field,
+                    value,
+                    backend: 1,
+                }),
+                None => overrides.extend(words(field)),
+            }
+        }
+        overrides.extend(
+            reader
+                .get("canary-by-cookie", cookie_name)
+                .map(Field::Cookie)
+                .into_iter()
+                .flat_map(words),
+        );
+        // ingress-nginx takes no total below 100 either.
+        let total = reader.get("canary-weight-total", number).unwrap_or(0).max(100);
+        let weight = reader.get("canary-weight", number).unwrap_or(0).min(total);
+        Some(Self {
+            weights: [total - weight, weight],
+            overrides,
+            is_sticky: reader.word("affinity-canary-behavior", &["sticky", "legacy"]) != Some("legacy"),
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Redirects, CORS and request headers.
+
+use std::sync::Arc;
+
+use http::{
+    HeaderName, HeaderValue, StatusCode,
+    uri::{Authority, PathAndQuery},
+};
+use skiff_ingress::{Cors, Filter, HeaderEdits};
+
+use super::reader::{Invalid, Reader, header_value, list, number, parsed, switch};
+
+const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
+const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+const CORS_MAX_AGE: u32 = 1_728_000;
+
+pub(super) fn read(reader: &mut Reader<'_>) -> Vec<Filter> {
+    let host = |value| parsed::<Authority>("a host name")(value).and_then(|_| header_value(value));
+    let prefix = |value| {
+        Filter::RequestHeaders(HeaderEdits {
+            set: vec![(HeaderName::from_static("x-forwarded-prefix"), value)],
+            ..HeaderEdits::default()
+        })
+    };
+    let filters = [
+        reader
+            .is_on("enable-cors")
+            .then(|| Filter::Cors(Arc::new(cors(reader)))),
+        redirect(reader, "temporal-redirect", StatusCode::FOUND),
+        redirect(reader, "permanent-redirect", StatusCode::MOVED_PERMANENTLY),
+        reader.get("upstream-vhost", host).map(Filter::RewriteHost),
+        reader.get("x-forwarded-prefix", header_value).map(prefix),
+    ];
+    filters.into_iter().flatten().collect()
+}
+
+pub(super) fn path(value: &str) -> Result<String, Invalid> {
+    let is_path = value.starts_with('/') && value.len() > 1 && value.parse::<PathAndQuery>().is_ok();
+    is_path
+        .then(|| value.to_owned())
+        .ok_or(Invalid::Expected("a path below /"))
+}
+
+fn redirect(reader: &mut Reader<'_>, name: &str, default: StatusCode) -> Option<Filter> {
+    let url = reader.get(name, |url| Ok(url.parse()?))?;
+    let status = reader.get(&format!("{name}-code"), |code| {
+        let status = code
+            .parse()
+            .ok()
+            .filter(|status: &StatusCode| (300..=308).contains(&status.as_u16()));
+        status.ok_or(Invalid::Expected("a status from 300 to 308"))
+    });
+    Some(Filter::RedirectTo(status.unwrap_or(default), url))
+}
+
+/// The defaults are generous, so an invalid value allows nothing instead.
+fn cors(reader: &mut Reader<'_>) -> Cors {
+    let mut names = |name, default: Option<&'static str>| match reader.has(name) {
+        true => reader.get(name, |value| header_value(&value.replace(['\r', '\n'], " "))),
+        false => default.map(HeaderValue::from_static),
+    };
+    Cors {
+        methods: names("cors-allow-methods", Some(CORS_METHODS)),
+        headers: names("cors-allow-headers", Some(CORS_HEADERS)),
+        expose: names("cors-expose-headers", None),
+        origins: origins(reader),
+        is_nginx: true,
+        credentials: reader
+            .get("cors-allow-credentials", switch)
+            .unwrap_or(!reader.has("cors-allow-credentials")),
+        max_age: reader.get("cors-max-age", number).unwrap_or(CORS_MAX_AGE),
+    }
+}
+
+fn origins(reader: &mut Reader<'_>) -> Vec<String> {
+    const NAME: &str = "cors-allow-origin";
+    if !reader.has(NAME) {
+        return vec!["*".to_owned()];
+    }
+    let is_origin = |origin: &String| match origin.split_once("://") {
+        Some((_, host)) => host
+            .strip_prefix("*.")
+            .unwrap_or(host)
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte)),
+        None => origin == "*" || origin == "null",
+    };
+    let (valid, invalid): (Vec<_>, Vec<_>) = list(reader.get(NAME, Ok).unwrap_or_default())
+        .map(str::to_owned)
+        .partition(is_origin);
+    if let Some(origin) = invalid.first() {
+        reader.fault(
+            NAME,
+            format_args!("{origin:?} is no origin such as https://app.example"),
+        );
+    }
+    valid
+}

@@ -1,0 +1,137 @@
+//! The annotations of ingress-nginx on one Ingress, parsed. `translate/rule.rs` adds what depends on other objects.
+//!
+//! An invalid value is ignored with an event, as a missing feature is. One that belongs to an access rule closes the routes.
+
+mod access;
+mod balancing;
+mod filters;
+mod reader;
+
+use std::collections::BTreeMap;
+
+use rustls::pki_types::ServerName;
+use skiff_ingress::{Filter, Limits, Template};
+
+use self::reader::{Invalid, Reader, seconds, size, switch};
+pub(super) use self::{
+    access::Access,
+    balancing::{Canary, Cookie},
+};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Settings {
+    pub ssl_redirect: Option<bool>,
+    pub forces_ssl_redirect: bool,
+    /// Those that are the same for every path.
+    pub filters: Vec<Filter>,
+    pub app_root: Option<String>,
+    pub uses_regex: bool,
+    /// With its text.
+    pub rewrite: Option<(String, Template)>,
+    pub backend: Backend,
+    pub is_passthrough: bool,
+    /// A body size of zero is no limit.
+    pub limits: Limits,
+    pub access: Access,
+    pub cookie: Option<Cookie>,
+    pub canary: Option<Canary>,
+    /// The annotations that are ignored, and why.
+    pub ignored: Vec<String>,
+    /// The annotation that closes the routes, and why.
+    pub closure: Option<String>,
+}
+
+/// How to talk to the backends.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Backend {
+    pub is_tls: bool,
+    pub is_http2: bool,
+    /// The Secret with the CA and the client certificate.
+    pub secret: Option<String>,
+    pub verifies: bool,
+    pub name: Option<String>,
+    pub sends_name: bool,
+}
+
+impl Settings {
+    pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
+        let reader = &mut Reader::new(annotations, namespace);
+        let (mut access, backend) = (Access::read(reader), Backend::read(reader));
+        // A rewrite confines clients to a part of the backend.
+        let rewrite = reader.get("rewrite-target", |text| Ok((text.to_owned(), text.parse()?)));
+        let closure = reader.take_faults().into_iter().next();
+        access.guards.rate_limits = access::rate_limits(reader);
+        Self {
+            ssl_redirect: reader.get("ssl-redirect", switch),
+            forces_ssl_redirect: reader.is_on("force-ssl-redirect"),
+            filters: filters::read(reader),
+            app_root: reader.get("app-root", filters::path),
+            uses_regex: reader.is_on("use-regex"),
+            is_passthrough: reader.is_on("ssl-passthrough"),
+            limits: Limits {
+                body_size: reader.get("proxy-body-size", size),
+                connect: reader.get("proxy-connect-timeout", seconds),
+                read: reader.get("proxy-read-timeout", seconds),
+                send: reader.get("proxy-send-timeout", seconds),
+                ..Limits::default()
+            },
+            cookie: Cookie::read(reader),
+            canary: Canary::read(reader),
+            ignored: reader.take_faults(),
+            rewrite,
+            backend,
+            access,
+            closure,
+        }
+    }
+
+    /// Returns the rewrite for a path. As in ingress-nginx, a path that equals the target is not rewritten.
+    pub fn rewrite_of(&self, path: &str) -> Option<&Template> {
+        self.rewrite
+            .as_ref()
+            .filter(|(text, _)| text != path)
+            .map(|(_, template)| template)
+    }
+
+    /// Returns the names of the Secrets that annotations refer to.
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        self.access
+            .basic
+            .iter()
+            .map(|basic| &basic.secret)
+            .chain(&self.backend.secret)
+    }
+}
+
+impl Backend {
+    fn read(reader: &mut Reader<'_>) -> Self {
+        let protocol = reader
+            .word("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"])
+            .unwrap_or_default();
+        let is_http2 = protocol.starts_with("GRPC");
+        if !protocol.ends_with('S') {
+            return Self {
+                is_http2,
+                ..Self::default()
+            };
+        }
+        let mut is_on = |name| {
+            matches!(
+                reader.word(name, &["on", "off", "true", "false"]),
+                Some("on" | "true")
+            )
+        };
+        Self {
+            is_tls: true,
+            is_http2,
+            verifies: is_on("proxy-ssl-verify"),
+            sends_name: is_on("proxy-ssl-server-name"),
+            secret: reader.secret("proxy-ssl-secret"),
+            name: reader.get("proxy-ssl-name", |name| {
+                ServerName::try_from(name)
+                    .map(|_| name.to_owned())
+                    .map_err(|_| Invalid::Expected("a host name"))
+            }),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Reads the values of annotations, and collects their faults.
+
+use std::{collections::BTreeMap, fmt::Display, net::IpAddr, str::FromStr, time::Duration};
+
+use http::{HeaderName, HeaderValue};
+use ipnet::IpNet;
+use skiff_ingress::{PatternError, TemplateError};
+use skiff_ingress_rules::nginx;
+
+/// For all but lists of addresses. Each route of the Ingress may hold a copy.
+const MAX_VALUE_BYTES: usize = 4096;
+
+/// Why a value cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Invalid {
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("it is longer than {MAX_VALUE_BYTES} bytes")]
+    TooLong,
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+}
+
+pub(super) struct Reader<'a> {
+    all: &'a BTreeMap<String, String>,
+    pub namespace: &'a str,
+    /// For events.
+    faults: Vec<String>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(all: &'a BTreeMap<String, String>, namespace: &'a str) -> Self {
+        Self {
+            all,
+            namespace,
+            faults: Vec::new(),
+        }
+    }
+
+    fn raw(&self, name: &str) -> Option<&'a str> {
+        debug_assert!(nginx::names().any(|known| known == name), "{name}");
+        let mut all = self.all.iter();
+        let (_, value) = all.find(|(key, _)| key.strip_prefix(nginx::PREFIX) == Some(name))?;
+        Some(value.trim()).filter(|value| !value.is_empty())
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.raw(name).is_some()
+    }
+
+    /// Returns `None` for an absent or empty value, and for an invalid one, which is noted.
+    pub fn get<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Result<T, Invalid>) -> Option<T> {
+        let value = Some(self.raw(name)?).filter(|value| value.len() <= MAX_VALUE_BYTES);
+        value
+            .ok_or(Invalid::TooLong)
+            .and_then(parse)
+            .map_err(|error| self.fault(name, error))
+            .ok()
+    }
+
+    pub fn is_on(&mut self, name: &str) -> bool {
+        self.get(name, switch) == Some(true)
+    }
+
+    /// Reads one of some words, in any case.
+    pub fn word(&mut self, name: &str, words: &[&'static str]) -> Option<&'static str> {
+        let value = self.raw(name)?;
+        let word = words
+            .iter()
+            .copied()
+            .find(|word| word.eq_ignore_ascii_case(value));
+        if word.is_none() {
+            self.fault(name, format_args!("expected {}", words.join(" or ")));
+        }
+        word
+    }
+
+    pub fn ranges(&mut self, name: &str) -> Option<Vec<IpNet>> {
+        let ranges = list(self.raw(name)?)
+            .map(|item| item.parse().ok().or(item.parse::<IpAddr>().ok().map(IpNet::from)));
+        let ranges: Option<_> = ranges.collect();
+        if ranges.is_none() {
+            self.fault(name, "expected addresses or CIDRs, separated by commas");
+        }
+        ranges
+    }
+
+    /// Reads the name of a Secret.
+    pub fn secret(&mut self, name: &str) -> Option<String> {
+        let namespace = self.namespace;
+        let secret = self.get(name, |value| {
+            nginx::secret_name(value, namespace)
+                .ok_or(Invalid::Expected("a Secret of the Ingress's namespace"))
+        });
+        secret.map(str::to_owned)
+    }
+
+    pub fn fault(&mut self, name: &str, reason: impl Display) {
+        self.faults.push(format!("\"{}{name}\": {reason}", nginx::PREFIX));
+    }
+
+    /// Returns the faults since the last call.
+    pub fn take_faults(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.faults)
+    }
+}
+
+pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// The words of Go's `ParseBool`.
+pub(super) fn switch(value: &str) -> Result<bool, Invalid> {
+    match value {
+        "true" | "True" | "TRUE" | "t" | "T" | "1" => Ok(true),
+        "false" | "False" | "FALSE" | "f" | "F" | "0" => Ok(false),
+        _ => Err(Invalid::Expected("true or false")),
+    }
+}
+
+pub(super) fn parsed<T: FromStr>(expected: &'static str) -> impl Fn(&str) -> Result<T, Invalid> {
+    move |value| value.parse().map_err(|_| Invalid::Expected(expected))
+}
+
+pub(super) fn number(value: &str) -> Result<u32, Invalid> {
+    parsed("a whole number")(value)
+}
+
+/// ingress-nginx ignores `600s`, but its meaning is plain.
+pub(super) fn seconds(value: &str) -> Result<Duration, Invalid> {
+    let seconds: u32 = parsed("a number of seconds")(value.strip_suffix('s').unwrap_or(value))?;
+    Ok(Duration::from_secs(seconds.into()))
+}
+
+pub(super) fn size(value: &str) -> Result<u64, Invalid> {
+    let lower = value.to_ascii_lowercase();
+    let mut units = [('k', 10), ('m', 20), ('g', 30)].into_iter();
+    let (digits, shift) = units
+        .find_map(|(unit, shift)| Some((lower.strip_suffix(unit)?, shift)))
+        .unwrap_or((&lower, 0));
+    Ok(parsed::<u64>("a size such as 512k, 8m or 1g")(digits)?.saturating_mul(1 << shift))
+}
+
+pub(super) fn header_name(value: &str) -> Result<HeaderName, Invalid> {
+    parsed("a name without spaces or separators")(value)
+}
+
+/// Cookie names have the syntax of header names, but keep their case.
+pub(super) fn cookie_name(value: &str) -> Result<String, Invalid> {
+    header_name(value).map(|_| value.to_owned())
+}
+
+pub(super) fn header_value(value: &str) -> Result<HeaderValue, Invalid> {
+    let value = value.parse().ok().filter(|_| !value.contains('$'));
+    value.ok_or(Invalid::Expected("one line without variables"))
+}

@@ -1,0 +1,112 @@
+//! Keeps the proxy's backend groups equal to the endpoints of their Services.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    net::SocketAddr,
+    sync::Arc,
+};
+
+use k8s_openapi::api::core::v1::ServicePort;
+use skiff_ingress::{BackendGroup, BackendProtocol, Proxy};
+use skiff_netns_proxy::Backend;
+
+use super::translate::{GroupSource, Plan};
+use crate::{
+    relay::ClusterDialer,
+    services::subscription::{Resolved, Services},
+};
+
+#[derive(Default)]
+pub(super) struct Groups {
+    pub services: Services,
+    sources: BTreeMap<String, GroupSource>,
+    /// The Services whose groups the proxy has yet to get.
+    due: BTreeSet<String>,
+}
+
+impl Groups {
+    /// Takes the present Services, and returns those in which more than the endpoints has changed.
+    pub fn observe(&mut self, services: Services) -> Vec<String> {
+        let old = std::mem::replace(&mut self.services, services);
+        let mut reshaped = Vec::new();
+        for (name, new) in &self.services {
+            let old = old.get(name);
+            if !old.is_some_and(|old| Arc::ptr_eq(old, new)) {
+                self.due.insert(name.clone());
+                reshaped.extend(
+                    old.is_none_or(|old| !has_same_ports(old, new))
+                        .then(|| name.clone()),
+                );
+            }
+        }
+        reshaped
+    }
+
+    /// Takes the groups of `plans`, and returns the names of those that are no longer used.
+    pub fn replace<'a>(&mut self, plans: impl Iterator<Item = &'a Plan>) -> Vec<String> {
+        let mut used = HashSet::with_capacity(self.sources.len());
+        for (name, source) in plans.flat_map(|plan| &plan.groups) {
+            used.insert(name);
+            if !self.sources.contains_key(name) {
+                self.due.insert(source.service.clone());
+                self.sources.insert(name.clone(), source.clone());
+            }
+        }
+        let unused = self.sources.extract_if(.., |name, _| !used.contains(name));
+        let (names, services): (_, Vec<_>) = unused.map(|(name, source)| (name, source.service)).unzip();
+        self.due.extend(services);
+        names
+    }
+
+    /// Gives the proxy the groups of the Services that have changed.
+    pub fn apply(&mut self, proxy: &Proxy, dialer: &ClusterDialer) {
+        let due = std::mem::take(&mut self.due);
+        if due.is_empty() {
+            return;
+        }
+        dialer.set_ingress_backends(self.opened());
+        // A Service that is no longer followed keeps its endpoints until its routes are gone.
+        for (name, source) in self.sources.iter().filter(|(_, source)| {
+            due.contains(&source.service) && self.services.contains_key(&source.service)
+        }) {
+            proxy.set_backends(name, self.group(source));
+        }
+    }
+
+    pub fn group(&self, source: &GroupSource) -> BackendGroup {
+        self.port(source)
+            .map_or_else(BackendGroup::default, |(port, backends)| BackendGroup {
+                protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+                backends: backends.clone(),
+            })
+    }
+
+    fn opened(&self) -> HashSet<SocketAddr> {
+        let ports = self
+            .sources
+            .values()
+            .filter(|source| source.is_opened)
+            .filter_map(|source| self.port(source));
+        ports
+            .flat_map(|(_, backends)| backends)
+            .map(|backend| backend.address)
+            .collect()
+    }
+
+    fn port(&self, source: &GroupSource) -> Option<&(ServicePort, Vec<Backend>)> {
+        match &**self.services.get(&source.service)? {
+            Resolved::Ports(ports) => ports.iter().find(|(port, _)| port.port == source.port),
+            _ => None,
+        }
+    }
+}
+
+fn has_same_ports(old: &Resolved, new: &Resolved) -> bool {
+    match (old, new) {
+        (Resolved::Ports(old), Resolved::Ports(new)) => old
+            .iter()
+            .map(|(port, _)| port)
+            .eq(new.iter().map(|(port, _)| port)),
+        _ => old == new,
+    }
+}

@@ -1,0 +1,53 @@
+//! The compiled paths of one Ingress.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use skiff_ingress::{Pattern, PatternError};
+
+/// A request may be matched against each, and each may take some hundred KiB.
+const MAX_PATTERNS: usize = 200;
+
+/// How a path is compiled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Syntax {
+    /// A regular expression for the start of a path, in any case.
+    Regex,
+    /// nginx's prefix, which need not end at a slash.
+    Literal,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Invalid(#[from] PatternError),
+    #[error("the Ingress has more than {MAX_PATTERNS} patterns")]
+    TooMany,
+}
+
+type Compiled = HashMap<(String, Syntax), Result<Pattern, Error>>;
+
+/// A cache, because compiling takes far longer than translating. All values are equal.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Patterns(Arc<Mutex<Compiled>>);
+
+impl PartialEq for Patterns {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Patterns {
+    pub fn compile(&self, text: &str, syntax: Syntax) -> Result<Pattern, Error> {
+        let mut compiled = self.0.lock();
+        let is_full = compiled.len() >= MAX_PATTERNS;
+        let entry = compiled
+            .entry((text.to_owned(), syntax))
+            .or_insert_with(|| match syntax {
+                Syntax::Regex if is_full => Err(Error::TooMany),
+                Syntax::Regex => Ok(Pattern::prefix(text)?),
+                Syntax::Literal => Ok(Pattern::literal_prefix(text)?),
+            });
+        entry.clone()
+    }
+}

@@ -1,0 +1,220 @@
+//! Divides the Ingresses into shards that are translated apart, so that a change costs a small part of a whole translation.
+//!
+//! Ingresses affect each other only through their hosts. Those that are linked by exact names are in one shard. The *broad* ones, which
+//! have a wildcard, no host or too many paths, can affect any other. They have a shard of their own, and are context to all others.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+};
+
+use skiff_ingress::{Host, RouteTable};
+
+use super::{
+    secrets::Loaded,
+    source::Source,
+    translate::{Inputs, Plan, translate},
+};
+
+/// Besides the broad one, which comes first.
+const SHARDS: usize = 32;
+
+#[derive(Default)]
+struct Shard {
+    /// Its own Ingresses and the broad ones, by name.
+    ingresses: Vec<Arc<Source>>,
+    services: BTreeSet<String>,
+    /// The Secrets that they need, as the last translation saw them.
+    secrets: BTreeMap<String, Option<Loaded>>,
+    is_stale: bool,
+    /// Has only the routes and certificates of its own hosts.
+    plan: Plan,
+}
+
+#[derive(Default)]
+pub(super) struct Shards {
+    shards: Vec<Shard>,
+    /// The exact names of the broad shard.
+    broad_names: HashSet<String>,
+    certificates: Vec<(Host, skiff_ingress::Certificate)>,
+}
+
+fn names(ingress: &Source) -> impl Iterator<Item = &str> {
+    ingress.claimed_hosts().chain(ingress.tls_hosts())
+}
+
+/// Returns the shard of each Ingress, by union-find.
+fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
+    fn root(parents: &mut [usize], mut node: usize) -> usize {
+        while parents[node] != node {
+            parents[node] = parents[parents[node]];
+            node = parents[node];
+        }
+        node
+    }
+    // Node 0 stands for all broad hosts, and the Ingresses follow. The lowest node of a set is its root.
+    let mut parents: Vec<_> = (0..=ingresses.len()).collect();
+    let mut first_with = HashMap::with_capacity(ingresses.len());
+    for (node, ingress) in (1..).zip(ingresses) {
+        let linked = names(ingress).map(|name| match name.is_empty() || name.starts_with('*') {
+            true => 0,
+            false => *first_with.entry(name).or_insert(node),
+        });
+        for other in linked.chain(ingress.exceeded.as_ref().map(|_| 0)) {
+            let (one, other) = (root(&mut parents, node), root(&mut parents, other));
+            parents[one.max(other)] = one.min(other);
+        }
+    }
+    let hash =
+        |ingress: &Source| BuildHasherDefault::<DefaultHasher>::default().hash_one(&ingress.uid) as usize;
+    let shards = (1..=ingresses.len()).map(|node| {
+        root(&mut parents, node)
+            .checked_sub(1)
+            .map_or(0, |first| 1 + hash(ingresses[first]) % SHARDS)
+    });
+    let mut shards: Vec<_> = shards.collect();
+    // Repeating that much context would cost more than it saves.
+    if shards.iter().filter(|shard| **shard == 0).count() > shards.len() / 8 {
+        shards.fill(0);
+    }
+    shards
+}
+
+impl Shards {
+    /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services or Secrets.
+    pub fn assign(&mut self, ingresses: &[&Arc<Source>], cluster_domain: &str) -> bool {
+        let mut members = vec![Vec::new(); 1 + SHARDS];
+        for (shard, ingress) in divide(ingresses).into_iter().zip(ingresses) {
+            members[shard].push(*ingress);
+        }
+        self.broad_names = members[0]
+            .iter()
+            .flat_map(|ingress| names(ingress))
+            .map(str::to_owned)
+            .collect();
+        self.shards.resize_with(members.len(), Shard::default);
+        let mut has_new_needs = false;
+        for (number, (shard, own)) in self.shards.iter_mut().zip(&members).enumerate() {
+            let context = if number == 0 || own.is_empty() {
+                &[][..]
+            } else {
+                &members[0]
+            };
+            let all = own.iter().chain(context).copied();
+            if all
+                .clone()
+                .map(Arc::as_ptr)
+                .eq(shard.ingresses.iter().map(Arc::as_ptr))
+            {
+                continue;
+            }
+            let services = all
+                .clone()
+                .flat_map(|ingress| ingress.services(cluster_domain))
+                .collect();
+            let secrets: BTreeMap<_, _> = all
+                .clone()
+                .flat_map(|ingress| ingress.secret_keys())
+                .map(|key| (key, None))
+                .collect();
+            has_new_needs |= shard.services != services || !shard.secrets.keys().eq(secrets.keys());
+            (shard.ingresses, shard.services, shard.secrets, shard.is_stale) =
+                (all.cloned().collect(), services, secrets, true);
+        }
+        has_new_needs
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ingresses().next().is_none()
+    }
+
+    /// Returns the served Ingresses. These lists may have repetitions.
+    pub fn ingresses(&self) -> impl Iterator<Item = &Arc<Source>> {
+        self.shards.iter().flat_map(|shard| &shard.ingresses)
+    }
+
+    pub fn services(&self) -> impl Iterator<Item = &String> {
+        self.shards.iter().flat_map(|shard| &shard.services)
+    }
+
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        self.shards.iter().flat_map(|shard| shard.secrets.keys())
+    }
+
+    pub fn plans(&self) -> impl Iterator<Item = &Plan> {
+        self.shards.iter().map(|shard| &shard.plan)
+    }
+
+    /// Has the users of a Service translated again, or all Ingresses.
+    pub fn invalidate(&mut self, service: Option<&str>) {
+        for shard in &mut self.shards {
+            shard.is_stale = shard.is_stale || service.is_none_or(|name| shard.services.contains(name));
+        }
+    }
+
+    /// Has the users of changed Secrets translated again.
+    pub fn compare_secrets(&mut self, loaded: &BTreeMap<String, Loaded>) {
+        for shard in &mut self.shards {
+            shard.is_stale |= shard
+                .secrets
+                .iter()
+                .any(|(key, seen)| loaded.get(key) != seen.as_ref());
+        }
+    }
+
+    /// Whether the next translation needs a Service that is not among `inputs`.
+    pub fn lacks_service(&self, inputs: Inputs<'_>) -> bool {
+        let mut needed = self
+            .shards
+            .iter()
+            .filter(|shard| shard.is_stale)
+            .flat_map(|shard| &shard.services);
+        needed.any(|name| !inputs.services.contains_key(name))
+    }
+
+    /// Translates the stale shards. If there was one, returns the whole table, and whether the backend groups differ.
+    pub fn translate(&mut self, inputs: Inputs<'_>) -> Option<(RouteTable, bool)> {
+        let mut has_new_groups = None;
+        for (number, shard) in self
+            .shards
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, shard)| shard.is_stale)
+        {
+            let mut ingresses: Vec<&Source> = shard.ingresses.iter().map(Arc::as_ref).collect();
+            ingresses.sort_by_key(|ingress| ingress.seniority());
+            let mut plan = translate(&ingresses, inputs);
+            plan.bridge_certificates(&self.certificates);
+            let is_own = |host: &Host| {
+                number == 0 || matches!(host, Host::Exact(name) if !self.broad_names.contains(name))
+            };
+            plan.table.routes.retain(|route| is_own(&route.host));
+            plan.table.certificates.retain(|(host, _)| is_own(host));
+            plan.keep_equal_routes(&shard.plan);
+            *has_new_groups.get_or_insert(false) |= plan.groups != shard.plan.groups;
+            for (key, seen) in &mut shard.secrets {
+                *seen = inputs.secrets.get(key).cloned();
+            }
+            (shard.plan, shard.is_stale) = (plan, false);
+        }
+        let has_new_groups = has_new_groups?;
+        self.certificates = self
+            .plans()
+            .flat_map(|plan| &plan.table.certificates)
+            .cloned()
+            .collect();
+        let routes = self
+            .plans()
+            .flat_map(|plan| &plan.table.routes)
+            .cloned()
+            .collect();
+        Some((
+            RouteTable {
+                routes,
+                certificates: self.certificates.clone(),
+            },
+            has_new_groups,
+        ))
+    }
+}

@@ -1,0 +1,215 @@
+//! Tests of the annotations of ingress-nginx.
+
+use skiff_ingress::{AuthServer, Filter, PathMatch, Route};
+use skiff_ingress_rules::nginx;
+
+use super::*;
+
+/// Takes the annotations as `name=value`, separated by spaces.
+fn with(key: &str, year: u32, words: &str, spec: Value) -> Source {
+    let pairs = words.split(' ').filter_map(|word| word.split_once('='));
+    annotated(
+        key,
+        year,
+        pairs
+            .map(|(name, value)| ([nginx::PREFIX, name].concat(), value))
+            .collect(),
+        spec,
+    )
+}
+
+fn alone(words: &str) -> Plan {
+    plan(
+        &[with("a/site", 2020, words, site("a.test", "/"))],
+        &[("a/gone#credentials", Loaded::Missing)],
+    )
+}
+
+fn is_closed(route: &Arc<Route>) -> bool {
+    route.rule.guards.as_ref().is_some_and(|guards| guards.is_closed)
+}
+
+#[test]
+fn an_access_rule_that_cannot_be_honoured_reaches_no_backend() {
+    for words in [
+        "whitelist-source-range=10.0.0.0/8,office",
+        "whitelist-source-range=0.0.0.0/0,office",
+        "denylist-source-range=10.0.0.0/33",
+        "auth-type=basic",
+        "auth-secret=users",
+        "auth-type=digest auth-secret=users",
+        "auth-type=basic auth-secret=b/users",
+        "auth-type=basic auth-secret=gone",
+        "auth-type=basic auth-secret=users auth-realm=a\r\nSet-Cookie:b",
+        "auth-signin=https://sso.example.test",
+        "auth-url=http://127.0.0.1:10250",
+        "auth-url=http://[::ffff:127.0.0.1]/",
+        "auth-url=http://$http_x_server/",
+        "auth-url=http://sso.example.test:99999/",
+        "auth-url=file:///etc",
+        "auth-url=http://gone.a.svc.cluster.local/",
+        "auth-url=http://web.a.svc auth-response-headers=Content-Length",
+        "auth-url=http://web.a.svc auth-snippet=x",
+        "backend-protocol=FCGI",
+        "backend-protocol=HTTPS proxy-ssl-verify=on proxy-ssl-secret=gone",
+        "rewrite-target=/$secret",
+    ] {
+        let plan = alone(words);
+        assert_eq!(
+            (group(&plan.table.routes[0]), plan.problems.len()),
+            ("", 1),
+            "{words}"
+        );
+    }
+}
+
+#[test]
+fn other_invalid_values_are_ignored_with_an_event() {
+    for words in [
+        "proxy-body-size=8MB",
+        "proxy-read-timeout=-1",
+        "limit-rps=many",
+        "ssl-redirect=yes",
+        "upstream-vhost=a\r\nB:c",
+        "x-forwarded-prefix=/a\nB:c",
+        "permanent-redirect=https://a\r\nB:c",
+        "app-root=/a\r\nB:c",
+    ] {
+        let plan = alone(words);
+        assert_eq!(plan.table, alone("").table, "{words}");
+        assert_eq!(problems(&plan), ["a/site InvalidAnnotation"], "{words}");
+    }
+}
+
+#[test]
+fn an_authentication_server_in_another_namespace_stays_under_its_policies() {
+    for (url, expected) in [
+        ("web.b.svc.cluster.local", Some(false)),
+        ("web.b", Some(false)),
+        ("web:81", Some(true)),
+        ("gone.a", None),
+        ("sso.example.test", None),
+    ] {
+        let plan = alone(&format!("auth-url=http://{url}/check"));
+        let guards = plan.table.routes[0].rule.guards.as_ref().unwrap();
+        let is_opened = match &guards.external.as_ref().unwrap().server {
+            AuthServer::Service(upstream, _) => Some(plan.groups[&upstream.group].is_opened),
+            _ => None,
+        };
+        assert_eq!(is_opened, expected, "{url}");
+    }
+}
+
+#[test]
+fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
+    for (class, words, expected) in [
+        ("skiff", "", (false, None)),
+        ("nginx", "", (true, Some(1 << 20))),
+        ("nginx", "ssl-redirect=false proxy-body-size=0", (false, None)),
+        (
+            "skiff",
+            "ssl-redirect=true proxy-body-size=2K",
+            (true, Some(2048)),
+        ),
+    ] {
+        let mut spec = site("a.test", "/");
+        (spec["ingressClassName"], spec["tls"]) = (json!(class), json!([{"hosts": ["a.test"]}]));
+        let plan = plan(&[with("a/site", 2020, words, spec)], &[]);
+        let rule = &plan.table.routes[0].rule;
+        assert_eq!(
+            (rule.filters == [Filter::RequireHttps], rule.limits.body_size),
+            expected,
+            "{class} {words}"
+        );
+    }
+    assert_eq!(alone("ssl-redirect=true rewrite-target=/").table, alone("").table);
+}
+
+#[test]
+fn patterns_cover_the_host_within_a_namespace_and_a_guest_is_confined() {
+    let all = [
+        with(
+            "a/api",
+            2020,
+            "rewrite-target=/$2",
+            site("a.test", "/api(/|$)(.*)"),
+        ),
+        with("a/plain", 2021, "", site("a.test", "/plain")),
+        with("b/guest", 2022, "use-regex=true", site("a.test", "/blog/.*")),
+        with("c/literal", 2023, "", site("a.test", "/c")),
+    ];
+    let routes = plan(&all, &[]).table.routes;
+    assert!(
+        routes[..2]
+            .iter()
+            .all(|route| matches!(route.path, PathMatch::Pattern(_)))
+    );
+    assert_eq!(routes[2].path, PathMatch::Prefix("/blog/".to_owned()));
+    assert!(routes[2].pattern().is_some() && routes[3].pattern().is_none());
+}
+
+#[test]
+fn no_invalid_pattern_duplicate_or_passthrough_evades_an_access_rule() {
+    let guard = "whitelist-source-range=10.0.0.0/8";
+    for (open, words, path, expected) in [
+        ("", "use-regex=true", "/(?!public).*", &[true, true][..]),
+        ("", "", "/", &[true]),
+        ("", "", "/admin/.*", &[false, false, true]),
+        ("ssl-passthrough=true", "", "/admin", &[false, false, true]),
+        ("", "ssl-passthrough=true", "/admin", &[false, false, false]),
+    ] {
+        let all = [
+            with("a/open", 2020, open, site("a.test", "/")),
+            with("a/admin", 2021, &format!("{guard} {words}"), site("a.test", path)),
+        ];
+        assert_eq!(
+            plan(&all, &[])
+                .table
+                .routes
+                .iter()
+                .map(is_closed)
+                .collect::<Vec<_>>(),
+            expected,
+            "{open} {words} {path}"
+        );
+    }
+}
+
+#[test]
+fn a_canary_joins_only_a_route_of_its_namespace_and_inherits_its_rules() {
+    for (key, words, expected) in [
+        ("a/new", "", &[90, 10][..]),
+        ("b/new", "", &[1]),
+        ("a/new", "denylist-source-range=10.0.0.1", &[1]),
+    ] {
+        let all = [
+            with(
+                "a/site",
+                2020,
+                "whitelist-source-range=10.0.0.0/8",
+                site("a.test", "/"),
+            ),
+            with(
+                key,
+                2021,
+                &format!("canary=true canary-weight=10 {words}"),
+                site("a.test", "/"),
+            ),
+        ];
+        let plan = plan(&all, &[]);
+        let [route] = &plan.table.routes[..] else {
+            panic!("{plan:?}")
+        };
+        assert_eq!(
+            route
+                .rule
+                .backends
+                .iter()
+                .map(|backend| backend.weight)
+                .collect::<Vec<_>>(),
+            expected
+        );
+        assert!(route.rule.guards.as_ref().unwrap().allow.is_some());
+        assert_eq!(plan.problems.len(), 2 - expected.len());
+    }
+}

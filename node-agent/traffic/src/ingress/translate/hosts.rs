@@ -1,0 +1,61 @@
+//! What an Ingress sets for all paths of a host. ingress-nginx applies that across namespaces; here it stays within one.
+
+use std::collections::HashMap;
+
+use skiff_ingress::Host;
+
+use crate::ingress::source::Source;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct HostSettings<'a> {
+    pub has_tls: bool,
+    /// Whether every path is a regular expression.
+    pub is_regex: bool,
+    pub app_root: Option<&'a str>,
+}
+
+/// By namespace and host.
+#[derive(Default)]
+pub(super) struct Hosts<'a>(HashMap<&'a str, HashMap<Host, HostSettings<'a>>>);
+
+impl<'a> Hosts<'a> {
+    pub fn new(ingresses: &[&'a Source]) -> Self {
+        let mut hosts = Self::default();
+        for ingress in ingresses
+            .iter()
+            .filter(|ingress| ingress.settings.canary.is_none())
+        {
+            let settings = &ingress.settings;
+            for host in ingress.tls_hosts() {
+                hosts.entry(ingress, Host::parse(host)).has_tls = true;
+            }
+            if !(settings.uses_regex || settings.rewrite.is_some() || settings.app_root.is_some()) {
+                continue;
+            }
+            for route in ingress.routes() {
+                let host = hosts.entry(ingress, route.host);
+                host.is_regex |= route
+                    .text
+                    .is_some_and(|text| settings.uses_regex || settings.rewrite_of(text).is_some());
+                host.app_root = host.app_root.or(settings.app_root.as_deref());
+            }
+        }
+        hosts
+    }
+
+    fn entry(&mut self, ingress: &'a Source, host: Host) -> &mut HostSettings<'a> {
+        self.0
+            .entry(&ingress.namespace)
+            .or_default()
+            .entry(host)
+            .or_default()
+    }
+
+    pub fn get(&self, ingress: &Source, host: &Host) -> HostSettings<'a> {
+        self.0
+            .get(&*ingress.namespace)
+            .and_then(|hosts| hosts.get(host))
+            .copied()
+            .unwrap_or_default()
+    }
+}

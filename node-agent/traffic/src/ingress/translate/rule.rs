@@ -1,0 +1,281 @@
+//! Builds the rule of a route from the annotations of its Ingress, and from the Services and Secrets that they name.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::networking::v1::ServiceBackendPort;
+use skiff_ingress::{
+    AuthServer, BackendRef, BackendTls, BackendTlsOptions, BasicAuth, Filter, Guards, Host, Limits,
+    PathRewrite, Roots, Rule, SubjectName, Upstream,
+};
+
+use super::{Translator, backends::Unresolved, owners::wildcard_of, table::Condition};
+use crate::{
+    ingress::{
+        secrets::{Credentials, Loaded, credentials_key},
+        source::{Source, SourceRoute},
+    },
+    services::subscription::Resolved,
+};
+
+const NGINX_BODY_SIZE: u64 = 1 << 20;
+const NGINX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const NGINX_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What all routes of an Ingress have in common.
+#[derive(Default)]
+pub(super) struct Shared {
+    guards: Option<Arc<Guards>>,
+    tls: Option<BackendTls>,
+    /// Set if they must not reach a backend.
+    failure: Option<Unresolved>,
+}
+
+impl<'a> Translator<'a> {
+    pub(super) fn rule(&mut self, route: &SourceRoute<'a>, condition: &Condition) -> Rule {
+        let ingress = route.standing.ingress;
+        let (settings, shared) = (&ingress.settings, self.shared(ingress));
+        let (backend, failure) = self.backend(route, ingress);
+        let mut filters = Vec::from_iter(
+            self.redirects_to_https(ingress, &route.host)
+                .then_some(Filter::RequireHttps),
+        );
+        filters.extend(
+            self.hosts
+                .get(ingress, &route.host)
+                .app_root
+                .map(|path| Filter::RedirectRoot(path.to_owned())),
+        );
+        filters.extend(settings.filters.iter().cloned());
+        if let Some(pattern) = &condition.pattern
+            && let Some(template) = settings.rewrite_of(pattern.as_str())
+        {
+            filters.push(Filter::RewritePath(PathRewrite::Captures(
+                pattern.clone(),
+                template.clone(),
+            )));
+        }
+        Rule {
+            guards: match failure {
+                Some(Unresolved::Forbidden) => Some(Arc::new(Guards::closed())),
+                _ => shared.guards.clone(),
+            },
+            filters,
+            backends: vec![backend],
+            affinity: settings
+                .cookie
+                .as_ref()
+                .map(|cookie| cookie.affinity(condition.prefix())),
+            limits: self.limits(ingress),
+            ..Rule::default()
+        }
+    }
+
+    /// Resolves the backend of a route with the annotations of `main`, which a canary inherits. After a failure it has no group.
+    pub(super) fn backend(
+        &mut self,
+        route: &SourceRoute<'a>,
+        main: &'a Source,
+    ) -> (BackendRef, Option<Unresolved>) {
+        let (ingress, settings, shared) = (route.standing.ingress, &main.settings, self.shared(main));
+        let group = shared.failure.map_or_else(
+            || {
+                self.resolve(
+                    ingress,
+                    route.backend,
+                    settings.backend.is_tls || settings.is_passthrough,
+                )
+            },
+            Err,
+        );
+        let failure = group.as_ref().err().copied();
+        let backend = BackendRef {
+            service: route
+                .backend
+                .service
+                .as_ref()
+                .map(|service| ingress.qualify(&service.name))
+                .unwrap_or_default(),
+            upstream: Upstream {
+                group: group.unwrap_or_default(),
+                http2: settings.backend.is_http2,
+                tls: shared.tls.clone(),
+            },
+            weight: 1,
+            filters: Vec::new(),
+        };
+        (backend, failure)
+    }
+
+    fn redirects_to_https(&self, ingress: &Source, host: &Host) -> bool {
+        let settings = &ingress.settings;
+        let has_tls = |host: &Host| {
+            let owner = self.owners.get(host).map(|owner| owner.ingress);
+            owner
+                .into_iter()
+                .chain([ingress])
+                .any(|ingress| self.hosts.get(ingress, host).has_tls)
+        };
+        let has_wildcard =
+            || wildcard_of(host).is_some_and(|wildcard| self.hosts.get(ingress, &wildcard).has_tls);
+        settings.forces_ssl_redirect
+            || settings
+                .ssl_redirect
+                .unwrap_or_else(|| self.has_nginx_defaults(ingress))
+                && (has_tls(host) || has_wildcard())
+    }
+
+    fn limits(&self, ingress: &Source) -> Limits {
+        let mut limits = ingress.settings.limits;
+        if self.has_nginx_defaults(ingress) {
+            limits.connect.get_or_insert(NGINX_CONNECT_TIMEOUT);
+            // A gRPC stream is one body of any length, and may be quiet.
+            if !ingress.settings.backend.is_http2 {
+                limits.body_size.get_or_insert(NGINX_BODY_SIZE);
+                limits.read.get_or_insert(NGINX_TIMEOUT);
+                limits.send.get_or_insert(NGINX_TIMEOUT);
+            }
+        }
+        limits.body_size.take_if(|size| *size == 0);
+        limits
+    }
+
+    fn shared(&mut self, ingress: &'a Source) -> Arc<Shared> {
+        if let Some(known) = self.shared.get(&*ingress.uid) {
+            return Arc::clone(known);
+        }
+        let resolved = self
+            .guards(ingress)
+            .and_then(|guards| Ok((guards, self.backend_tls(ingress)?)));
+        let shared = Arc::new(match resolved {
+            Ok((guards, tls)) => Shared {
+                guards: (guards != Guards::default()).then(|| Arc::new(guards)),
+                tls,
+                failure: None,
+            },
+            // Empty rules keep other spellings of the paths from broader routes.
+            Err(failure) => Shared {
+                guards: Some(Arc::default()),
+                tls: None,
+                failure: Some(failure),
+            },
+        });
+        self.shared.insert(&ingress.uid, Arc::clone(&shared));
+        shared
+    }
+
+    fn guards(&mut self, ingress: &Source) -> Result<Guards, Unresolved> {
+        if ingress.closure.is_some() {
+            return Err(Unresolved::Forbidden);
+        }
+        let access = &ingress.settings.access;
+        let mut guards = access.guards.clone();
+        if let Some(basic) = &access.basic {
+            let (name, secret) = (&basic.secret, self.credentials(ingress, &basic.secret)?);
+            let Some(passwords) = basic
+                .is_map
+                .then_some(&secret.map)
+                .or(secret.file.as_ref())
+                .cloned()
+            else {
+                return self.unavailable(
+                    ingress,
+                    "InvalidSecret",
+                    format!("Secret {name:?} has no key \"auth\""),
+                );
+            };
+            if let count @ 1.. = passwords.unusable() {
+                let message = format!(
+                    "{count} of the users in Secret {name:?} cannot sign in; use `htpasswd -B` with a cost of at most 14"
+                );
+                self.warn(ingress, "InvalidSecret", message);
+            }
+            guards.basic = Some(BasicAuth {
+                challenge: basic.challenge.clone(),
+                passwords,
+            });
+        }
+        if let Some((key, is_certain)) = access.auth_service(&ingress.namespace, self.inputs.cluster_domain)
+            && (is_certain
+                || self
+                    .inputs
+                    .services
+                    .get(&key)
+                    .is_none_or(|service| **service != Resolved::Missing))
+            && let Some(external) = &mut guards.external
+            && let AuthServer::Outside {
+                port, authority, tls, ..
+            } = external.server.clone()
+        {
+            let port = self.find_port(
+                ingress,
+                &key,
+                &ServiceBackendPort {
+                    name: None,
+                    number: Some(port.into()),
+                },
+            )?;
+            let group = self.add_group(ingress, key, port);
+            external.server = AuthServer::Service(
+                Upstream {
+                    group,
+                    http2: false,
+                    tls,
+                },
+                authority,
+            );
+        }
+        Ok(guards)
+    }
+
+    fn backend_tls(&mut self, ingress: &Source) -> Result<Option<BackendTls>, Unresolved> {
+        let backend = &ingress.settings.backend;
+        if !backend.is_tls {
+            return Ok(None);
+        }
+        let secret = backend
+            .secret
+            .as_ref()
+            .map(|name| self.credentials(ingress, name))
+            .transpose()?;
+        let roots = match secret.map(|secret| secret.roots.clone()) {
+            _ if !backend.verifies => None,
+            None => Some(Roots::system()),
+            Some(None) => {
+                return self.unavailable(
+                    ingress,
+                    "InvalidSecret",
+                    "the Secret of proxy-ssl-secret has no valid \"ca.crt\"".to_owned(),
+                );
+            }
+            Some(roots) => roots,
+        };
+        Ok(Some(BackendTls::new(BackendTlsOptions {
+            server_name: backend.name.clone().filter(|_| backend.sends_name),
+            subject_names: backend.name.iter().cloned().map(SubjectName::Dns).collect(),
+            identity: secret.and_then(|secret| secret.identity.clone()),
+            roots,
+        })))
+    }
+
+    fn credentials(&mut self, ingress: &Source, name: &str) -> Result<&'a Credentials, Unresolved> {
+        match self
+            .inputs
+            .secrets
+            .get(&credentials_key(ingress.qualify(name)))
+            .ok_or(Unresolved::Unavailable)?
+        {
+            Loaded::Credentials(credentials) => Ok(credentials),
+            Loaded::Invalid { error, .. } => self.unavailable(
+                ingress,
+                "InvalidSecret",
+                format!("Secret {name:?} cannot be used: {error}"),
+            ),
+            Loaded::Missing | Loaded::Valid(_) => {
+                let message = format!(
+                    "Secret {name:?} does not exist, or has neither type Opaque nor kubernetes.io/tls"
+                );
+                self.unavailable(ingress, "SecretNotFound", message)
+            }
+        }
+    }
+}
