@@ -29,11 +29,18 @@ impl DataPath {
     /// Keeps the listeners serving when their controllers are dropped.
     pub fn detach(&self) {
         succession::enter(Phase::Retired);
+        if let Some(http) = &self.http {
+            http.detach();
+        }
     }
 
     /// Stops reading the sockets that a successor shares. The future resolves when the last connection has ended.
     pub fn drain(&self) -> impl Future<Output = ()> {
         succession::enter(Phase::Draining);
+        let http = self
+            .http
+            .clone()
+            .map(|http| tokio::spawn(async move { http.drain().await }));
         self.network.give_way();
         sockets::close_unclaimed();
         async {
@@ -42,6 +49,9 @@ impl DataPath {
                 proxy.release().await;
             }
             self.network.release().await;
+            if let Some(http) = http {
+                let _ = http.await;
+            }
             while DESCRIPTORS.held_by_traffic() > 0 {
                 sleep(POLL_INTERVAL).await;
             }

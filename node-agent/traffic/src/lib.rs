@@ -165,7 +165,7 @@ impl Traffic {
         Some(DataPath {
             network: self.network_now()?,
             proxy: self.context.proxy().cloned(),
-            http: None,
+            http: self.ingress.proxy().cloned(),
         })
     }
 

@@ -31,7 +31,7 @@ use futures::FutureExt as _;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
-use skiff_netns_proxy::exposition::Exposition;
+use skiff_netns_proxy::{exposition::Exposition, succession};
 use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::listeners::Status;
@@ -93,6 +93,11 @@ impl State {
 
 /// Starts the controller once the pod network is up.
 pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Arc<Table>, state: Arc<State>) {
+    let (loading, mut status) = (succession::loading("ingress"), state.status.subscribe());
+    context.tasks.spawn(async move {
+        let _loading = loading;
+        let _ = status.wait_for(Option::is_some).await;
+    });
     let settings = &context.config.ingress;
     let mut config = skiff_ingress::Config {
         access_log: settings
@@ -107,7 +112,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
     let connector = Connector {
         cluster: [context.config.cluster_cidr, context.config.service_cidr],
         dialer: Arc::clone(&dialer),
-        runtime: tokio::runtime::Handle::current(),
+        runtime: succession::runtime(),
     };
     let proxy = state
         .proxy
