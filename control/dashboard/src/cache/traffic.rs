@@ -19,13 +19,21 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
     Route {
+        /// Empty for the sum over all Ingresses, because nodes report a canary under the Ingress whose requests it shares.
         ingress: String,
+        service: String,
         host: String,
         path: String,
     },
     /// A default backend, which nodes report once per host, without a path.
     Fallback {
         ingress: String,
+        service: String,
+    },
+    /// All rules of a Gateway API route that lead to one Service.
+    GatewayRoute {
+        kind: String,
+        route: String,
         service: String,
     },
     Service(String),
@@ -37,19 +45,27 @@ pub enum Flow {
 
 impl Flow {
     pub fn of_rule(ingress: &Value, rule: &IngressRule) -> Self {
+        let service = format!("{}/{}", ingress.namespace(), rule.service);
+        let is_canary = ingress["metadata"]["annotations"]["nginx.ingress.kubernetes.io/canary"] == "true";
         match (rule.host, rule.path) {
             ("", "") => Self::Fallback {
                 ingress: ingress.key(),
-                service: format!("{}/{}", ingress.namespace(), rule.service),
+                service,
             },
-            (host, path) => Self::route(ingress.key(), host, path),
+            (host, path) if is_canary => Self::route(String::new(), service, host, path),
+            (host, path) => Self::route(ingress.key(), service, host, path),
         }
     }
 
     /// Nodes report a prefix without its trailing slash, and an empty path as `/`.
-    fn route(ingress: String, host: &str, path: &str) -> Self {
+    fn route(ingress: String, service: String, host: &str, path: &str) -> Self {
         let (host, path) = (host.to_owned(), path.trim_end_matches('/').to_owned());
-        Self::Route { ingress, host, path }
+        Self::Route {
+            ingress,
+            service,
+            host,
+            path,
+        }
     }
 }
 
@@ -123,13 +139,28 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
         }
     }
     for route in ingress.items("routes") {
-        let [ingress, host, path] = ["ingress", "host", "path"].map(|field| route.text(field).to_owned());
+        let [kind, ingress, service, host, path] =
+            ["kind", "ingress", "service", "host", "path"].map(|field| route.text(field).to_owned());
         let of_route = ["requests", "errors", "latencyP99"];
-        if path.is_empty() {
-            let service = route.text("service").to_owned();
+        if !kind.is_empty() {
+            add(
+                Flow::GatewayRoute {
+                    kind,
+                    route: ingress,
+                    service,
+                },
+                route,
+                of_route,
+            );
+        } else if path.is_empty() {
             add(Flow::Fallback { ingress, service }, route, of_route);
         } else {
-            add(Flow::route(ingress, &host, &path), route, of_route);
+            add(
+                Flow::route(String::new(), service.clone(), &host, &path),
+                route,
+                of_route,
+            );
+            add(Flow::route(ingress, service, &host, &path), route, of_route);
         }
     }
     flows

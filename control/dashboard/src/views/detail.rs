@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{
-    Context, FAST_POLL, SLOW_POLL, autoscaler, chart, events, kinds, map, overview, pod,
+    Context, FAST_POLL, SLOW_POLL, autoscaler, chart, events, kinds, overview, pod,
     widgets::{self, badge, card, fact},
     workload::{self, Workload},
 };
@@ -267,7 +267,7 @@ fn ingress(cx: &Context, ingress: &Value) -> (Markup, Markup) {
         @let measure = traffic.data.flows.get(&Flow::of_rule(ingress, &rule));
         td { code { (rule.address()) } }
         td { (cx.link(&SERVICES, ingress.namespace(), rule.service)) }
-        td { @if let Some(measure) = measure { (map::rates(measure, "req")) } @else { "–" } }
+        td { @if let Some(measure) = measure { (widgets::rates(measure, "req")) } @else { "–" } }
         td { (measure.and_then(|measure| measure.p99_micros).map_or("–".into(), format::micros)) }
     } } };
     let routes = widgets::plain_table(&["Route", "Service", "Requests", "p99 latency"], rows);

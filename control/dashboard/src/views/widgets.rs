@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::{
     api::Failure,
-    cache::Snapshot,
+    cache::{Snapshot, traffic::Measure},
+    format,
     object::{Tone, plain},
 };
 
@@ -72,6 +73,13 @@ pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapsh
 pub fn fact(name: &str, value: impl Render) -> Markup {
     let value = value.render();
     html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
+}
+
+pub fn rates(measure: &Measure, unit: &str) -> Markup {
+    html! {
+        b { (format::rate(measure.count, unit)) }
+        @if measure.errors > 0.0 { " · " span.bad { (format::percent(measure.errors / measure.count.max(measure.errors))) " errors" } }
+    }
 }
 
 pub fn labels(map: &Value) -> Markup {

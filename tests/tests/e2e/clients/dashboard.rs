@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Secret};
 use serde_json::json;
 use skiff_tests::{
-    Background, Browser, Cluster, Namespace, User, eventually, need, run, shell_pod, web_deployment,
+    Background, Browser, Cluster, Lan, Namespace, User, eventually, need, run, shell_pod, web_deployment,
 };
 
-use crate::has;
+use crate::{has, ingress::gateway};
 
 skiff_tests::cases! {
-    ordinary: the_dashboard_is_guarded_live_and_keeps_markup_as_text;
+    ordinary: the_dashboard_is_guarded_live_and_keeps_markup_as_text, the_map_shows_gateways_and_the_traffic_of_routes;
 }
 
 const MARKUP: &str = "<img id=injected src=x>";
@@ -80,6 +80,26 @@ fn the_dashboard_is_guarded_live_and_keeps_markup_as_text(user: User) -> Result<
     drop(dashboard.process);
     browser.wait_text("#offline", "Disconnected")?;
     one_namespace_only(&browser, &namespace)
+}
+
+fn the_map_shows_gateways_and_the_traffic_of_routes(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    let browser = host.inside(Browser::start)?;
+    host.up(host.node_options()).ok()?;
+    let ns = host.namespace()?;
+    gateway::prepare(&ns, &host, &host)?;
+    ns.apply(&[gateway::gateway(&[("HTTP", 8080)])])?;
+    eventually("the route", || {
+        gateway::reaches_web(&host, &format!("{}:8080", host.address()))
+    })?;
+    let dashboard = Dashboard::start(&mut host.skiff_command("dashboard --no-browser")?)?;
+    host.inside(|| {
+        dashboard.open(&browser, "/map?q=edge")?;
+        browser.wait_text(".box.gateway", &host.address().to_string())?;
+        browser.wait_text(".box.route", "HTTPRoute route · via edge")?;
+        browser.wait_text(".box.route", "p99")
+    })
 }
 
 fn guards(dashboard: &Dashboard, browser: &Browser, launch_url: &str) -> Result<()> {

@@ -37,7 +37,7 @@ pub fn crds() -> Vec<Value> {
     kinds.map(crd).into()
 }
 
-fn gateway(listeners: &[(&str, u16)]) -> Value {
+pub fn gateway(listeners: &[(&str, u16)]) -> Value {
     let listener = |(protocol, port): &(&str, u16)| json!({"name": format!("port-{port}"), "protocol": protocol, "port": port});
     json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "metadata": {"name": "edge"},
         "spec": {"gatewayClassName": "skiff", "listeners": listeners.iter().map(listener).collect::<Vec<_>>()}})
@@ -49,7 +49,7 @@ fn route(version: &str, kind: &str, service: &str) -> Value {
 }
 
 /// Installs the CRDs, an HTTPRoute to the Service `web`, and an Ingress that answers 503 for `old.test`.
-fn prepare(ns: &Namespace<'_>, server: &Host, node: &Host) -> Result<()> {
+pub fn prepare(ns: &Namespace<'_>, server: &Host, node: &Host) -> Result<()> {
     ns.apply(&[&crds()[..], &web(server, "web", node)?].concat())?;
     ns.kubectl("create ingress old --rule old.test/*=absent:80")
         .ok()?;
@@ -66,7 +66,7 @@ fn wait_status(ns: &Namespace<'_>, object: &str, texts: &[&str]) -> Result<()> {
     })
 }
 
-fn reaches_web(from: &Host, address: &str) -> Result<()> {
+pub fn reaches_web(from: &Host, address: &str) -> Result<()> {
     let words = ["-sS", "--noproxy", "*", "--max-time", "10", address];
     has(&from.run("curl", words)?.ok()?, &["Hello from web-"])
 }

@@ -1,11 +1,18 @@
-//! The traffic map: one lane per Service, from its Ingress routes to its pods on their nodes. Lanes have no crossing edges.
+//! The traffic map: one lane per Service, from its routes to its pods on their nodes. Lanes have no crossing edges.
+
+mod entrance;
+mod gateways;
 
 use std::collections::{BTreeMap, HashMap};
 
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, autoscaler, table, widgets};
+use self::{entrance::Entrance, gateways::Gateways};
+use super::{
+    Context, autoscaler, table,
+    widgets::{self, rates},
+};
 use crate::{
     api::{AUTOSCALERS, INGRESSES, NODES, PODS, SERVICES, SLICES},
     cache::{
@@ -13,7 +20,7 @@ use crate::{
         traffic::{Flow, Measure},
     },
     format,
-    object::{IngressRule, Object as _, Tone, ingress_rules, is_built_in_dns, pod_state, slice_service},
+    object::{Object as _, Tone, is_built_in_dns, pod_state, slice_service},
     route::object_path,
 };
 
@@ -27,13 +34,13 @@ const MAX_PODS: usize = 24;
 #[derive(Default)]
 struct Lane<'a> {
     service: Option<&'a Value>,
-    routes: Vec<(&'a Value, IngressRule<'a>)>,
+    routes: Vec<Entrance>,
     /// Endpoints by node, then by pod name: a dual-stack pod has two.
     nodes: BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Value>>>,
 }
 
 fn lanes<'a>(
-    ingresses: &'a Collection,
+    entrances: impl Iterator<Item = Entrance>,
     services: &'a Collection,
     slices: &'a Collection,
 ) -> Vec<(String, Lane<'a>)> {
@@ -41,11 +48,12 @@ fn lanes<'a>(
     for service in services.iter() {
         lanes.entry(service.key()).or_default().service = Some(service);
     }
-    for ingress in ingresses.iter() {
-        for rule in ingress_rules(ingress) {
-            let key = format!("{}/{}", ingress.namespace(), rule.service);
-            lanes.entry(key).or_default().routes.push((ingress, rule));
-        }
+    for entrance in entrances {
+        lanes
+            .entry(entrance.service.clone())
+            .or_default()
+            .routes
+            .push(entrance);
     }
     for slice in slices.iter() {
         let Some(lane) = lanes.get_mut(&slice_service(slice)) else {
@@ -89,12 +97,21 @@ pub fn page(cx: &Context) -> Markup {
     let [ingresses, services, slices, pods, autoscalers] =
         [&INGRESSES, &SERVICES, &SLICES, &PODS, &AUTOSCALERS].map(|resource| cx.list(resource));
     let traffic = cx.track(cx.cache.traffic());
-    let mut lanes = lanes(&ingresses.data, &services.data, &slices.data);
+    let gateways = Gateways::read(cx);
+    let entrances = ingresses
+        .data
+        .iter()
+        .flat_map(|ingress| Entrance::of_ingress(cx, ingress));
+    let mut lanes = lanes(
+        entrances.chain(gateways.entrances(cx)),
+        &services.data,
+        &slices.data,
+    );
     lanes.retain(|(key, lane)| {
         let routes = lane
             .routes
             .iter()
-            .flat_map(|(ingress, rule)| [ingress.name(), rule.host, rule.path]);
+            .flat_map(|route| [route.keywords.as_str(), &route.address]);
         cx.matches(
             &routes
                 .chain(lane.nodes.keys().copied())
@@ -111,18 +128,19 @@ pub fn page(cx: &Context) -> Markup {
         knows_endpoints: slices.loaded,
     };
     html! {
-        (widgets::heading("Traffic map", "From Ingress to Service to pods, with live rates from each node's proxy"))
+        (widgets::heading("Traffic map", "From route to Service to pods, with live rates from each node's proxy"))
+        (gateways.card(cx))
         section.card {
             @if let Some(state) = widgets::unavailable(&services) { (state) }
             @else if lanes.is_empty() { (table::nothing(cx, "Services")) }
             @else {
                 div.scroll { div.map {
-                    div.lane.titles { h3 { "Ingress" } i {} h3 { "Service" } i {} h3 { "Pods by node" } }
+                    div.lane.titles { h3 { "Route" } i {} h3 { "Service" } i {} h3 { "Pods by node" } }
                     @for (key, lane) in shown { (map.lane(key, lane)) }
                 } }
                 (pager)
             }
-            (widgets::omissions([("ingresses", &ingresses), ("endpointslices", &slices)]))
+            (widgets::omissions([("ingresses", &ingresses), ("endpointslices", &slices)].into_iter().chain(gateways.feeds())))
             @if traffic.is_forbidden() { p.note { "No traffic rates: they need the rights to list nodes and to get nodes/proxy." } }
             @else if let Some(failure) = &traffic.failure { p.note { "No current traffic rates: " (failure) } }
             @else if !traffic.data.missing.is_empty() { p.note { "No traffic report from " (traffic.data.missing.join(", ")) "." } }
@@ -141,15 +159,11 @@ struct Map<'a> {
 impl Map<'_> {
     fn lane(&self, key: &str, lane: &Lane) -> Markup {
         let (namespace, name) = key.split_once('/').unwrap_or_default();
-        let routes: Vec<_> = lane
-            .routes
-            .iter()
-            .map(|(ingress, rule)| self.route(ingress, rule))
-            .collect();
+        let routes: Vec<_> = lane.routes.iter().map(|route| self.route(route)).collect();
         let requests: f64 = lane
             .routes
             .iter()
-            .filter_map(|(ingress, rule)| self.route_measure(ingress, rule))
+            .filter_map(|route| self.flows.get(&route.flow))
             .map(|measure| measure.count)
             .sum();
         let nodes: Vec<_> = lane
@@ -162,6 +176,8 @@ impl Map<'_> {
             service.at("spec.externalName").as_str().or(built_in)
         });
         let fault = match lane.service {
+            // A route can lead out of the namespace that was listed.
+            None if !["", namespace].contains(&self.cx.namespace) => None,
             None => Some("Service does not exist"),
             _ if external.is_some() || !self.knows_endpoints => None,
             _ => (!lane
@@ -207,29 +223,12 @@ impl Map<'_> {
         } }
     }
 
-    fn route_measure(&self, ingress: &Value, rule: &IngressRule) -> Option<&Measure> {
-        self.flows.get(&Flow::of_rule(ingress, rule))
-    }
-
     /// Returns a route's box and the class of its edge.
-    fn route(&self, ingress: &Value, rule: &IngressRule) -> (Markup, &'static str) {
-        let measure = self.route_measure(ingress, rule);
-        let covers = |tls: &Value| {
-            tls.items("hosts").is_empty() || tls.items("hosts").iter().any(|host| host == rule.host)
-        };
-        let markup = html! { div.box.route {
-            strong { a href=(self.cx.href(&INGRESSES, ingress)) title=(rule.address()) { (rule.address()) } }
-            span.muted { (ingress.name()) @if ingress.items("spec.tls").iter().any(covers) { " · TLS" } }
-            span { @if let Some(measure) = measure {
-                (rates(measure, "req"))
-                @if let Some(p99) = measure.p99_micros { span.muted { " · p99 " (format::micros(p99)) } }
-            } }
-        } };
+    fn route(&self, route: &Entrance) -> (Markup, &'static str) {
+        let measure = self.flows.get(&route.flow).copied().unwrap_or_default();
         (
-            markup,
-            measure.map_or("", |measure| {
-                edge_class(measure.count > 0.0, measure.errors > 0.0)
-            }),
+            route.render(self.flows),
+            edge_class(measure.count > 0.0, measure.errors > 0.0),
         )
     }
 
@@ -295,13 +294,6 @@ impl Map<'_> {
             markup,
             edge_class(is_busy, all.iter().any(|measure| measure.failing)),
         )
-    }
-}
-
-pub fn rates(measure: &Measure, unit: &str) -> Markup {
-    html! {
-        b { (format::rate(measure.count, unit)) }
-        @if measure.errors > 0.0 { " · " span.bad { (format::percent(measure.errors / measure.count.max(measure.errors))) " errors" } }
     }
 }
 
