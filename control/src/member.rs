@@ -56,6 +56,8 @@ pub struct Config {
     pub audit: Option<skiff_api::audit::Config>,
     /// The OpenID Connect issuer of users.
     pub oidc: Option<skiff_api::oidc::Config>,
+    /// The CA of automatic certificates.
+    pub acme: Option<skiff_acme::Config>,
     /// The built-in components that are switched off.
     pub disabled: Vec<skiff_api::Component>,
     /// Whether the image registry answers other machines.
@@ -99,6 +101,7 @@ pub async fn start(config: Config) -> Result<Member> {
         load_balancer_pool,
         audit,
         oidc,
+        acme,
         disabled,
         exposes_registry,
         mut identity,
@@ -106,6 +109,10 @@ pub async fn start(config: Config) -> Result<Member> {
         local_node,
         pki,
     } = config;
+    let acme = acme
+        .map(skiff_acme::Config::load)
+        .transpose()
+        .context("set up automatic certificates")?;
     let now = SystemTime::now();
     let id = identity.id;
     let tls_to_members = Arc::new(Tls::start(&pki, id, now)?);
@@ -237,6 +244,7 @@ pub async fn start(config: Config) -> Result<Member> {
         server.registry(),
         server.extensions(),
         controllers,
+        acme,
         stop.clone(),
     ));
     let member = Member {
@@ -385,6 +393,7 @@ async fn lead(
     registry: skiff_api::Registry,
     extensions: skiff_api::Extensions,
     config: skiff_controllers::Config,
+    acme: Option<Arc<skiff_acme::Settings>>,
     stop: CancellationToken,
 ) {
     registry.register_metrics(|all| config.metrics.register(all));
@@ -400,6 +409,11 @@ async fn lead(
             Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
         };
         tracing::info!("became leader; starting the controllers and the scheduler");
+        // Aborted at the end of this term.
+        let mut certificates = JoinSet::new();
+        if let Some(settings) = &acme {
+            certificates.spawn(skiff_acme::run(api(skiff_acme::IDENTITY), settings.clone()));
+        }
         let running = skiff_controllers::run(api, config.clone(), term.clone());
         tokio::pin!(running);
         tokio::select! {
@@ -445,6 +459,7 @@ mod tests {
             load_balancer_pool: None,
             audit: None,
             oidc: None,
+            acme: None,
             disabled: Vec::new(),
             exposes_registry: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),

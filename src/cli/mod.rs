@@ -1,5 +1,6 @@
 //! The commands and their options.
 
+mod acme;
 mod backup;
 mod dashboard;
 mod development;
@@ -456,6 +457,8 @@ pub struct ServerArgs {
     pub audit_log_maxage: u64,
     #[command(flatten)]
     pub oidc: oidc::OidcArgs,
+    #[command(flatten)]
+    pub acme: acme::AcmeArgs,
     #[command(flatten)]
     pub backups: ScheduleArgs,
 }

@@ -121,6 +121,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         load_balancer_pool: args.load_balancer_pool.clone(),
         audit: args.audit(),
         oidc: args.oidc.config(),
+        acme: args.acme.config(),
         disabled: args.disable.clone(),
         exposes_registry: args.expose_registry,
         identity,

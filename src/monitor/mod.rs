@@ -467,6 +467,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
             .map(|dir| format!("--manifests={}", dir.display())),
     );
     out.extend(args.oidc.arguments());
+    out.extend(args.acme.arguments());
     out.extend(args.backups.arguments());
     out.extend(args.advertise.map(|a| format!("--advertise={a}")));
     out.extend(args.virtual_ip.map(|a| format!("--virtual-ip={a}")));

@@ -14,6 +14,7 @@
 mod access;
 mod annotation;
 mod bring_up;
+mod challenges;
 mod config;
 mod context;
 mod custom_dns;

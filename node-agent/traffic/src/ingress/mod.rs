@@ -118,6 +118,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         .proxy
         .get_or_init(|| Proxy::new(config, Arc::new(connector)))
         .clone();
+    crate::challenges::start(&context, &proxy);
     let problems = watch::Sender::default();
     context.tasks.spawn(events::report::<Ingress>(
         context.node.client.clone(),

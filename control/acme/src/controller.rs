@@ -1,0 +1,155 @@
+//! Keeps the plan current, and gives the namespaces their turns at the issuer.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use futures::StreamExt as _;
+use serde::Deserialize;
+use skiff_controllers::{Api, WatchEvent};
+use tokio::{
+    sync::watch,
+    task::{self, JoinError, JoinSet},
+    time::{Instant, sleep_until},
+};
+
+use crate::{
+    Settings,
+    error::Error,
+    issuer::{Issuer, challenges},
+    objects::SECRETS,
+    plan::{Inputs, Plan, plan},
+};
+
+/// Objects that are applied together share a plan, and so an order.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// Namespaces that are worked on at once.
+const MAX_TURNS: usize = 8;
+/// After an error of the API server.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+type Turn = Result<Option<Duration>, Error>;
+
+/// Orders and renews certificates until it is dropped. Only the leader may run it.
+pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
+    let mut inputs = Inputs::new(api.clone());
+    let mut secrets = api
+        .watch(SECRETS, |json| json.contains("kubernetes.io/tls"))
+        .fuse();
+    let current = watch::Sender::new(Plan::new());
+    let issuer = Arc::new(Issuer::new(api.clone(), settings.clone(), current.subscribe()));
+    let mut queue = Queue::default();
+    // The former leader may have left challenges for a namespace that is gone by now.
+    for namespace in challenges::namespaces(&*api).await.unwrap_or_default() {
+        queue.schedule(&namespace, Duration::ZERO);
+    }
+    let (mut plan_at, mut has_plan) = (None, false);
+    loop {
+        let next = queue.next().filter(|_| has_plan);
+        tokio::select! {
+            () = inputs.changed() => {
+                plan_at.get_or_insert_with(|| Instant::now() + SETTLE_TIME);
+            }
+            Some(()) = at(plan_at.map(|time| (time, ()))) => {
+                let new = inputs.complete().map(|inputs| plan(&inputs, &settings.config.domains));
+                (plan_at, has_plan) = (None, new.is_some());
+                if let Some(new) = new {
+                    let old = current.send_replace(new);
+                    queue.schedule_differences(&old, &current.borrow());
+                }
+            }
+            Some(events) = secrets.next() => {
+                for event in &events {
+                    queue.schedule_secret(event, &current.borrow());
+                }
+            }
+            Some(namespace) = at(next) => queue.start(namespace, issuer.clone()),
+            Some(ended) = queue.turns.join_next_with_id() => queue.finish(ended),
+        }
+    }
+}
+
+/// Returns a value at its time.
+async fn at<T>(timer: Option<(Instant, T)>) -> Option<T> {
+    let (time, value) = timer?;
+    sleep_until(time).await;
+    Some(value)
+}
+
+#[derive(Default)]
+struct Queue {
+    due: HashMap<String, Instant>,
+    running: HashMap<task::Id, String>,
+    turns: JoinSet<Turn>,
+}
+
+impl Queue {
+    fn schedule(&mut self, namespace: &str, delay: Duration) {
+        let time = Instant::now() + delay;
+        let due = self.due.entry(namespace.to_owned()).or_insert(time);
+        *due = time.min(*due);
+    }
+
+    fn schedule_differences(&mut self, old: &Plan, new: &Plan) {
+        for namespace in old.keys().chain(new.keys()) {
+            if old.get(namespace) != new.get(namespace) {
+                self.schedule(namespace, Duration::ZERO);
+            }
+        }
+    }
+
+    fn schedule_secret(&mut self, event: &WatchEvent, plan: &Plan) {
+        #[derive(Deserialize)]
+        struct Secret {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        struct Metadata {
+            namespace: String,
+            name: String,
+        }
+        match event {
+            WatchEvent::Listing => {}
+            // A list does not tell which Secrets were deleted.
+            WatchEvent::Synced => self.schedule_differences(&Plan::new(), plan),
+            WatchEvent::Applied(json) | WatchEvent::Deleted(json) => {
+                if let Ok(Secret { metadata }) = serde_json::from_slice(json)
+                    && let Some(requests) = plan.get(&metadata.namespace)
+                    && requests.by_secret.contains_key(&metadata.name)
+                {
+                    self.schedule(&metadata.namespace, SETTLE_TIME);
+                }
+            }
+        }
+    }
+
+    /// Returns the idle namespace that is due first, if there is room for it.
+    fn next(&self) -> Option<(Instant, String)> {
+        let idle = self
+            .due
+            .iter()
+            .filter(|(namespace, _)| !self.running.values().any(|busy| busy == *namespace));
+        let (namespace, time) = idle.min_by_key(|(_, time)| **time)?;
+        (self.running.len() < MAX_TURNS).then(|| (*time, namespace.clone()))
+    }
+
+    fn start(&mut self, namespace: String, issuer: Arc<Issuer>) {
+        self.due.remove(&namespace);
+        let name = namespace.clone();
+        let task = self.turns.spawn(async move { issuer.take_turn(&name).await });
+        self.running.insert(task.id(), namespace);
+    }
+
+    fn finish(&mut self, ended: Result<(task::Id, Turn), JoinError>) {
+        let (id, turn) = match ended {
+            Ok((id, turn)) => (id, turn.map_err(|error| skiff_error_chain::chain(&error))),
+            Err(panic) => (panic.id(), Err(panic.to_string())),
+        };
+        let namespace = self.running.remove(&id).unwrap_or_default();
+        let delay = turn.unwrap_or_else(|error| {
+            tracing::warn!(namespace, error, "cannot manage ACME certificates");
+            Some(RETRY_DELAY)
+        });
+        if let Some(delay) = delay {
+            self.schedule(&namespace, delay);
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! The stored record of one namespace's orders, and the rules for when it may order. No I/O.
+//!
+//! Limits rest on this record alone, because a tenant can forge or delete everything in its own namespace.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    certificate::{Hosts, Leaf},
+    objects::digest,
+    plan::{Request, Requests},
+};
+
+pub const ORDERS_PER_HOUR: usize = 10;
+const HOUR: Duration = Duration::from_hours(1);
+const WEEK: Duration = Duration::from_hours(7 * 24);
+/// Quadruples with each failure, which makes four attempts in the first hour.
+const FIRST_DELAY: Duration = Duration::from_mins(1);
+const MAX_DELAY: Duration = Duration::from_hours(12);
+/// An order that makes no progress is replaced after this time.
+const ORDER_LIFETIME: Duration = Duration::from_hours(24);
+const MAX_MESSAGE_BYTES: usize = 600;
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Ledger {
+    /// The attempts of the last hour, oldest first.
+    attempts: Vec<Timestamp>,
+    /// The new certificates of the last week, oldest first.
+    certificates: Vec<Timestamp>,
+    secrets: BTreeMap<String, Entry>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Entry {
+    /// The hosts of the last certificate that have been asked for ever since.
+    held: Hosts,
+    renew_at: Option<Timestamp>,
+    pub order: Option<PendingOrder>,
+    pub failure: Option<Failure>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PendingOrder {
+    pub url: String,
+    /// The private key in PEM.
+    pub key: String,
+    goal: String,
+    placed: Timestamp,
+    /// Whether its certificate has yet to be counted against the weekly limit.
+    is_chargeable: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Failure {
+    pub message: String,
+    pub retry_at: Timestamp,
+    count: u32,
+    goal: String,
+    retry: String,
+}
+
+/// The certificate that a Secret should hold.
+pub struct Goal<'a> {
+    pub secret: &'a str,
+    pub request: &'a Request,
+    /// The permitted hosts of the request.
+    pub hosts: Hosts,
+    /// Identifies the hosts and the CA.
+    id: String,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// The certificate is good until then.
+    Keep(Timestamp),
+    BackOff(Failure),
+    HourlyLimit(Timestamp),
+    WeeklyLimit(Timestamp),
+    /// Place an order, or go on with the pending one.
+    Order,
+}
+
+impl Entry {
+    fn is_renewal(&self, goal: &Goal<'_>, now: Timestamp) -> bool {
+        self.held == goal.hosts && self.renew_at.is_some_and(|time| time <= now)
+    }
+}
+
+impl Ledger {
+    /// Forgets what is too old, or no longer asked for.
+    pub fn prune(&mut self, requests: &Requests, now: Timestamp) {
+        self.attempts.retain(|time| *time > now - HOUR);
+        self.certificates.retain(|time| *time > now - WEEK);
+        self.secrets.retain(|secret, entry| {
+            let request = requests.by_secret.get(secret);
+            entry
+                .held
+                .retain(|host| request.is_some_and(|request| request.hosts.contains(host)));
+            entry.order.take_if(|order| order.placed < now - ORDER_LIFETIME);
+            request.is_some()
+                || entry
+                    .failure
+                    .as_ref()
+                    .is_some_and(|failure| failure.retry_at > now)
+        });
+    }
+
+    pub fn entry(&mut self, secret: &str) -> &mut Entry {
+        self.secrets.entry(secret.to_owned()).or_default()
+    }
+
+    /// Returns the goal of a request. A namespace keeps a contested host that it held before, so a newcomer cannot stop renewals.
+    pub fn goal<'a>(&self, directory: &str, secret: &'a str, request: &'a Request) -> Goal<'a> {
+        let is_held = |host: &String| self.secrets.values().any(|entry| entry.held.contains(host));
+        let mut hosts = request.hosts.clone();
+        hosts.retain(|host| !request.contested.contains_key(host) || is_held(host));
+        let id = digest(serde_json::json!([directory, hosts]).to_string());
+        Goal {
+            secret,
+            request,
+            hosts,
+            id,
+        }
+    }
+
+    /// Decides what to do for a Secret that holds `leaf`. Counts the attempt if the result is [`Step::Order`].
+    pub fn step(
+        &mut self,
+        goal: &Goal<'_>,
+        leaf: Option<&Leaf>,
+        weekly_limit: usize,
+        now: Timestamp,
+    ) -> Step {
+        let entry = self.secrets.entry(goal.secret.to_owned()).or_default();
+        entry.order.take_if(|order| order.goal != goal.id);
+        if let Some(leaf) = leaf.filter(|leaf| leaf.hosts.is_superset(&goal.hosts)) {
+            // A recorded time after the leaf's end, or beside an order, is that of a certificate which is not in the Secret.
+            let recorded = entry
+                .renew_at
+                .filter(|time| *time < leaf.not_after && entry.order.is_none());
+            let renew_at = leaf.renew_at.max(recorded.unwrap_or(leaf.renew_at));
+            if now < renew_at {
+                entry.order = None;
+                entry.held.clone_from(&goal.hosts);
+                return Step::Keep(renew_at);
+            }
+        }
+        if let Some(failure) = &entry.failure
+            && (&failure.goal, &failure.retry) == (&goal.id, &goal.request.retry)
+            && now < failure.retry_at
+        {
+            return Step::BackOff(failure.clone());
+        }
+        let is_renewal = entry.is_renewal(goal, now);
+        let is_chargeable = entry
+            .order
+            .as_ref()
+            .map_or(!is_renewal, |order| order.is_chargeable);
+        if is_chargeable && let Some(time) = full_until(&self.certificates, weekly_limit, WEEK) {
+            return Step::WeeklyLimit(time);
+        }
+        if entry.failure.is_some() || (entry.order.is_none() && !is_renewal) {
+            if let Some(time) = full_until(&self.attempts, ORDERS_PER_HOUR, HOUR) {
+                return Step::HourlyLimit(time);
+            }
+            self.attempts.push(now);
+        }
+        Step::Order
+    }
+
+    /// Whether an order for this Secret is under way.
+    pub fn has_order(&self, secret: &str) -> bool {
+        self.secrets
+            .get(secret)
+            .is_some_and(|entry| entry.order.is_some())
+    }
+
+    pub fn record_order(&mut self, goal: &Goal<'_>, url: &str, key: String, now: Timestamp) {
+        let entry = self.entry(goal.secret);
+        let is_chargeable = !entry.is_renewal(goal, now);
+        entry.order = Some(PendingOrder {
+            url: url.to_owned(),
+            key,
+            goal: goal.id.clone(),
+            placed: now,
+            is_chargeable,
+        });
+    }
+
+    /// Records that the CA has issued a certificate, whether or not it reaches its Secret.
+    pub fn record_certificate(&mut self, goal: &Goal<'_>, leaf: &Leaf, now: Timestamp) {
+        let entry = self.entry(goal.secret);
+        entry.held.clone_from(&goal.hosts);
+        // A certificate that is dated far back would be due at once.
+        entry.renew_at = Some(leaf.renew_at.max(now + leaf.not_after.duration_since(now) / 2));
+        if entry
+            .order
+            .as_mut()
+            .is_some_and(|order| std::mem::take(&mut order.is_chargeable))
+        {
+            self.certificates.push(now);
+        }
+    }
+
+    pub fn record_failure(&mut self, goal: &Goal<'_>, message: &str, min_delay: Duration, now: Timestamp) {
+        let failure = &mut self.entry(goal.secret).failure;
+        let earlier = failure
+            .take()
+            .filter(|failure| failure.goal == goal.id)
+            .map_or(0, |failure| failure.count);
+        *failure = Some(Failure {
+            message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned(),
+            retry_at: now
+                + skiff_backoff::delay(FIRST_DELAY, MAX_DELAY, earlier.saturating_mul(2)).max(min_delay),
+            count: earlier.saturating_add(1),
+            goal: goal.id.clone(),
+            retry: goal.request.retry.clone(),
+        });
+    }
+}
+
+/// Returns when a full window has room again.
+fn full_until(times: &[Timestamp], limit: usize, window: Duration) -> Option<Timestamp> {
+    times
+        .get(times.len().checked_sub(limit)?)?
+        .checked_add(window)
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Reference;
+
+    const START: Timestamp = Timestamp::UNIX_EPOCH;
+
+    fn request() -> Request {
+        Request {
+            hosts: ["shop.test".to_owned()].into(),
+            ..Request::default()
+        }
+    }
+
+    /// Returns a ledger with one certificate, which is due after two hours.
+    fn issued(request: &Request) -> (Ledger, Goal<'_>, Leaf) {
+        let mut ledger = Ledger::default();
+        let goal = ledger.goal("ca", "tls", request);
+        let leaf = Leaf {
+            hosts: goal.hosts.clone(),
+            public_key: Vec::new(),
+            renew_at: START + 2 * HOUR,
+            not_after: START + 3 * HOUR,
+        };
+        ledger.record_order(&goal, "url", String::new(), START);
+        ledger.record_certificate(&goal, &leaf, START);
+        assert_eq!(
+            ledger.step(&goal, Some(&leaf), 1, START),
+            Step::Keep(leaf.renew_at)
+        );
+        (ledger, goal, leaf)
+    }
+
+    #[test]
+    fn failures_back_off_across_leaders_and_recreated_objects() {
+        let (mut ledger, request, mut now) = (Ledger::default(), request(), START);
+        let goal = ledger.goal("ca", "tls", &request);
+        for minutes in [1, 4, 16, 64, 256, 720, 720] {
+            assert_eq!(ledger.step(&goal, None, 1, now), Step::Order);
+            ledger.record_failure(&goal, &"€".repeat(1000), Duration::ZERO, now);
+            ledger.prune(&Requests::default(), now);
+            ledger = serde_json::from_value(serde_json::json!(ledger)).unwrap();
+            let step = ledger.step(&goal, None, 1, now);
+            now += Duration::from_mins(minutes);
+            assert!(matches!(step, Step::BackOff(failure) if failure.retry_at == now));
+        }
+    }
+
+    #[test]
+    fn manual_retries_end_at_the_hourly_limit() {
+        let (mut ledger, mut request) = (Ledger::default(), request());
+        for attempt in 0..=ORDERS_PER_HOUR {
+            request.retry = attempt.to_string();
+            let goal = ledger.goal("ca", "tls", &request);
+            let expected = if attempt < ORDERS_PER_HOUR {
+                Step::Order
+            } else {
+                Step::HourlyLimit(START + HOUR)
+            };
+            assert_eq!(ledger.step(&goal, None, 1, START), expected);
+            ledger.record_failure(&goal, "", Duration::ZERO, START);
+        }
+    }
+
+    #[test]
+    fn only_a_real_renewal_passes_the_weekly_limit() {
+        let request = request();
+        let (mut ledger, goal, leaf) = issued(&request);
+        let forged = Leaf {
+            hosts: goal.hosts.clone(),
+            public_key: Vec::new(),
+            renew_at: START,
+            not_after: START,
+        };
+        for leaf in [None, Some(&forged)] {
+            assert_eq!(
+                ledger.step(&goal, leaf, 1, START + HOUR),
+                Step::WeeklyLimit(START + WEEK)
+            );
+        }
+        assert_eq!(ledger.step(&goal, Some(&leaf), 1, leaf.renew_at), Step::Order);
+    }
+
+    #[test]
+    fn a_contested_host_stays_with_its_holder_until_it_lets_go() {
+        let request = request();
+        let (mut ledger, ..) = issued(&request);
+        let contested = Request {
+            contested: [("shop.test".to_owned(), Reference::default())].into(),
+            ..request.clone()
+        };
+        assert_eq!(ledger.goal("ca", "tls", &contested).hosts, request.hosts);
+        ledger.prune(&Requests::default(), START);
+        assert!(ledger.goal("ca", "tls", &contested).hosts.is_empty());
+    }
+}

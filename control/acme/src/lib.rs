@@ -1,0 +1,27 @@
+//! Automatic certificates for Ingresses and Gateways, by ACME (RFC 8555) with the HTTP-01 challenge. It runs on the leader, and keeps
+//! all its state in API objects, so that it can be stopped anywhere.
+//!
+//! ```text
+//! Ingresses, Gateways ─► plan ─► controller ─► issuer ◄─► authority (the CA)
+//!                                                ├─► ledger: orders, failures and limits of one namespace
+//!                                                ├─► challenges, which the nodes answer
+//!                                                └─► the TLS Secret, and events
+//! ```
+//!
+//! The main path starts at [`run`] in `controller.rs`, and goes on in `issuer/mod.rs`.
+
+mod authority;
+mod certificate;
+mod config;
+mod controller;
+mod error;
+mod issuer;
+mod mirror;
+mod objects;
+mod plan;
+
+pub use config::{Config, ConfigError, ExternalAccount, Settings};
+pub use controller::run;
+
+/// The name of the controller's ServiceAccount, and the source of its events.
+pub const IDENTITY: &str = "acme-controller";

@@ -1,0 +1,115 @@
+//! Reads and writes API objects as JSON.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use skiff_controllers::{Api, ApiError, ResourceName};
+use skiff_ingress_rules::challenges::NAMESPACE;
+use skiff_json_path::{has, list, text};
+
+use crate::error::Error;
+
+pub const SECRETS: ResourceName<'static> = core("secrets");
+/// Starts the names of the controller's own Secrets.
+pub const STATE_PREFIX: &str = "skiff-acme";
+const STATE_TYPE: &str = "skiff.dev/acme";
+const STATE_KEY: &str = "v1.json";
+
+pub const fn core(plural: &'static str) -> ResourceName<'static> {
+    ResourceName {
+        group: "",
+        version: "v1",
+        plural,
+    }
+}
+
+/// Reads an object that may not exist.
+pub async fn find(
+    api: &dyn Api,
+    resource: ResourceName<'_>,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Arc<Value>>, ApiError> {
+    match api.get(resource, namespace, name).await {
+        Err(error) if error.code == 404 => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Creates a Secret, or replaces the version that was read. Fails if another writer came between.
+pub async fn write_secret(api: &dyn Api, secret: &Value) -> Result<Arc<Value>, ApiError> {
+    if has(secret, "metadata.resourceVersion") {
+        api.update(SECRETS, "", secret).await
+    } else {
+        api.create(SECRETS, secret).await
+    }
+}
+
+pub fn secret_data(secret: &Value, key: &str) -> Vec<u8> {
+    BASE64_STANDARD
+        .decode(secret["data"][key].as_str().unwrap_or_default())
+        .unwrap_or_default()
+}
+
+pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
+}
+
+pub fn has_condition(status: &Value, kind: &str) -> bool {
+    list(status, "conditions")
+        .iter()
+        .any(|condition| condition["type"] == kind && condition["status"] == "True")
+}
+
+/// Returns SHA-256 in hexadecimal.
+pub fn digest(data: impl AsRef<[u8]>) -> String {
+    hex::encode(Sha256::digest(data))
+}
+
+/// A value in a Secret of `kube-system`, out of the tenants' reach.
+pub struct State<T> {
+    pub value: T,
+    secret: Value,
+    /// The JSON of `value` as it was last read or written.
+    saved: Value,
+}
+
+impl<T: Default + Serialize + DeserializeOwned> State<T> {
+    /// Reads the Secret whose name ends in `suffix`. If it has to be created, it will be deleted with its `owners`.
+    pub async fn load(api: &dyn Api, suffix: &str, owners: &[Value]) -> Result<Self, Error> {
+        let name = format!("{STATE_PREFIX}{suffix}");
+        let (value, secret) = match find(api, SECRETS, NAMESPACE, &name).await? {
+            Some(secret) => {
+                let value = serde_json::from_slice(&secret_data(&secret, STATE_KEY)).ok();
+                let value = value.filter(|_| text(&secret, "type") == STATE_TYPE);
+                (value.ok_or(Error::State(name))?, Arc::unwrap_or_clone(secret))
+            }
+            None => {
+                let metadata = json!({"namespace": NAMESPACE, "name": name, "ownerReferences": owners});
+                (
+                    T::default(),
+                    json!({"apiVersion": "v1", "kind": "Secret", "type": STATE_TYPE, "metadata": metadata}),
+                )
+            }
+        };
+        Ok(Self {
+            saved: json!(value),
+            value,
+            secret,
+        })
+    }
+
+    /// Writes the value if it has changed. A former leader gets a conflict here.
+    pub async fn save(&mut self, api: &dyn Api) -> Result<(), ApiError> {
+        let value = json!(self.value);
+        if value != self.saved {
+            self.secret["data"][STATE_KEY] = BASE64_STANDARD.encode(value.to_string()).into();
+            self.secret = Arc::unwrap_or_clone(write_secret(api, &self.secret).await?);
+            self.saved = value;
+        }
+        Ok(())
+    }
+}

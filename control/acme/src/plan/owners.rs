@@ -1,0 +1,61 @@
+//! Decides whether a namespace may have a certificate for a host.
+//!
+//! The CA cannot decide it, because the nodes answer the challenges of all namespaces.
+
+use std::collections::{HashMap, HashSet};
+
+use super::source::Source;
+
+/// The served objects that name each host or wildcard.
+pub struct Owners<'a>(HashMap<&'a str, Vec<&'a Source>>);
+
+impl<'a> Owners<'a> {
+    pub fn new(sources: &[&'a Source]) -> Self {
+        let mut claims = HashMap::<_, Vec<_>>::new();
+        for &source in sources {
+            for host in source.hosts.iter().collect::<HashSet<_>>() {
+                claims.entry(host.as_str()).or_default().push(source);
+            }
+        }
+        for (host, sources) in &mut claims {
+            sources.sort_by_cached_key(|&source| source.standing(host));
+        }
+        Self(claims)
+    }
+
+    fn claims(&self, host: &str) -> impl Iterator<Item = &'a Source> + use<'_, 'a> {
+        self.0.get(host).into_iter().flatten().copied()
+    }
+
+    /// Returns the Ingress that owns a host: the first to name it, unless a wildcard came earlier and is not shared.
+    pub fn ingress(&self, host: &str) -> Option<&'a Source> {
+        let wildcard = wildcards(host).next().unwrap_or_else(|| "*".to_owned());
+        let above = self.claims(&wildcard).find(|source| source.is_ingress());
+        let yields = |source: &Source| {
+            above.is_some_and(|above| {
+                above.standing(&wildcard) < source.standing(host) && !above.shares_with(source.namespace())
+            })
+        };
+        self.claims(host)
+            .find(|source| source.is_ingress() && !yields(source))
+            .or(above)
+    }
+
+    /// Returns an object of another namespace that uses the host, and may have been first. The order of claims is known only among
+    /// Ingresses: the age of a Gateway proves nothing, because an edit can add a host.
+    pub fn rival(&self, applicant: &Source, host: &str) -> Option<&'a Source> {
+        let names = wildcards(host).chain([host.to_owned()]);
+        let gateways = names
+            .flat_map(|name| self.claims(&name))
+            .filter(|source| !source.is_ingress());
+        gateways
+            .chain(self.ingress(host))
+            .find(|source| !source.shares_with(applicant.namespace()))
+    }
+}
+
+/// Returns the wildcards that cover a host, the narrowest first. In an Ingress only that one does.
+fn wildcards(host: &str) -> impl Iterator<Item = String> {
+    host.match_indices('.')
+        .map(|(dot, _)| format!("*{}", &host[dot..]))
+}
