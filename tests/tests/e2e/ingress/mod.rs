@@ -1,6 +1,9 @@
 //! The built-in Ingress, and the modes of the Service proxy.
 
+mod acme;
+mod front_door;
 pub mod gateway;
+mod pebble;
 mod proxy_mode;
 
 use std::{
