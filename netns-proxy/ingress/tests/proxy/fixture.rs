@@ -119,10 +119,26 @@ impl Fixture {
 
     /// Sends a request line and headers on a new connection, and returns the status and the body.
     pub async fn raw(&self, head: &str) -> (u16, String) {
-        let head = format!("{head}\nConnection: close\n\n").replace('\n', "\r\n");
-        let response = until_closed(&mut self.send(&head).await).await;
+        let response = self.whole(head).await;
         let (head, body) = response.split_once("\r\n\r\n").expect(&response);
         (head[9..12].parse().unwrap(), body.to_owned())
+    }
+
+    /// Sends everything to the group `web` by a rule that `adjust` has changed.
+    pub fn set_rule(&self, adjust: impl FnOnce(&mut Rule)) {
+        self.proxy.set_table(table([ruled(prefix("/"), adjust)]));
+    }
+
+    /// Returns the whole response to a request for `app.test`, which is given as its method and target, then lines of headers.
+    pub async fn ask(&self, request: &str) -> String {
+        let (line, headers) = request.split_at(request.find('\n').unwrap_or(request.len()));
+        self.whole(&format!("{line} HTTP/1.1\nHost: app.test{headers}"))
+            .await
+    }
+
+    pub async fn whole(&self, head: &str) -> String {
+        let head = format!("{head}\nConnection: close\n\n").replace('\n', "\r\n");
+        until_closed(&mut self.send(&head).await).await
     }
 
     pub async fn get(&self, host: &str, path: &str) -> (u16, String) {
@@ -210,6 +226,25 @@ pub fn route(host: &str, path: PathMatch, group: &str) -> Route {
         path,
         rule: Arc::new(rule(group)),
         ..Route::default()
+    }
+}
+
+/// A route for any host to the group `web`, with a changed rule.
+pub fn ruled(path: PathMatch, adjust: impl FnOnce(&mut Rule)) -> Route {
+    let mut route = route("", path, "web");
+    adjust(Arc::make_mut(&mut route.rule));
+    route
+}
+
+/// Asserts that `text` has each of `parts`, and none of those that start with `!`.
+#[track_caller]
+pub fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert_eq!(
+            text.contains(part.trim_start_matches('!')),
+            !part.starts_with('!'),
+            "{part} in {text}"
+        );
     }
 }
 

@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::{
     backends::{Backend, Scripted, until_closed},
-    fixture::{Fixture, group, read_head, request},
+    fixture::{Fixture, assert_has, group, read_head, request},
 };
 
 const CLAIMS: &str = "GET / HTTP/1.1
@@ -141,4 +141,45 @@ async fn a_forwarding_loop_ends_with_508() {
     fixture.proxy.set_backends("web", group(&[fixture.http], &[]));
     assert_eq!(fixture.get("app.test", "/").await.0, 508);
     assert_eq!(fixture.report().requests, 8);
+}
+
+#[tokio::test]
+async fn the_forwarding_headers_agree_whichever_a_trusted_proxy_sends() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()]
+    });
+    for stated in [
+        "X-Forwarded-For: 192.0.2.1\nX-Forwarded-Proto: https",
+        "Forwarded: for=\"192.0.2.1:7\";proto=https",
+    ] {
+        let expected = [
+            "forwarded: for=192.0.2.1;proto=https;host=\"app.test\"\n",
+            "-for: 192.0.2.1, 127.0.0.1\n",
+            "-port: 443\n",
+            "-proto: https\n",
+            "-ip: 192.0.2.1\n",
+        ];
+        assert_has(&fixture.ask(&format!("GET /\n{stated}")).await, &expected);
+    }
+}
+
+#[tokio::test]
+async fn a_response_may_have_hundreds_of_fields() {
+    let backend = Scripted::start().await;
+    let fixture = Fixture::new(&[backend.address()]);
+    let response = format!(
+        "HTTP/1.1 204 No Content\r\n{}\r\n",
+        "set-cookie: a=b\r\n".repeat(500)
+    );
+    let (seen, ()) = tokio::join!(fixture.ask("GET /"), async {
+        backend
+            .next()
+            .await
+            .0
+            .write_all(response.as_bytes())
+            .await
+            .unwrap()
+    });
+    assert_eq!(seen.matches("set-cookie").count(), 500);
 }

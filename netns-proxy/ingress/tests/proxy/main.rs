@@ -2,10 +2,15 @@
 
 mod backends;
 mod budget;
+mod drain;
 mod failures;
+mod filters;
 mod fixture;
+mod guards;
 mod headers;
 mod limits;
 mod protocols;
 mod routing;
+mod sites;
+mod timeouts;
 mod tls;

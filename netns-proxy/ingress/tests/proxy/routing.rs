@@ -96,6 +96,11 @@ async fn no_spelling_of_a_path_reaches_a_backend_under_another_route() {
         ("/admin;x/users", "400"),
         ("/.%2fadmin", "400"),
         ("/public/%zz", "400"),
+        ("/;a%2Fb/admin", "400"),
+        (
+            "/public/https://a.test/%7E/./b",
+            "public /public/https://a.test/%7E/./b",
+        ),
     ] {
         assert_eq!(outcome(&fixture, "app.test", path).await, expected, "{path}");
     }
@@ -167,4 +172,19 @@ async fn reports_and_metrics_count_each_route() {
     ] {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
+}
+
+#[tokio::test]
+async fn a_host_with_one_route_gets_every_valid_path_unchanged() {
+    let (fixture, _backends) = serving(&[("", prefix("/"), "web")]).await;
+    for path in ["//a//b", "/a%2F..%2Fb", "/a/../b", "/a%7Eb", "/a/..;/b"] {
+        assert_eq!(outcome(&fixture, "app.test", path).await, format!("web {path}"));
+    }
+    for path in ["/..%2Fa", "/a%00", "/%zz"] {
+        assert_eq!(outcome(&fixture, "app.test", path).await, "400", "{path}");
+    }
+    assert_eq!(
+        outcome(&fixture, "app.test", "/`?q={a=\"b\"}").await,
+        "web /%60?q={a=%22b%22}"
+    );
 }

@@ -13,13 +13,13 @@ use crate::{
     fixture::{Client, Fixture, prefix, request, route, soon},
 };
 
-type Issued = CertifiedKey<KeyPair>;
+pub type Issued = CertifiedKey<KeyPair>;
 
-fn issue(name: &str) -> Issued {
+pub fn issue(name: &str) -> Issued {
     rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
 }
 
-fn load(chain: &Issued, key: &Issued) -> Result<Certificate, CertificateError> {
+pub fn load(chain: &Issued, key: &Issued) -> Result<Certificate, CertificateError> {
     Certificate::from_pem(
         chain.cert.pem().as_bytes(),
         key.signing_key.serialize_pem().as_bytes(),
@@ -37,7 +37,7 @@ fn install(fixture: &Fixture, certificates: &[(&str, &Issued)]) {
 }
 
 /// Succeeds only if the proxy presents `trusted` for `name`.
-async fn connect(
+pub async fn connect(
     fixture: &Fixture,
     name: &str,
     trusted: &Issued,

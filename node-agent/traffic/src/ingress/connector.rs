@@ -28,6 +28,10 @@ impl skiff_ingress::Connector for Connector {
                 .spawn(async move { node.open(backend, INGRESS_CLIENT).await });
             return AbortOnDropHandle::new(opening).await?;
         }
+        // An `auth-url` may name a Service of another namespace, which that has not opened.
+        if !self.dialer.admits(INGRESS_CLIENT, backend) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         let socket = self
             .dialer
             .namespace(backend.ip())

@@ -36,14 +36,8 @@ use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::listeners::Status;
 use self::{
-    connector::Connector,
-    groups::Groups,
-    listeners::Listeners,
-    mirror::Mirror,
-    secrets::Secrets,
-    shards::Shards,
-    source::Source,
-    translate::Inputs,
+    connector::Connector, groups::Groups, listeners::Listeners, mirror::Mirror, secrets::Secrets,
+    shards::Shards, source::Source, translate::Inputs,
 };
 use crate::{
     context::Context,

@@ -316,17 +316,22 @@ impl ClusterDialer {
         if !self.may_speak_for(node, client.ip()) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
-        let is_ingress = client == INGRESS_CLIENT
-            && (self.ingress_backends.read().contains(&backend)
-                || self.gateway_backends.read().contains(&backend));
-        // A loopback client belongs to the peer's host, and has no privileges here.
-        if !is_ingress && !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
+        if !self.admits(client, backend) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         let Some(pod) = self.network.pod(backend.ip()) else {
             return Err(io::Error::from_raw_os_error(libc::EHOSTUNREACH));
         };
         timeout(MAX_CONNECT_TIME, pod.tcp_connect_as(backend, client)).await?
+    }
+
+    /// Whether the network policies of a local backend let a client of any node connect. A loopback client has no privileges here.
+    pub fn admits(&self, client: SocketAddr, backend: SocketAddr) -> bool {
+        let is_opened = || {
+            self.ingress_backends.read().contains(&backend) || self.gateway_backends.read().contains(&backend)
+        };
+        client == INGRESS_CLIENT && is_opened()
+            || self.network.allows(Flow::between(Protocol::Tcp, client, backend))
     }
 
     /// A node may name its own pods as clients, and any address outside the cluster.

@@ -1,6 +1,7 @@
 //! The built-in Ingress, and the modes of the Service proxy.
 
 mod acme;
+mod annotations;
 mod front_door;
 pub mod gateway;
 mod pebble;

@@ -1,0 +1,209 @@
+//! Source ranges, authentication and rate limits.
+
+use std::{sync::Arc, time::Duration};
+
+use http::{Method, Response};
+use skiff_ingress::{AuthServer, BasicAuth, ExternalAuth, Guards, Passwords, Pattern, Rate, Route, Upstream};
+
+use crate::{backends::Backend, fixture::*};
+
+fn guarded(path: &str, adjust: impl FnOnce(&mut Guards)) -> Route {
+    ruled(prefix(path), |rule| {
+        adjust(Arc::make_mut(rule.guards.get_or_insert_default()))
+    })
+}
+
+fn office(guards: &mut Guards) {
+    guards.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
+}
+
+fn external(server: AuthServer) -> Option<ExternalAuth> {
+    Some(ExternalAuth {
+        server,
+        method: Method::GET,
+        target: "/sso/check".parse().unwrap(),
+        return_to: "$request_uri".parse().unwrap(),
+        sign_in: Some("https://$host/in?rd=$escaped_request_uri".parse().unwrap()),
+        response_headers: vec!["x-seen".parse().unwrap(), "x-user".parse().unwrap()],
+        always_set_cookie: false,
+    })
+}
+
+/// Answers with the status in the request's cookie, and repeats what it was asked about.
+async fn server() -> Backend {
+    Backend::start(|request| async move {
+        let header = |name| request.headers()[name].to_str().unwrap();
+        let seen = format!(
+            "{} {} {}",
+            request.uri(),
+            header("x-original-method"),
+            header("x-original-url")
+        );
+        Response::builder()
+            .status(header("cookie"))
+            .header("x-seen", seen)
+            .header("set-cookie", "fresh=1")
+            .body(text("private"))
+            .unwrap()
+    })
+    .await
+}
+
+fn outside(host: &str, server: &Backend) -> AuthServer {
+    AuthServer::Outside {
+        host: host.into(),
+        port: server.address.port(),
+        authority: "sso.test".parse().unwrap(),
+        tls: None,
+    }
+}
+
+#[tokio::test]
+async fn no_spelling_or_forged_address_passes_a_source_range() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let (mut wide, mut narrow) = (guarded("/", office), route("", prefix("/app"), "web"));
+    wide.conditions.pattern = Pattern::prefix("/(app|x)/secret").ok();
+    narrow.conditions.pattern = Pattern::prefix("/app").ok();
+    fixture.proxy.set_table(table([
+        route("", prefix("/"), "web"),
+        guarded("/admin", office),
+        wide,
+        narrow,
+    ]));
+    for path in "/admin //admin /%61dmin/ /x/../admin /x/..;/admin /ADMIN /admin;x /;%2Fx/admin /\\x/admin /admin%2F /app/secret".split(' ') {
+        assert_has(&fixture.ask(&format!("GET {path}\nX-Forwarded-For: 192.0.2.1")).await, &["HTTP/1.1 40"]);
+    }
+    for (path, seen) in [
+        ("/admin/../x", "/x"),
+        ("//x/admin", "/x/admin"),
+        ("/X//y", "/X//y"),
+    ] {
+        assert_has(
+            &fixture.ask(&format!("GET {path}")).await,
+            &[&format!("web GET {seen} ")],
+        );
+    }
+}
+
+#[tokio::test]
+async fn addresses_and_passwords_combine() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()]
+    });
+    for (satisfy_any, expected) in [
+        (false, [200, 401, 403, 403, 403, 403]),
+        (true, [200, 200, 200, 401, 403, 403]),
+    ] {
+        fixture.proxy.set_table(table([guarded("/", |guards| {
+            office(guards);
+            (guards.satisfy_any, guards.deny) = (satisfy_any, vec!["192.0.2.9/32".parse().unwrap()]);
+            guards.basic = Some(BasicAuth {
+                challenge: "Basic".parse().unwrap(),
+                passwords: Passwords::parse(b"a:{PLAIN}b"),
+            });
+        })]));
+        let clients = ["192.0.2.1", "192.0.2.1, 198.51.100.1", "192.0.2.9"]
+            .map(|client| [(client, "YTpi"), (client, "YTpj")]);
+        for ((client, password), status) in clients.concat().into_iter().zip(expected) {
+            let seen = fixture
+                .ask(&format!(
+                    "GET /\nX-Forwarded-For: {client}\nAuthorization: basic {password}"
+                ))
+                .await;
+            assert_has(&seen, &[&format!("HTTP/1.1 {status}"), "!authorization:"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_authentication_server_decides_and_alone_states_the_identity() {
+    let (backend, sso) = (Backend::describing("web").await, server().await);
+    let fixture = Fixture::new(&[backend.address]);
+    fixture.proxy.set_backends("sso", group(&[sso.address], &[]));
+    for server in [
+        AuthServer::Service(Upstream::plain("sso"), "sso".parse().unwrap()),
+        AuthServer::SameHost,
+        outside("192.0.2.1", &sso),
+    ] {
+        fixture.proxy.set_table(table([
+            guarded("/", |guards| guards.external = external(server)),
+            route("", prefix("/sso"), "sso"),
+        ]));
+        for (verdict, expected) in [
+            (
+                202,
+                &[
+                    "web PUT /a?b ",
+                    "x-seen: /sso/check PUT http://app.test/a?b\n",
+                    "fresh=1",
+                    "!forged",
+                ][..],
+            ),
+            (401, &["302", "location: https://app.test/in?rd=%2Fa%3Fb\r"]),
+            (403, &["403", "!private"]),
+            (302, &["500", "!private"]),
+        ] {
+            let forged = "X-User: forged\nX_User: forged\nConnection: x-seen";
+            assert_has(
+                &fixture
+                    .ask(&format!("PUT /x/../a?b\nCookie: {verdict}\n{forged}"))
+                    .await,
+                expected,
+            );
+        }
+    }
+    assert_eq!(sso.accepted(), 2);
+}
+
+#[tokio::test]
+async fn neither_loopback_nor_a_catch_all_route_is_asked_for_consent() {
+    let sso = server().await;
+    let fixture = Fixture::new(&[sso.address]);
+    for server in [
+        outside("localhost", &sso),
+        outside("127.0.0.1", &sso),
+        outside("2130706433", &sso),
+        AuthServer::SameHost,
+    ] {
+        fixture.proxy.set_table(table([
+            guarded("/admin", |guards| guards.external = external(server)),
+            route("", prefix("/"), "web"),
+        ]));
+        assert_has(&fixture.ask("GET /admin\nCookie: 200").await, &["HTTP/1.1 500"]);
+    }
+    assert_eq!(sso.accepted(), 0);
+}
+
+#[tokio::test]
+async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
+    let (backend, log) = (
+        Backend::describing("web").await,
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.access_log = Some(log.path().into())
+    });
+    for status in ["200 OK", "200 OK", "503 Service"] {
+        fixture.proxy.set_table(table([guarded("/", |guards| {
+            guards.rate_limits.rates.push(Rate {
+                interval: Duration::from_secs(3600),
+                burst: 1,
+            })
+        })]));
+        assert_has(&fixture.ask("GET /a?token\nUser-Agent: \"}").await, &[status]);
+    }
+    let lines = || std::fs::read_to_string(log.path()).unwrap();
+    eventually(|| lines().matches('\n').count() == 3).await;
+    assert_has(
+        &lines(),
+        &[
+            r#""status":503"#,
+            r#""userAgent":"\"}""#,
+            "Ingress/shop/front",
+            &backend.address.to_string(),
+            "!token",
+        ],
+    );
+}

@@ -1,0 +1,94 @@
+//! The annotations of ingress-nginx that depend on other objects, and the flags of the proxy.
+
+use anyhow::Result;
+use serde_json::json;
+use skiff_tests::{Lan, User, eventually};
+
+use super::{curl, events, web};
+use crate::{has, same};
+
+skiff_tests::cases! {
+    ordinary:
+        a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects;
+}
+
+fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.up(format!(
+        "{} --ingress-access-log --ingress-response-timeout 5m",
+        host.node_options().join(" ")
+    ))
+    .ok()?;
+    let (ns, sso) = (host.namespace()?, host.namespace()?);
+    sso.apply(&[
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}),
+    ])?;
+    sso.apply(&web(&host, "sso", &host)?)?;
+    ns.apply(&web(&host, "web", &host)?)?;
+    ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "spec": {"controller": "skiff.dev/ingress"},
+        "metadata": {"name": "nginx", "annotations": {"skiff.dev/defaults": "ingress-nginx"}}})])?;
+    let auth_url = format!("auth-url=http://sso.{}.svc.cluster.local/", sso.name());
+    for (name, rule, annotations) in [
+        ("tls", "/*=web:80,tls", ""),
+        ("rewrite", "/app/(.+)=web:80", "rewrite-target=/$1 limit-rps=many"),
+        ("basic", "/*=web:80", "auth-type=basic auth-secret=users"),
+        ("external", "/*=web:80", &auth_url),
+    ] {
+        let flags: String = annotations
+            .split_whitespace()
+            .map(|one| format!(" --annotation nginx.ingress.kubernetes.io/{one}"))
+            .collect();
+        let created = ns.kubectl(format!(
+            "create ingress {name} --class nginx --rule {name}.test{rule}{flags}"
+        ));
+        same((created.code, created.stderr.contains("annotation")), (0, false))?;
+    }
+    let expect = |url: &str, options: &[&str], parts: &[&str]| {
+        eventually(url, || has(&curl(&host, &host, url, options)?, parts))
+    };
+    expect(
+        "http://tls.test:8080/a?b",
+        &[],
+        &["308", "location: https://tls.test:8443/a?b"],
+    )?;
+    expect("https://tls.test/", &["--insecure"], &["Hello from web-"])?;
+    expect("http://rewrite.test/APP/index.html", &[], &["Hello from web-"])?;
+
+    let sign_in = |password, answer| {
+        expect(
+            "http://basic.test/",
+            &["--user", &format!("ann:{password}")],
+            &[answer],
+        )
+    };
+    sign_in("old", "HTTP/1.1 503")?;
+    for (password, other) in [("old", "new"), ("new", "old")] {
+        ns.apply(&[
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "users"},
+            "stringData": {"auth": format!("ann:{{PLAIN}}{password}")}}),
+        ])?;
+        sign_in(password, "Hello from web-")?;
+        sign_in(other, "HTTP/1.1 401")?;
+    }
+    ns.kubectl("delete secret users").ok()?;
+    sign_in("new", "HTTP/1.1 503")?;
+
+    // Naming another namespace's Service does not lift its NetworkPolicy.
+    sso.wait_rolled_out("sso")?;
+    eventually("the event", || {
+        has(&events(&ns, "rewrite")?.concat(), &["InvalidAnnotation"])
+    })?;
+    has(
+        &curl(&host, &host, "http://external.test/", &[])?,
+        &["HTTP/1.1 500"],
+    )?;
+    sso.kubectl("delete networkpolicy deny").ok()?;
+    expect("http://external.test/", &[], &["Hello from web-"])?;
+
+    eventually("the access log", || {
+        let log = std::fs::read_to_string(host.data_dir().join("agent/access.log"))?;
+        has(&log, &[r#""path":"/APP/index.html""#, r#""status":401"#])
+    })
+}
