@@ -112,7 +112,7 @@ pub fn is_local_failure(error: &io::Error) -> bool {
         )
 }
 
-/// Like [`accept_unshared`], but begins only when the predecessor of this process has stopped accepting.
+/// Like [`accept_unshared`], but only after the predecessor of this process, and until its successor.
 pub async fn accept_all(
     listener: TcpListener,
     reserve: &SpareDescriptor,
@@ -120,7 +120,11 @@ pub async fn accept_all(
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
     succession::reached(Phase::Serving).await;
-    accept_unshared(listener, reserve, shed, serve).await;
+    tokio::select! {
+    biased;
+    () = succession::reached(Phase::Draining) => {}
+    () = accept_unshared(listener, reserve, shed, serve) => {}
+    }
 }
 
 /// Accepts forever and hands each connection to `serve`; calls `shed` for each one that had to be reset for lack of

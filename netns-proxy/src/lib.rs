@@ -347,6 +347,11 @@ impl Proxy {
         self.environment.listeners.close_unwanted().await;
     }
 
+    /// Leaves new TCP connections to the other holders of the listeners.
+    pub async fn stop_accepting(&self) {
+        self.environment.workers.stop_accepting().await;
+    }
+
     /// Closes this process's copies of all listeners, and its UDP flows, once it is [draining](succession::Phase::Draining).
     pub async fn release(&self) {
         for port in self

@@ -85,8 +85,9 @@ enum Command {
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// The result of asking another node for a connection.
     Opened(Box<Attempt>, io::Result<OwnedFd>),
-    /// Whether it is this process's turn to accept.
-    Accept(bool),
+    StartAccepting,
+    /// The sender is dropped once the worker has stopped.
+    StopAccepting(mpsc::Sender<()>),
     Stop,
 }
 
@@ -116,7 +117,7 @@ impl Mailbox {
 pub(crate) struct Workers {
     mailboxes: Arc<[Arc<Mailbox>]>,
     next_listener: AtomicU32,
-    _turns: Task,
+    _starter: Task,
     shed: Arc<AtomicU64>,
 }
 
@@ -142,7 +143,7 @@ impl Workers {
             mailboxes: Arc::clone(&mailboxes),
             next_listener: AtomicU32::new(0),
             shed: Arc::default(),
-            _turns: Task::spawn(follow_turns(Arc::clone(&mailboxes))),
+            _starter: Task::spawn(start_accepting(Arc::clone(&mailboxes))),
         };
         for number in 0..count {
             let worker = Worker::new(number, &mailboxes, &reserve, &workers.shed)?;
@@ -185,6 +186,16 @@ impl Workers {
         let _ = all_done.recv().await;
     }
 
+    /// Returns when no worker accepts any more. The sockets stay open.
+    pub async fn stop_accepting(&self) {
+        let (done, mut all_done) = mpsc::channel(1);
+        for mailbox in &*self.mailboxes {
+            mailbox.post(Command::StopAccepting(done.clone()));
+        }
+        drop(done);
+        let _ = all_done.recv().await;
+    }
+
     /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if none takes it.
     pub fn predial(
         &self,
@@ -213,14 +224,12 @@ impl Workers {
     }
 }
 
-/// Lets the workers accept after the predecessor of this process, and until its successor.
-async fn follow_turns(mailboxes: Arc<[Arc<Mailbox>]>) {
-    for (phase, accepts) in [(Phase::Serving, true), (Phase::Draining, false)] {
-        succession::reached(phase).await;
-        mailboxes
-            .iter()
-            .for_each(|mailbox| mailbox.post(Command::Accept(accepts)));
-    }
+/// Lets the workers accept once the predecessor of this process has stopped.
+async fn start_accepting(mailboxes: Arc<[Arc<Mailbox>]>) {
+    succession::reached(Phase::Serving).await;
+    mailboxes
+        .iter()
+        .for_each(|mailbox| mailbox.post(Command::StartAccepting));
 }
 
 impl Drop for Workers {
@@ -441,13 +450,8 @@ impl Worker {
                     self.register(id, &listener);
                     self.listeners.insert(id, listener);
                 }
-                Command::Accept(accepts) => {
-                    if std::mem::replace(&mut self.accepts, accepts) != accepts {
-                        self.listeners
-                            .iter()
-                            .for_each(|(id, listener)| self.register(*id, listener));
-                    }
-                }
+                Command::StartAccepting => self.set_accepting(true),
+                Command::StopAccepting(_done) => self.set_accepting(false),
                 Command::Unlisten { id, _done } => {
                     if let Some(listener) = self.listeners.remove(&id) {
                         // Another worker may hold it a little longer.
@@ -468,6 +472,14 @@ impl Worker {
         true
     }
 
+    fn set_accepting(&mut self, accepts: bool) {
+        if std::mem::replace(&mut self.accepts, accepts) != accepts {
+            self.listeners
+                .iter()
+                .for_each(|(id, listener)| self.register(*id, listener));
+        }
+    }
+
     /// Adds a listener to epoll while this worker accepts, and else removes it.
     fn register(&self, id: u32, listener: &Listener) {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
@@ -482,7 +494,7 @@ impl Worker {
 
     fn accept(&mut self, id: u32) {
         for _ in 0..ACCEPTS {
-            let Some(listener) = self.listeners.get(&id) else {
+            let Some(listener) = self.listeners.get(&id).filter(|_| self.accepts) else {
                 return;
             };
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;

@@ -1,7 +1,7 @@
 //! Takes write access to the node from all threads of this process.
 //!
 //! A blocking call, such as the removal of a large volume, cannot be cancelled. Behind the fence it fails at its next step, and leaves
-//! what a crash would have left. So the successor need not wait for it. This is no sandbox: open files stay writable.
+//! what a crash would have left. So the successor need not wait for it. This is no sandbox: open files stay writable, and so do logs.
 
 use std::io;
 
@@ -59,12 +59,11 @@ const DENIED_LEGACY: &[c_long] = &[];
 
 const WRITES: i32 = libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
 
-/// Calls that are denied if the argument with this index passes this test. Unix sockets lead to pods' supervisors.
-const DENIED_IF: &[(c_long, u32, u32, i32)] = &[
-    (libc::SYS_openat, 2, BPF_JSET, WRITES),
+/// The calls that open files, with the index of their flags.
+const OPENS: &[(c_long, u32)] = &[
+    (libc::SYS_openat, 2),
     #[cfg(target_arch = "x86_64")]
-    (libc::SYS_open, 1, BPF_JSET, WRITES),
-    (libc::SYS_socket, 0, BPF_JEQ, libc::AF_UNIX),
+    (libc::SYS_open, 1),
 ];
 
 /// Encodes a `struct sock_filter` that skips `unless` instructions if its test fails.
@@ -87,11 +86,25 @@ fn filter() -> Vec<u8> {
     for &call in DENIED.iter().chain(DENIED_LEGACY) {
         program.extend([is_call(call, 1), deny()]);
     }
-    for &(call, argument, test, value) in DENIED_IF {
-        let test = instruction(BPF_JMP | test, value as u32, 1);
-        program.extend([is_call(call, 4), load(16 + 8 * argument), test, deny(), allow()]);
+    let argument = |index: u32| load(16 + 8 * index);
+    let test = |kind, value: i32| instruction(BPF_JMP | kind, value as u32, 1);
+    for &(call, flags) in OPENS {
+        program.extend([
+            is_call(call, 6),
+            argument(flags),
+            test(BPF_JSET, libc::O_APPEND),
+            allow(),
+        ]);
+        program.extend([test(BPF_JSET, WRITES), deny(), allow()]);
     }
-    program.push(allow());
+    // Unix sockets lead to pods' supervisors.
+    program.extend([
+        is_call(libc::SYS_socket, 3),
+        argument(0),
+        test(BPF_JEQ, libc::AF_UNIX),
+        deny(),
+        allow(),
+    ]);
     program.concat()
 }
 
@@ -123,6 +136,8 @@ mod tests {
             assert_eq!(outcome.unwrap_err().kind(), io::ErrorKind::ReadOnlyFilesystem);
         }
         fs::read(file).unwrap();
+        fs::File::options().append(true).create(true).open(file).unwrap();
+        std::os::unix::net::UnixDatagram::unbound().unwrap_err();
         std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     }
 

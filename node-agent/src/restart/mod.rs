@@ -147,13 +147,13 @@ async fn hand_over_and_drain(path: &DataPath, listener: UnixListener, drain_time
         .await
         .ok()
         .flatten();
-    let drained = path.drain();
+    path.give_way().await;
     // Closing the connection lets the successor begin.
     match successor.map(drop) {
         Some(()) => info!(pid, "a successor has taken over; draining"),
         None => warn!(pid, "no successor has taken over; closing the ports and draining"),
     }
-    match timeout(drain_timeout, drained).await {
+    match timeout(drain_timeout, path.drain()).await {
         Ok(()) => info!(pid, "drained"),
         Err(_) => warn!(pid, "closing the connections that outlasted --drain-timeout"),
     }

@@ -34,27 +34,33 @@ impl DataPath {
         }
     }
 
-    /// Stops reading the sockets that a successor shares. The future resolves when the last connection has ended.
-    pub fn drain(&self) -> impl Future<Output = ()> {
+    /// Stops reading the sockets that a successor shares.
+    pub async fn give_way(&self) {
         succession::enter(Phase::Draining);
-        let http = self
-            .http
-            .clone()
-            .map(|http| tokio::spawn(async move { http.drain().await }));
+        if let Some(proxy) = &self.proxy {
+            proxy.stop_accepting().await;
+        }
         self.network.give_way();
         sockets::close_unclaimed();
-        async {
+    }
+
+    /// Returns when the last connection has ended.
+    pub async fn drain(&self) {
+        let http = async {
+            if let Some(http) = &self.http {
+                http.drain().await;
+            }
+        };
+        let release = async {
             sleep(SETTLE_TIME).await;
             if let Some(proxy) = &self.proxy {
                 proxy.release().await;
             }
             self.network.release().await;
-            if let Some(http) = http {
-                let _ = http.await;
-            }
-            while DESCRIPTORS.held_by_traffic() > 0 {
-                sleep(POLL_INTERVAL).await;
-            }
+        };
+        tokio::join!(http, release);
+        while DESCRIPTORS.held_by_traffic() > 0 {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
