@@ -16,8 +16,11 @@ OK = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 # In a response: the backend closes the connection, or is silent for PAUSE_SECONDS.
 CLOSE, PAUSE = "<close>", "<pause>"
 PAUSE_SECONDS = 0.4
-EARLIER = 'POST /earlier HTTP/1.1\r\nHost: one.test\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\r\n\r\nGET "\r\n0\r\n\r\n'
-DELIVERIES = ["alone", "over TLS", "in pieces", "after another", "pipelined"]
+SIZED = b'POST /earlier HTTP/1.1\r\nHost: one.test\r\nContent-Length: 9\r\n\r\n\r\n\r\nGET "'
+CHUNKED = b'POST /earlier HTTP/1.1\r\nHost: one.test\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\r\n\r\nGET "\r\n0\r\n\r\n'
+# The request that has used the connection before.
+EARLIER = {"after another": SIZED, "after chunks": CHUNKED}
+DELIVERIES = ["alone", "over TLS", "in pieces", "pipelined", *EARLIER]
 
 
 @dataclasses.dataclass
@@ -123,8 +126,8 @@ class Backend:
 def exchange_http1(connection: socket.socket, case: Case) -> Message:
     request = case.request()
     with connection.makefile("rb") as stream:
-        if case.delivery == "after another":
-            connection.sendall(EARLIER.encode())
+        if case.delivery in EARLIER:
+            connection.sendall(EARLIER[case.delivery])
             read_response(stream, "POST")
         # A proxy may refuse a request before it has all of it.
         with contextlib.suppress(ConnectionError):
@@ -132,7 +135,7 @@ def exchange_http1(connection: socket.socket, case: Case) -> Message:
                 connection.sendall(request[:7])
                 request = request[7:]
                 time.sleep(0.001)
-            connection.sendall(EARLIER.encode() + request if case.delivery == "pipelined" else request)
+            connection.sendall(SIZED + request if case.delivery == "pipelined" else request)
         if case.delivery == "pipelined":
             read_response(stream, "POST")
         return read_response(stream, case.method)
