@@ -17,6 +17,8 @@ pub const PATH: &str = "/apis/internal.skiff.dev/v1/gatewayconfigs?watch=true";
 /// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services anyway, and open the stream
 /// when they see it. Its ports are those of the listeners on the nodes' addresses.
 pub const MARKER_SERVICE: (&str, &str) = ("kube-system", "skiff-gateway");
+/// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made for.
+pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";
 /// Annotation of a Node: its [`Report`], as JSON.
 pub const REPORT_ANNOTATION: &str = "skiff.dev/gateway";
 

@@ -37,5 +37,3 @@ pub const GROUP: &str = "gateway.networking.k8s.io";
 pub const CONTROLLER: &str = "skiff.dev/gateway";
 /// The GatewayClass that skiff creates.
 pub const BUILT_IN_CLASS: &str = "skiff";
-/// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made for.
-pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";

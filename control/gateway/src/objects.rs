@@ -9,10 +9,11 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
+use skiff_gateway_config::SERVICE_ANNOTATION;
 use skiff_names::load_balancer::FROM_POOL;
 
 use crate::{
-    Fault, Kind, SERVICE_ANNOTATION,
+    Fault, Kind,
     certificates::Source,
     spec::{self, Labels, Reference},
 };

@@ -254,7 +254,7 @@ impl Resolver {
             let mut room = NAMESPACE_BYTES;
             for ((_, _, kind), route) in routes {
                 let is_stale = |binding: &Binding| {
-                    let has_new_room = binding.item.is_none() && (1..=room).contains(&binding.cost);
+                    let has_new_room = binding.is_over_limit && binding.cost <= room;
                     are_all_stale
                         || has_new_room
                         || binding
@@ -266,13 +266,14 @@ impl Resolver {
                 if route.binding.as_ref().is_some_and(is_stale) {
                     (route.binding, route.status) = (None, None);
                 }
-                let binding = route
-                    .binding
-                    .get_or_insert_with(|| routes::bind(scope, *kind, &route.object, &mut route.patterns));
+                let binding = route.binding.get_or_insert_with(|| {
+                    routes::bind(scope, *kind, &route.object, &mut route.patterns, room)
+                });
                 let fits = binding.cost <= room;
                 if fits {
                     room -= binding.cost;
                 } else {
+                    binding.is_over_limit = true;
                     // The limit protects this process too.
                     (binding.item, binding.listeners) = (None, Vec::new());
                 }

@@ -116,7 +116,28 @@ fn grpc_path(spec: &Value, patterns: &mut Patterns) -> Result<Text, Fault> {
     }
 }
 
-/// Estimates a node's memory for the conditions of a match that it holds `copies` times. Copies share their regular expressions.
+/// Estimates a node's memory for the regular expressions of a route, without compiling them.
+pub fn cost_of_patterns(route: &spec::Route) -> usize {
+    const PATTERN: &str = "RegularExpression";
+    let count = |one: &spec::Match| {
+        let conditions = one.path.iter().chain(&one.headers).chain(&one.query_params);
+        let is_grpc_pattern = one.method["type"] == PATTERN
+            || one.method.is_object() && one.method["service"].as_str().is_none_or(str::is_empty);
+        conditions
+            .filter(|condition| condition.r#type.as_deref() == Some(PATTERN))
+            .count()
+            + usize::from(is_grpc_pattern)
+    };
+    route
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.matches)
+        .map(count)
+        .sum::<usize>()
+        * MAX_COMPILED_BYTES
+}
+
+/// Estimates a node's memory for the conditions of a match that it holds `copies` times, apart from regular expressions.
 pub fn cost(one: &Match, copies: usize) -> usize {
     let named = one
         .headers
@@ -126,7 +147,7 @@ pub fn cost(one: &Match, copies: usize) -> usize {
     let all = named.chain(one.path.iter().map(|text| (0, text)));
     all.map(|(name, text)| match text {
         Text::Exact(text) | Text::Prefix(text) => copies * (CONDITION_BYTES + name + text.len()),
-        Text::Pattern(_) => copies * (CONDITION_BYTES + name) + MAX_COMPILED_BYTES,
+        Text::Pattern(_) => copies * (CONDITION_BYTES + name),
     })
     .sum()
 }

@@ -49,9 +49,18 @@ pub struct Binding {
     pub item: Option<(Arc<str>, Bytes)>,
     /// An estimate of its memory on a node, in bytes.
     pub cost: usize,
+    /// Whether its namespace had no room for it. It then has no item.
+    pub is_over_limit: bool,
 }
 
-pub fn bind(scope: Scope<'_>, kind: Kind, route: &Object<spec::Route>, patterns: &mut Patterns) -> Binding {
+/// `room` is what is left of the limit of the route's namespace, in bytes.
+pub fn bind(
+    scope: Scope<'_>,
+    kind: Kind,
+    route: &Object<spec::Route>,
+    patterns: &mut Patterns,
+    room: usize,
+) -> Binding {
     let (mut binding, mut attached) = (Binding::default(), BTreeMap::new());
     for reference in &route.spec.parent_refs {
         let key = reference
@@ -70,6 +79,11 @@ pub fn bind(scope: Scope<'_>, kind: Kind, route: &Object<spec::Route>, patterns:
         binding.parents.push((reference.clone(), selected.err()));
     }
     if binding.parents.is_empty() {
+        return binding;
+    }
+    // Invalid expressions count too, so that the limit also bounds the time that a namespace takes to resolve.
+    binding.cost = matches::cost_of_patterns(&route.spec);
+    if binding.cost > room {
         return binding;
     }
     let rules;
@@ -122,7 +136,7 @@ pub fn bind(scope: Scope<'_>, kind: Kind, route: &Object<spec::Route>, patterns:
             rules,
         }),
     );
-    binding.cost = matches + line.len() * RULE_FACTOR * copies;
+    binding.cost += matches + line.len() * RULE_FACTOR * copies;
     binding.item = Some((key.into(), line));
     binding
 }

@@ -117,7 +117,10 @@ pub(super) fn wants_node_addresses(service: &Service) -> bool {
     let is_ours = service.spec.as_ref().is_some_and(|spec| {
         spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
     });
-    is_ours && !convert::is_from_pool(service)
+    let is_for_gateway = service
+        .annotations()
+        .contains_key(skiff_gateway_config::SERVICE_ANNOTATION);
+    is_ours && !is_for_gateway && !convert::is_from_pool(service)
 }
 
 /// Returns each port once, with the backends of all its traffic policies and families.

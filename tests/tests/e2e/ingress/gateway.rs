@@ -126,14 +126,14 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
     let stream = near.kubectl("get --raw /apis/internal.skiff.dev/v1/gatewayconfigs?watch=true");
     has(&stream.to_string(), &["only nodes may read"])?;
 
-    let shared = format!("{}:{HTTP}", far.address());
-    kill_agent(&far)?;
+    let shared = format!("{}:{HTTP}", near.address());
+    kill_agent(&near)?;
     reaches_web(&near, &shared)?;
-    reaches_ingress(&far)?;
+    reaches_ingress(&near)?;
 
     ns.kubectl("delete ingress old").ok()?;
     eventually("the Ingress's port", || {
-        reaches_web(&near, &format!("{}:8443", far.address()))
+        reaches_web(&near, &format!("{}:8443", near.address()))
     })?;
     reaches_web(&near, &shared)?;
 

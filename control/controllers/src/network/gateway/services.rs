@@ -10,8 +10,8 @@ use k8s_openapi::{
     apimachinery::pkg::{apis::meta::v1::OwnerReference, util::intstr::IntOrString},
 };
 use skiff_error_chain::chain;
-use skiff_gateway::{Fault, GROUP, Gateway, Meta, Resolution, SERVICE_ANNOTATION};
-use skiff_gateway_config::{MARKER_SERVICE, Socket};
+use skiff_gateway::{Fault, GROUP, Gateway, Meta, Resolution};
+use skiff_gateway_config::{MARKER_SERVICE, SERVICE_ANNOTATION, Socket};
 use skiff_names::load_balancer::FROM_POOL;
 
 use crate::{
