@@ -112,6 +112,8 @@ def listed() -> Iterator[Case]:
     yield from (Case(field[:20], fields=(field,)) for field in FIELDS)
     yield from (Case(name, fields=(field,)) for name, field in ODD_FIELDS.items())
     yield from (Case(f"body {number}", method=method, **body) for number, body in enumerate(BODIES) for method in ("POST", "GET"))
+    # The proxy's reads end somewhere in such a body, and what follows is not a target to escape.
+    yield from (Case("request lines in a body", method="POST", delivery=delivery, **sized("GET /<a>" * 30000)) for delivery in DELIVERIES)
     yield from (Case(name, method="POST", **body) for name, body in ODD_BODIES.items())
     for version in ("HTTP/1.1", "HTTP/1.0"):
         yield from (Case(f"response {number}", response=text, version=version) for number, text in enumerate(RESPONSES))
