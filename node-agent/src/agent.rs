@@ -27,7 +27,7 @@ use crate::{
     enter::Entered,
     fatal, host, host_command,
     node::{Reporter, configz, eviction, images::ImageCollector, shutdown},
-    restart::{Predecessor, Signals},
+    restart::{self, Predecessor, Signals},
 };
 
 /// The pods and sockets of the previous agent.
@@ -143,14 +143,18 @@ pub(crate) async fn run(
     if let Some(predecessor) = predecessor {
         tasks.spawn(predecessor.replace());
     }
-    reached(Stage::Running)?;
+    let report_ready = async {
+        restart::takeover().await;
+        reached(Stage::Running)
+    };
 
     let shut_down = async {
         power_off.recv().await;
         shutdown::run(&node, &pods).await;
     };
     let outcome = tokio::select! {
-        () = shut_down => reached(Stage::Left),
+        Err(error) = report_ready => Err(error),
+        () = shut_down => reached(Stage::Alone),
         () = displaced::confirmed(&node.client, &node.unauthorized) => Err(displaced::leave(config, &pods, &traffic, &tasks).await),
         retires = signals.next() => match traffic.data_path().filter(|_| retires && !*pods.is_shutting_down().borrow()) {
             // Without `tasks.stop()`, so that load balancer addresses stay on this node.

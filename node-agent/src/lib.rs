@@ -65,8 +65,8 @@ pub enum Stage {
     Running,
     /// It has stopped acting on the node, and waits for a successor.
     Retired,
-    /// The node's pods are gone for good, after a shutdown or the loss of its name.
-    Left,
+    /// Its retired predecessors must end: the pods are gone for good, or the handover has failed.
+    Alone,
 }
 
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
@@ -105,7 +105,7 @@ fn start(
     let lock = lock_run_dir(&config.run_dir)?;
     reached(Stage::Locked)?;
     if let Some(displaced) = Displaced::read(&config.data_dir, &config.key)? {
-        reached(Stage::Left)?;
+        reached(Stage::Alone)?;
         return displaced.idle(&config, lock, handover, reached);
     }
     let volumes = volumes::Store::new(&config.dirs());
@@ -125,7 +125,7 @@ fn start(
     }
     let entered = enter::enter_after(&config.run_dir, config.restart.predecessor)?;
     descriptors::raise();
-    let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover);
+    let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover, reached)?;
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
     let namespaces = ["/proc/self/ns/net".into(), node].map(|path: PathBuf| path.metadata());

@@ -84,7 +84,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Locked => process::register(&paths.run, "agent"),
         Stage::Retired => retired::record_current(&paths.run, "agent"),
-        Stage::Left => {
+        Stage::Alone => {
             retired::end_all(&paths.run, "agent");
             Ok(())
         }

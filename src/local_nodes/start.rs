@@ -133,7 +133,7 @@ impl Starter<'_> {
     fn run(&self, nodes: &[Node]) -> Result<bool> {
         let agents: Vec<_> = nodes
             .iter()
-            .map(|node| process::surviving(&node.paths.run, "agent"))
+            .map(|node| process::surviving(&node.paths.run, "agent").filter(|agent| !agent.is_outdated()))
             .collect();
         for node in nodes.iter().filter(|node| !node.is_running()) {
             up::outwait_last_heartbeat(&node.paths);
@@ -200,9 +200,7 @@ impl Starter<'_> {
     /// Starts the node's monitor, unless one of this version runs.
     fn launch(&self, node: &Node) -> Result<Option<Launch>> {
         match process::surviving(&node.paths.run, "monitor") {
-            Some(monitor) if monitor.is_outdated() => {
-                monitor::make_way(&node.paths.run, monitor, &["agent", "server"])
-            }
+            Some(monitor) if monitor.is_outdated() => monitor::make_way(&node.paths.run, monitor, "server"),
             Some(_) => return Ok(None),
             None => {}
         }

@@ -32,7 +32,7 @@ pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
         if switch.is_some() && !supervisor.is_outdated() && lan::sync(&cluster.run.join(SOCKET)).is_ok() {
             return Ok(());
         }
-        monitor::make_way(&cluster.run, supervisor, &[SWITCH]);
+        monitor::make_way(&cluster.run, supervisor, SWITCH);
     }
     Launch::switch(cluster)?.recorded()?.wait(Some(timeout))
 }
@@ -81,6 +81,10 @@ pub fn run(cluster: &Paths) -> Result<()> {
     lan::run(config, &|| Ok(state()?.topology), &|stage| match stage {
         Stage::Running => Ok(notify::ready()?),
         Stage::Retired => retired::record_current(&cluster.run, SWITCH),
-        Stage::Locked | Stage::Left => Ok(()),
+        Stage::Alone => {
+            retired::end_all(&cluster.run, SWITCH);
+            Ok(())
+        }
+        Stage::Locked => Ok(()),
     })
 }

@@ -91,15 +91,13 @@ pub fn run_for_switch(paths: &Paths) -> Result<()> {
     )
 }
 
-/// Ends a monitor of an earlier version, and makes its children with these roles give way to those of the next one.
-pub fn make_way(run: &Path, monitor: Process, roles: &[&str]) {
+/// Ends a monitor of an earlier version, and makes its child with this role give way to that of the next one.
+pub fn make_way(run: &Path, monitor: Process, role: &str) {
     // Asked to stop, it would end its children with their connections.
     monitor.signal(Signal::SIGKILL);
     monitor.wait(STOP_TIMEOUT);
-    for role in roles {
-        if let Some(child) = Process::load(&process::file(run, role)) {
-            retired::retire(run, role, child);
-        }
+    if let Some(child) = Process::load(&process::file(run, role)) {
+        retired::retire(run, role, child);
     }
 }
 
@@ -126,10 +124,20 @@ fn supervise(
     notify.set_nonblocking(true)?;
 
     let [mut agent, mut server] = adopt();
+    if let Some(server) = &mut server {
+        server.replace_if_outdated(paths);
+    }
+    // An earlier agent works on until the server serves, which may take long or fail.
+    let report_ready = |agent: Option<&mut Child>| {
+        if let Some(agent) = agent {
+            agent.replace_if_outdated(paths);
+        }
+        say(READY);
+    };
     let mut kept = FdStore::new();
     let mut is_serving = server.as_ref().is_none_or(|server| server.running.is_some());
     if is_serving {
-        say(READY);
+        report_ready(agent.as_mut());
     }
     loop {
         for role in server.iter().chain(&agent).map(|child| child.role).chain([role]) {
@@ -153,7 +161,7 @@ fn supervise(
             WakeReason::Terminate => break,
             WakeReason::Ready => {
                 is_serving = true;
-                say(READY);
+                report_ready(agent.as_mut());
             }
             WakeReason::Other => {}
         }
@@ -181,12 +189,9 @@ fn supervise(
 }
 
 impl Child {
-    /// Adopts the child that a previous monitor started, if it still runs. A child of an earlier version is replaced.
+    /// Adopts the child that a previous monitor started, if it still runs.
     fn adopt(paths: &Paths, role: &'static str, arguments: Vec<String>) -> Self {
-        let mut process = Process::load(&process::file(&paths.run, role));
-        if let Some(outdated) = process.take_if(|process| process.is_outdated()) {
-            retired::retire(&paths.run, role, outdated);
-        }
+        let process = Process::load(&process::file(&paths.run, role));
         let running = process.and_then(|p| Some((p, p.pidfd()?)));
         let start_at = running.is_none().then(Instant::now);
         Self {
@@ -196,6 +201,14 @@ impl Child {
             started: Instant::now(),
             start_at,
             backoff: Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY),
+        }
+    }
+
+    /// Makes a process of an earlier version give way, and schedules the next one.
+    fn replace_if_outdated(&mut self, paths: &Paths) {
+        if let Some((outdated, _)) = self.running.take_if(|(process, _)| process.is_outdated()) {
+            retired::retire(&paths.run, self.role, outdated);
+            self.start_at = Some(Instant::now());
         }
     }
 
@@ -598,9 +611,9 @@ mod tests {
         let left = Process::of(child.id() as i32).unwrap();
         left.save(&process::file(&paths.run, "agent")).unwrap();
         let adopted = || {
-            Child::adopt(&paths, "agent", Vec::new())
-                .running
-                .map(|(process, _)| process)
+            let mut child = Child::adopt(&paths, "agent", Vec::new());
+            child.replace_if_outdated(&paths);
+            child.running.map(|(process, _)| process)
         };
         assert_eq!(adopted(), Some(left));
         fs::remove_file(&program).unwrap();

@@ -283,12 +283,17 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     files.into_iter().filter_map(|file| Process::load(&file))
 }
 
-/// Returns the path of the calling process's record.
-pub fn own_file(run: &Path, role: &str) -> Option<PathBuf> {
-    let current = Process::current()?;
-    [file(run, role), foreground_file(run, role)]
-        .into_iter()
-        .find(|file| Process::load(file) == Some(current))
+/// Makes the record of a process name none. The file stays, so that a successor can be recorded on a full disk.
+pub fn unregister(run: &Path, role: &str, process: Process) -> Result<()> {
+    let none = Process {
+        start_time: 0,
+        ..process
+    };
+    let files = [file(run, role), foreground_file(run, role)];
+    files
+        .iter()
+        .filter(|file| Process::load(file) == Some(process))
+        .try_for_each(|file| none.save(file))
 }
 
 /// The roles of skiff's processes.

@@ -1,6 +1,4 @@
 //! Agents and switches that have retired, and drain their connections. See `docs/internals/restarts.md`.
-//!
-//! A process retires by renaming its record, so it is never both the holder of its role and retired.
 
 use std::{
     fs,
@@ -73,9 +71,9 @@ pub fn record_current(run: &Path, role: &str) -> Result<()> {
     for stale in records(run, role).filter(|record| Process::load(record).is_none()) {
         let _ = fs::remove_file(stale);
     }
-    let own = process::own_file(run, role).context("this process has no record")?;
-    let retired = dir(run, role).join(format!("{PREFIX}{}.json", std::process::id()));
-    fs::rename(&own, &retired).with_context(|| format!("rename {own:?} to {retired:?}"))?;
+    let current = Process::current().context("inspect this process")?;
+    current.save(&dir(run, role).join(format!("{PREFIX}{}.json", current.pid())))?;
+    process::unregister(run, role, current)?;
     // During an upgrade no monitor listens.
     let _ = notify::send("STOPPING=1");
     Ok(())
@@ -83,7 +81,8 @@ pub fn record_current(run: &Path, role: &str) -> Result<()> {
 
 /// Whether a process has exited or retired.
 pub fn has_left(run: &Path, role: &str, process: Process) -> bool {
-    !process.is_alive() || all(run, role).contains(&process)
+    let has_role = || process::running(run, role).any(|holder| holder == process);
+    !process.is_alive() || all(run, role).contains(&process) && !has_role()
 }
 
 /// Makes a process give up its role, and waits until it has. A server, or a process of 0.2.0, exits.

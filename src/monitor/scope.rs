@@ -77,6 +77,13 @@ pub fn enter() {
     }
 }
 
+/// Whether an agent does as well with its parent in this cgroup: it needs no cgroup of its own, or can get a scope.
+pub fn allows_parent() -> bool {
+    getuid().is_root()
+        || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+        || manager().is_some() && can_create_scope(&[])
+}
+
 /// Returns whether this process is alone in a cgroup that it may divide.
 fn has_usable_cgroup() -> bool {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();

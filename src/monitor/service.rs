@@ -31,7 +31,7 @@ use crate::{
 
 const ROLE: &str = "agent";
 
-/// Whether systemd has started this process for the agent's unit.
+/// Whether systemd has started this process for the agent's unit, and a child would not lose its pods' limits.
 pub fn is_main_process() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     std::env::var_os("NOTIFY_SOCKET").is_some()
@@ -39,6 +39,7 @@ pub fn is_main_process() -> bool {
         && cgroups
             .lines()
             .any(|line| Path::new(line).ends_with(units::AGENT))
+        && super::scope::allows_parent()
 }
 
 /// Runs the agent with this process's arguments until it exits or retires, and returns the exit code. Calls `started` when the
@@ -66,7 +67,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     started();
     let _ = skiff_sys::process::forget_unused_pages();
     while let Some(agent) = Process::of(child.id().cast_signed()) {
-        if retired::all(run, ROLE).contains(&agent) {
+        if retired::has_left(run, ROLE, agent) && agent.is_alive() {
             return Ok(0);
         }
         let mut events = [

@@ -55,6 +55,7 @@ use skiff_netns_proxy::{
     Dialer, Predialer, Protocol,
     exposition::Exposition,
     netns::{Namespace, SharedThread},
+    succession::{self, Phase},
 };
 use tokio::sync::watch;
 use tracing::warn;
@@ -334,6 +335,11 @@ impl PodNetwork {
     /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved then, for the next try or
     /// [`PodNetwork::detach`].
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
+        let is_new = self.addresses.lock().await.get(pod_uid).is_none();
+        if is_new {
+            // The previous agent's proxy would not know the pod's policies.
+            succession::reached(Phase::Serving).await;
+        }
         let address = {
             let mut addresses = self.addresses.lock().await;
             let known = addresses.get(pod_uid);

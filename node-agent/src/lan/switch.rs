@@ -94,7 +94,7 @@ pub fn run(
     fatal::exit_on_panic();
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut handover = Handover::default();
-    let predecessor = Predecessor::find(&config.dir, &mut handover);
+    let predecessor = Predecessor::find(&config.dir, &mut handover, reached)?;
     let runtimes = Runtimes::start(tokio::runtime::Builder::new_current_thread(), 1)
         .context("start the async runtime")?;
     let proxy = OnceLock::new();

@@ -31,6 +31,16 @@ const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// How long readiness and a further restart wait for the takeover. Less than a parent gives a process to retire.
+const LOADING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Waits a limited time until this process serves, and returns whether it does.
+pub(crate) async fn takeover() -> bool {
+    timeout(LOADING_TIMEOUT, succession::reached(Phase::Serving))
+        .await
+        .is_ok()
+}
+
 /// Settings of graceful restarts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestartConfig {
@@ -56,12 +66,16 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal, and returns whether to retire. A process whose predecessor still serves has nothing to hand over.
+    /// Waits for a signal, and returns whether to retire. A process that is still loading already carries egress, so it takes over first.
     pub async fn next(&mut self) -> bool {
+        let terminated = async {
+            self.terminate.recv().await;
+            self.may_retire && takeover().await
+        };
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => false,
-            _ = self.terminate.recv() => self.may_retire && succession::phase() == Phase::Serving,
+            retires = terminated => retires,
         }
     }
 }

@@ -10,6 +10,7 @@ use tokio::{net::UnixStream, time::timeout};
 use tracing::{info, warn};
 
 use super::channel;
+use crate::Stage;
 
 /// How long the other parts may take to load once the Services have, and so the API answers.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,17 +23,26 @@ pub(crate) struct Predecessor(net::UnixStream);
 
 impl Predecessor {
     /// Inherits the sockets of the process that waits in `dir`, if one does. Blocks.
-    pub fn find(dir: &Path, handover: &mut Handover) -> Option<Self> {
-        let connected = channel::connect(dir)
-            .inspect_err(|error| warn!(%error, "failed to get the sockets of the previous process"));
-        let (connection, passed) = connected.ok()??;
+    pub fn find(
+        dir: &Path,
+        handover: &mut Handover,
+        reached: &dyn Fn(Stage) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<Self>> {
+        let (connection, passed) = match channel::connect(dir) {
+            Ok(Some(connected)) => connected,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                warn!(%error, "failed to get the sockets of the previous process; ending it to free the ports");
+                return reached(Stage::Alone).map(|()| None);
+            }
+        };
         info!(
             sockets = passed.len(),
             "the previous process serves until this one has loaded"
         );
         handover.inherit(passed);
         succession::enter(Phase::Loading);
-        Some(Self(connection))
+        Ok(Some(Self(connection)))
     }
 
     /// Begins to serve when no part is [loading](succession::loading) any more, or the predecessor is gone.

@@ -349,10 +349,10 @@ pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()>
 fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
     UpArgs::of(options)
         .context("the running cluster has options that this version does not support; it was left running")?;
-    monitor::make_way(&paths.run, monitor, &["agent", "server"]);
+    monitor::make_way(&paths.run, monitor, "server");
     start_monitor(paths, options).with_context(|| {
         format!(
-            "the previous version has stopped and this version failed to start; the previous command was `{} up {}`",
+            "the previous server has stopped and this version failed to start; the previous command was `{} up {}`",
             paths.command(),
             options.join(" ")
         )

@@ -288,7 +288,9 @@ impl Controller {
             let deadline = *self
                 .warm_up_deadline
                 .get_or_insert_with(|| Instant::now() + WARM_UP_TIMEOUT);
-            if self.has_secrets || deadline <= Instant::now() {
+            // The previous agent has the Secrets, and serves meanwhile.
+            let is_late = deadline <= Instant::now() && succession::phase() != succession::Phase::Loading;
+            if self.has_secrets || is_late {
                 self.warm_up_deadline = Some(deadline.min(Instant::now()));
                 self.listeners.open(&self.context, &self.proxy).await;
             }
