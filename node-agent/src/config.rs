@@ -118,6 +118,11 @@ impl Config {
             egress: self.egress,
             userspace_proxy: self.userspace_proxy,
             ingress: self.ingress.clone(),
+            router: self
+                .lan
+                .as_ref()
+                .and(self.node_ip)
+                .and_then(crate::lan::router_of),
             own_ports: OwnPorts {
                 servers: self.server_ports.clone(),
                 forwarder: self.forwarder_port,

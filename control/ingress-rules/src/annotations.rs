@@ -179,6 +179,8 @@ fn effect(name: &str, value: &str) -> Effect {
         "false" | "False" => {
             name.contains("enable") || name.starts_with("use-") || name.starts_with("allow-any-")
         }
+        // From the guide of authentik. The nodes always send this header.
+        "proxy_set_header X-Forwarded-Host $http_host;" => name == "auth-snippet",
         "none" => name == "auth-type",
         _ => false,
     };

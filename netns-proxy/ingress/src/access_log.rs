@@ -41,13 +41,18 @@ impl AccessLog {
         std::thread::Builder::new()
             .name("access-log".to_owned())
             .spawn(move || {
-                let mut is_failing = false;
+                let (mut file, mut is_failing) = (open(&path), false);
                 for first in &queue {
                     let batch: Vec<_> = [first]
                         .into_iter()
                         .chain(queue.try_iter().take(MAX_QUEUED))
                         .collect();
-                    let outcome = append(&path, &batch.concat());
+                    // Another agent or logrotate may have renamed it. A draining agent can open no file, and keeps the one it has.
+                    file = open(&path).or_else(|error| file.ok().filter(has_room).ok_or(error));
+                    let outcome = file
+                        .as_mut()
+                        .map_err(|error| error.kind().into())
+                        .and_then(|file| file.write_all(&batch.concat()));
                     if let Err(error) = &outcome {
                         lost.fetch_add(batch.len() as u64, Relaxed);
                         if !is_failing {
@@ -61,8 +66,12 @@ impl AccessLog {
     }
 }
 
-/// Opens the file each time, because a draining agent or logrotate may have renamed it.
-fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
+fn has_room(file: &fs::File) -> bool {
+    file.metadata().is_ok_and(|file| file.len() < MAX_FILE_BYTES)
+}
+
+/// Opens the log, after setting a full one aside.
+fn open(path: &Path) -> io::Result<fs::File> {
     if fs::metadata(path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
         fs::rename(path, path.with_added_extension("1"))?;
     }
@@ -70,8 +79,7 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
         .create(true)
         .append(true)
         .mode(0o600)
-        .open(path)?
-        .write_all(lines)
+        .open(path)
 }
 
 /// A line, which is written when this is dropped. It has no query, because those carry tokens.
@@ -161,7 +169,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("access.log");
         fs::File::create(&path).unwrap().set_len(MAX_FILE_BYTES).unwrap();
-        append(&path, b"line\n").unwrap();
+        open(&path).unwrap().write_all(b"line\n").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"line\n");
         assert_eq!(
             fs::metadata(folder.path().join("access.log.1")).unwrap().len(),

@@ -1,6 +1,11 @@
 //! Settings that are fixed for the life of a proxy.
 
-use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
 
 use ipnet::IpNet;
 use skiff_netns_proxy::{
@@ -22,13 +27,19 @@ pub trait Connector: Send + Sync + 'static {
     ///
     /// # Errors
     /// The request goes to another backend. This one is ejected for a while, unless the error is a shortage on a node.
-    async fn connect(&self, backend: SocketAddr) -> io::Result<Connection>;
+    async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
+}
 
-    /// Connects to an authentication server outside the cluster, whose address a tenant chose.
-    ///
-    /// # Errors
-    /// Also if the address is inside the cluster, where a network policy may protect it.
-    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection>;
+/// By what right a route uses a backend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    /// The backend's owner has opened it to the proxy.
+    #[default]
+    Own,
+    /// Someone else has named it, so its network policies apply.
+    Foreign,
+    /// Its address comes from a tenant's URL, and must not be inside the cluster.
+    Outside,
 }
 
 /// Knows the pending ACME HTTP-01 challenges.
@@ -43,6 +54,8 @@ pub trait Challenges: Send + Sync + 'static {
 pub struct Config {
     /// Peers whose `Forwarded` and `X-Forwarded-*` headers are kept. Default: none.
     pub trusted_proxies: Vec<IpNet>,
+    /// An address that hides those of many clients. It passes address rules only if they allow exactly it, or all. Default: none.
+    pub shared_address: Option<IpAddr>,
     /// Worker threads. Default: one per core, up to eight.
     pub threads: usize,
     /// Timeouts.
@@ -58,6 +71,7 @@ impl Default for Config {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             trusted_proxies: Vec::new(),
+            shared_address: None,
             threads: cores.min(MAX_DEFAULT_THREADS),
             timeouts: Timeouts::default(),
             budget: &DESCRIPTORS,

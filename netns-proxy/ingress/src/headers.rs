@@ -46,11 +46,13 @@ pub(crate) fn split_authority(authority: &HeaderValue) -> Option<(&str, Option<u
     (is_valid && port.bytes().all(|byte| byte.is_ascii_digit())).then(|| (host, port.parse().ok()))
 }
 
-/// Whether backends take this header for a proxy's statement. CGI and WSGI treat `_` as `-`.
+/// Whether backends take this header for a proxy's statement. CGI and WSGI treat `_` as `-`, and PHP also `.`.
 pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
     let name = name.as_str();
     let starts_with = |prefix: &str| {
-        let dashed = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        let dashed = name
+            .bytes()
+            .map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' });
         dashed.take(prefix.len()).eq(prefix.bytes())
     };
     name == "forwarded" || starts_with("x-forwarded-") || name.len() == 9 && starts_with("x-real-ip")

@@ -1,6 +1,10 @@
 //! Password files, and the check of a password.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher as _, RandomState},
+    sync::{Arc, LazyLock},
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::Md5;
@@ -21,6 +25,10 @@ const MAX_USERS: usize = 10_000;
 /// One hash is computed at a time, so that guessing takes one core at most.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
+/// Gives each namespace one place in the queue for [`HASHING`], by a keyed hash.
+static NAMESPACE_TURNS: [Semaphore; 64] = [const { Semaphore::const_new(1) }; _];
+static NAMESPACE_KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
 /// The users of an htpasswd file. Clones share them. The default has none.
 #[derive(Clone, Default)]
 pub struct Passwords(Arc<File>);
@@ -31,7 +39,7 @@ struct File {
     unusable: usize,
     /// A digest of each user's last right password, so that only the first request pays for the hash.
     verified: Mutex<HashMap<Vec<u8>, [u8; 32]>>,
-    /// Gives the file one place in the queue for [`HASHING`], so that guessing at one site does not lock out the others.
+    /// Gives the file one place in its namespace's queue, so that guessing at one site does not lock out the others.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -71,7 +79,7 @@ impl Passwords {
         self.0.unusable
     }
 
-    pub(crate) async fn verify(&self, user: &[u8], password: Vec<u8>) -> bool {
+    pub(crate) async fn verify(&self, user: &[u8], password: Vec<u8>, namespace: &str) -> bool {
         let file = &*self.0;
         let Some(hash) = file
             .hashes
@@ -94,6 +102,10 @@ impl Passwords {
         if is_known() {
             return true;
         }
+        let _namespace_turn = NAMESPACE_TURNS
+            [NAMESPACE_KEYS.hash_one(namespace) as usize % NAMESPACE_TURNS.len()]
+        .acquire()
+        .await;
         let (hash, permit) = (hash.clone(), HASHING.acquire().await);
         // The permit moves along, because a client that hangs up does not stop the thread.
         let checking = tokio::task::spawn_blocking(move || permit.is_ok_and(|_held| hash.matches(&password)));
@@ -214,7 +226,7 @@ mod tests {
             for password in ["wrong", "a rather long: secret", "", "a rather long: secret"] {
                 let expected = is_usable && password.ends_with("secret");
                 assert_eq!(
-                    passwords.verify(user.as_bytes(), password.into()).await,
+                    passwords.verify(user.as_bytes(), password.into(), "").await,
                     expected,
                     "{user} {password}"
                 );

@@ -50,7 +50,7 @@ use self::{
 };
 pub use self::{
     backend::is_permitted_outside,
-    config::{Challenges, Config, Connector, Timeouts},
+    config::{Challenges, Config, Connector, Reach, Timeouts},
     front::Server,
     htpasswd::Passwords,
     model::*,
@@ -132,7 +132,15 @@ impl Proxy {
 
     /// Adds or replaces a backend group, and touches no table. Backends that stay keep their pooled connections.
     pub fn set_backends(&self, name: &str, backends: BackendGroup) {
-        self.0.registry.lock().set_backends(name, &backends);
+        self.0.registry.lock().set_backends(name, &backends, Reach::Own);
+    }
+
+    /// Does the same for backends with [`Reach::Foreign`].
+    pub fn set_foreign_backends(&self, name: &str, backends: BackendGroup) {
+        self.0
+            .registry
+            .lock()
+            .set_backends(name, &backends, Reach::Foreign);
     }
 
     /// Removes a backend group. Its routes answer 503.

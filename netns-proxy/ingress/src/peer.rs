@@ -94,7 +94,11 @@ impl Peer {
             // hyper answers `Expect` itself. CGI would turn `Proxy` into the variable `HTTP_PROXY`.
             name == EXPECT
                 || name.as_str() == "proxy"
-                || is_forwarding(name) && (!self.is_trusted || name.as_str().contains('_'))
+                || is_forwarding(name)
+                    && (!self.is_trusted
+                        || name
+                            .as_str()
+                            .contains(|one: char| one != '-' && !one.is_ascii_alphanumeric()))
         });
         if accepts_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));

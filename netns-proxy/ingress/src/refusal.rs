@@ -35,6 +35,8 @@ pub(crate) enum Refusal {
     ResponseTimeout,
     #[error("the request has passed through too many Ingresses")]
     Loop,
+    #[error("the path is too long")]
+    PathTooLong,
     #[error("this host needs a connection of its own")]
     Misdirected,
     #[error("access denied")]
@@ -67,6 +69,7 @@ impl Refusal {
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::Connect | Self::TransferCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Unreachable | Self::InvalidResponse => StatusCode::BAD_GATEWAY,
+            Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::Loop => StatusCode::LOOP_DETECTED,
             // ingress-nginx does not use 429 either.
             Self::NoBackends | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,

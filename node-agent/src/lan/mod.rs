@@ -35,3 +35,8 @@ pub struct Report {
     /// Ports and features that are unavailable, as texts for the user.
     pub warnings: Vec<String>,
 }
+
+/// Returns the address of a local node's router: the first of its /24.
+pub(crate) fn router_of(node: std::net::IpAddr) -> Option<std::net::IpAddr> {
+    ipnet::IpNet::new(node, 24).ok()?.hosts().next()
+}

@@ -34,6 +34,8 @@ pub struct Config {
     pub userspace_proxy: bool,
     /// Where the built-in Ingress listens.
     pub ingress: IngressConfig,
+    /// On a node of `skiff up --nodes`, the address that all clients from outside appear with.
+    pub router: Option<IpAddr>,
     /// The ports of skiff's other listeners.
     pub own_ports: OwnPorts,
 }

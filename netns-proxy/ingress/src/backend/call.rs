@@ -232,10 +232,7 @@ impl Call<'_> {
         let backend = lease.address();
         let mut has_accepted = false;
         let connecting = async {
-            let connection = match self.group.is_outside {
-                true => self.connector.connect_outside(backend).await?,
-                false => self.connector.connect(backend).await?,
-            };
+            let connection = self.connector.connect(backend, self.group.reach()).await?;
             has_accepted = true;
             let plain = match connection {
                 Connection::Socket(socket) => keepalive::configure(&socket).map(|()| Either::Left(socket))?,

@@ -11,13 +11,12 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skiff_netns_proxy::SharedBalancer;
 
-use crate::{BackendGroup, BackendProtocol};
+use crate::{BackendGroup, BackendProtocol, Reach};
 
 #[derive(Default)]
 pub(crate) struct Group {
     pub balancer: SharedBalancer,
-    /// Whether its addresses come from a tenant's URL.
-    pub is_outside: bool,
+    reach: Mutex<Reach>,
     is_h2c: AtomicBool,
     ready: Mutex<Ready>,
 }
@@ -30,14 +29,12 @@ struct Ready {
 }
 
 impl Group {
-    pub fn outside() -> Self {
-        Self {
-            is_outside: true,
-            ..Self::default()
-        }
+    pub fn reach(&self) -> Reach {
+        *self.reach.lock()
     }
 
-    pub fn set(&self, group: &BackendGroup) {
+    pub fn set(&self, group: &BackendGroup, reach: Reach) {
+        *self.reach.lock() = reach;
         let ready = group.backends.iter().filter(|backend| !backend.terminating);
         *self.ready.lock() = Ready {
             addresses: ready.map(|backend| backend.address).collect(),

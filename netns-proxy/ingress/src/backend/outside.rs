@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tracing::debug;
 
 use super::Group;
-use crate::BackendGroup;
+use crate::{BackendGroup, Reach};
 
 const MAX_NAMES: usize = 1024;
 /// Each lookup blocks a thread.
@@ -61,7 +61,7 @@ impl Outside {
             }
             names
                 .get_or_insert_ref(&key, || Name {
-                    group: Arc::new(Group::outside()),
+                    group: Arc::default(),
                     expires: Arc::new(Instant::now().into()),
                 })
                 .clone()
@@ -81,10 +81,13 @@ impl Outside {
                                 terminating: false,
                             })
                             .collect();
-                        group.set(&BackendGroup {
-                            backends,
-                            ..BackendGroup::default()
-                        });
+                        group.set(
+                            &BackendGroup {
+                                backends,
+                                ..BackendGroup::default()
+                            },
+                            Reach::Outside,
+                        );
                     }
                     failure => debug!(?failure, "cannot resolve an authentication server"),
                 }

@@ -80,7 +80,7 @@ impl ValueMatch {
 /// most headers, the most query parameters, and the earlier route.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Conditions {
-    /// A second condition on the path of a [`PathMatch::Prefix`], which confines it.
+    /// A second condition on the path of a [`PathMatch::Prefix`]. Outside of that, it competes only with routes of its own namespace.
     pub pattern: Option<Pattern>,
     /// The method.
     pub method: Option<Method>,
@@ -116,8 +116,8 @@ impl Route {
         }
     }
 
-    pub(crate) fn namespace(&self) -> Option<&str> {
-        self.owner.split('/').next()
+    pub(crate) fn namespace(&self) -> &str {
+        self.owner.split('/').next().unwrap_or_default()
     }
 
     /// Whether it is a default backend, or its prefix or pattern matches `/`.

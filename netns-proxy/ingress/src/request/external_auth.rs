@@ -133,10 +133,9 @@ async fn send(
             // If the server's route is missing, an application that answers every path must not consent in its place.
             let is_catch_all = target.route.is_catch_all();
             if is_catch_all
-                || rule
-                    .guards
-                    .as_ref()
-                    .is_some_and(|guards| guards::check_address(guards, facts.origin.ip) != Ok(false))
+                || rule.guards.as_ref().is_some_and(|guards| {
+                    guards::check_address(guards, facts.origin.ip, &worker.proxy.config) != Ok(false)
+                })
             {
                 return Err(Refusal::NoRoute);
             }

@@ -8,18 +8,24 @@ use http::{
     header::{AUTHORIZATION, WWW_AUTHENTICATE},
     request::Parts,
 };
+use ipnet::IpNet;
 
 use super::{Answer, Exchange, Facts, external_auth};
-use crate::{BasicAuth, Guards, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
+use crate::{BasicAuth, Config, Guards, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
 
 /// Applies the address rules, and returns whether the client has still to authenticate.
-pub(super) fn check_address(guards: &Guards, client: IpAddr) -> Result<bool, Refusal> {
+pub(super) fn check_address(guards: &Guards, client: IpAddr, config: &Config) -> Result<bool, Refusal> {
     if guards.is_closed {
         return Err(Refusal::Forbidden);
     }
     let has_login = guards.basic.is_some() || guards.external.is_some();
-    match guards.allow.as_ref().map(|ranges| is_in(ranges, client)) {
+    let is_shared = config.shared_address == Some(client);
+    let allows = |range: &IpNet| {
+        range.contains(&client) && (!is_shared || [0, range.max_prefix_len()].contains(&range.prefix_len()))
+    };
+    match guards.allow.as_ref().map(|ranges| ranges.iter().any(allows)) {
         _ if is_in(&guards.deny, client) => Err(Refusal::Denied),
+        None | Some(false) if is_shared && !guards.deny.is_empty() => Err(Refusal::Denied),
         Some(false) if !(guards.satisfy_any && has_login) => Err(Refusal::Denied),
         Some(true) if guards.satisfy_any => Ok(false),
         _ => Ok(has_login),
@@ -32,7 +38,7 @@ pub(super) fn admit(exchange: &mut Exchange, client: IpAddr) -> Result<bool, Ref
     let Some(guards) = &route.rule.guards else {
         return Ok(false);
     };
-    let must_authenticate = check_address(guards, client)?;
+    let must_authenticate = check_address(guards, client, &exchange.worker().proxy.config)?;
     exchange.slot = exchange.worker().proxy.rate_limiter.admit(
         &route.owner,
         &guards.rate_limits,
@@ -55,7 +61,7 @@ pub(super) async fn authenticate(
     };
     let mut challenge = None;
     if let Some(basic) = guards.basic.as_ref().filter(|_| is_due) {
-        if has_password(basic, &head.headers).await {
+        if has_password(basic, &head.headers, exchange.target.route.namespace()).await {
             is_due = !guards.satisfy_any;
         } else if guards.satisfy_any && guards.external.is_some() {
             challenge = Some((WWW_AUTHENTICATE, basic.challenge.clone()));
@@ -91,7 +97,7 @@ pub(super) async fn authenticate(
     Ok(())
 }
 
-async fn has_password(basic: &BasicAuth, headers: &HeaderMap) -> bool {
+async fn has_password(basic: &BasicAuth, headers: &HeaderMap, namespace: &str) -> bool {
     let credentials = || {
         let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         let mut user = BASE64_STANDARD
@@ -103,7 +109,7 @@ async fn has_password(basic: &BasicAuth, headers: &HeaderMap) -> bool {
         Some((user, password))
     };
     match credentials() {
-        Some((user, password)) => basic.passwords.verify(&user, password).await,
+        Some((user, password)) => basic.passwords.verify(&user, password, namespace).await,
         None => false,
     }
 }

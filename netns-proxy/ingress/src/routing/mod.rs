@@ -28,6 +28,9 @@ use crate::{
     refusal::Refusal,
 };
 
+/// Bounds the time of a regular expression. nginx has the same limit for a request line.
+const MAX_PATTERN_INPUT: usize = 8 * 1024;
+
 /// The routes of a listener. Clones share them.
 #[derive(Clone)]
 pub struct Table {
@@ -126,42 +129,47 @@ impl Router {
             .map(|position| &*self.ordered[*position])
     }
 
+    fn select(&self, name: &str, head: &Parts, path: &[u8], reading: Reading) -> Option<&Arc<Target>> {
+        let found = self
+            .candidates(name)
+            .find_map(|paths| paths.select(head, path, reading, None));
+        found.or_else(|| {
+            self.paths(&Host::Any)
+                .filter(|_| self.is_ingress)?
+                .default_route()
+        })
+    }
+
+    /// Whether the backend of `target` could read `path` as one that has other access rules.
+    fn evades_guards(&self, name: &str, head: &Parts, path: &str, target: &Target) -> bool {
+        self.candidates(name)
+            .filter(|paths| paths.has_guards())
+            .any(|paths| {
+                // Other namespaces have other backends, and must not be able to have these requests refused.
+                let folded = paths.select(
+                    head,
+                    &path::read(path, Reading::Folded),
+                    Reading::Folded,
+                    Some(target.route.namespace()),
+                );
+                let other = folded
+                    .filter(|other| !Arc::ptr_eq(&other.route, &target.route))
+                    .map(|other| &other.route.rule.guards);
+                path::looks_like_authority(path)
+                    || other.is_some_and(|guards| guards.is_some() && *guards != target.route.rule.guards)
+            })
+    }
+
     /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a path of another route.
     fn route(&self, name: &str, head: &Parts) -> Result<Routed, Refusal> {
-        let select = |path: &[u8], reading| {
-            let found = self
-                .candidates(name)
-                .find_map(|paths| paths.select(head, path, reading));
-            found.or_else(|| {
-                self.paths(&Host::Any)
-                    .filter(|_| self.is_ingress)?
-                    .default_route()
-            })
-        };
-        let has_guards = || self.candidates(name).any(Paths::has_guards);
-        let evades_guards = |path: &str, target: &Target| {
-            let folded = || {
-                select(&path::read(path, Reading::Folded), Reading::Folded)?
-                    .route
-                    .rule
-                    .guards
-                    .as_ref()
-            };
-            has_guards()
-                && (path::looks_like_authority(path)
-                    || folded().is_some_and(|guards| {
-                        target
-                            .route
-                            .rule
-                            .guards
-                            .as_ref()
-                            .is_none_or(|own| !Arc::ptr_eq(own, guards) && own != guards)
-                    }))
-        };
+        let select = |path: &[u8], reading| self.select(name, head, path, reading);
         let original = head.uri.path();
+        if original.len() > MAX_PATTERN_INPUT && self.candidates(name).any(Paths::has_patterns) {
+            return Err(Refusal::PathTooLong);
+        }
         let literal = select(original.as_bytes(), Reading::Strict);
         let is_plain = path::is_plain(original);
-        if is_plain && !has_guards()
+        if is_plain && !self.candidates(name).any(Paths::has_guards)
             || self.candidates(name).all(|paths| paths.ignores_paths)
                 && (is_plain || path::is_valid(original))
         {
@@ -172,7 +180,8 @@ impl Router {
             select(&path::read(&normalized, Reading::Strict), Reading::Strict).ok_or(Refusal::NoRoute)?;
         let is_target = |other: Option<&Arc<Target>>| other.is_some_and(|other| Arc::ptr_eq(target, other));
         let agrees = |path: &str, reading| is_plain || is_target(select(&path::read(path, reading), reading));
-        let is_clear = |path: &str| agrees(path, Reading::Lenient) && !evades_guards(path, target);
+        let is_clear =
+            |path: &str| agrees(path, Reading::Lenient) && !self.evades_guards(name, head, path, target);
         let is_clear_to_servlets =
             || path::normalize(&path::without_parameters(&normalized)).is_some_and(|path| is_clear(&path));
         if !is_clear(&normalized) || normalized.contains(';') && !is_clear_to_servlets() {
@@ -182,7 +191,7 @@ impl Router {
             || is_target(literal)
                 && agrees(original, Reading::Strict)
                 && !path::has_parent(original)
-                && !evades_guards(original, target);
+                && !self.evades_guards(name, head, original, target);
         Ok((Arc::clone(target), (!is_kept).then_some(normalized)))
     }
 }

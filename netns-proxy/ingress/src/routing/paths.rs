@@ -67,7 +67,7 @@ impl Index {
                 PathMatch::Exact(_) => &mut index.exact,
                 _ => &mut index.prefixes,
             };
-            add(map.entry(reading(key)).or_default(), target);
+            map.entry(reading(key)).or_default().push(Arc::clone(target));
         }
         index.lengths = index.prefixes.keys().map(|prefix| prefix.len()).collect();
         index.lengths.sort_unstable_by_key(|length| Reverse(*length));
@@ -76,14 +76,12 @@ impl Index {
     }
 }
 
-/// Adds a route, unless an earlier one takes all its requests.
-fn add(candidates: &mut Candidates, target: &Arc<Target>) {
-    if candidates
-        .last()
-        .is_none_or(|last| last.route.conditions != Conditions::default())
-    {
-        candidates.push(Arc::clone(target));
-    }
+/// Returns the routes up to the first that takes all requests.
+fn unshadowed(candidates: &Candidates) -> &[Arc<Target>] {
+    candidates
+        .split_inclusive(|target| target.route.conditions == Conditions::default())
+        .next()
+        .unwrap_or_default()
 }
 
 #[derive(Default)]
@@ -96,6 +94,8 @@ pub(super) struct Paths {
     /// Set only if a route has access rules.
     folded: Option<Box<Index>>,
     patterns: Candidates,
+    /// The prefixes that have a pattern.
+    confined: Candidates,
     defaults: Candidates,
     pub passthrough: Option<Arc<Target>>,
     /// Whether no spelling of a path can change what happens to a request.
@@ -105,7 +105,7 @@ pub(super) struct Paths {
 impl Paths {
     pub fn new(targets: Vec<Arc<Target>>) -> Self {
         let mut ranked: Vec<_> = targets.iter().collect();
-        ranked.sort_by_key(|target| Reverse(rank(&target.route)));
+        ranked.sort_by_key(|&target| Reverse(rank(&target.route)));
         let is_ambiguous = targets
             .iter()
             .any(|target| target.key.as_ref().is_some_and(PathKey::is_ambiguous));
@@ -121,8 +121,11 @@ impl Paths {
         for target in ranked {
             match target.route.path {
                 PathMatch::Pattern(_) => paths.patterns.push(Arc::clone(target)),
-                PathMatch::Default => add(&mut paths.defaults, target),
+                PathMatch::Default => paths.defaults.push(Arc::clone(target)),
                 PathMatch::Passthrough => _ = paths.passthrough.get_or_insert_with(|| Arc::clone(target)),
+                PathMatch::Prefix(_) if target.route.pattern().is_some() => {
+                    paths.confined.push(Arc::clone(target))
+                }
                 PathMatch::Exact(_) | PathMatch::Prefix(_) => {}
             }
         }
@@ -133,20 +136,32 @@ impl Paths {
     pub fn reachable(&self) -> impl Iterator<Item = &Arc<Target>> {
         let lists = self.strict.exact.values().chain(self.strict.prefixes.values());
         lists
-            .chain([&self.patterns, &self.defaults])
-            .flatten()
+            .chain([&self.defaults])
+            .flat_map(unshadowed)
+            .chain(&self.patterns)
             .chain(&self.passthrough)
     }
 
     pub fn default_route(&self) -> Option<&Arc<Target>> {
-        self.defaults.last()
+        self.defaults.first()
     }
 
     pub fn has_guards(&self) -> bool {
         self.folded.is_some()
     }
 
-    pub fn select(&self, head: &Parts, path: &[u8], reading: Reading) -> Option<&Arc<Target>> {
+    pub fn has_patterns(&self) -> bool {
+        !self.patterns.is_empty() || !self.confined.is_empty()
+    }
+
+    /// Selects among all routes, or among those of one namespace.
+    pub fn select(
+        &self,
+        head: &Parts,
+        path: &[u8],
+        reading: Reading,
+        namespace: Option<&str>,
+    ) -> Option<&Arc<Target>> {
         let index = match reading {
             Reading::Strict => None,
             Reading::Lenient => self.lenient.as_deref(),
@@ -162,7 +177,9 @@ impl Paths {
             pattern.regex().is_match(path) || matches!(reading, Reading::Folded) && is_folded_prefix()
         };
         let holds = |target: &&Arc<Target>| {
-            target.route.conditions.hold(head) && target.route.pattern().is_none_or(matches)
+            namespace.is_none_or(|namespace| namespace == target.route.namespace())
+                && target.route.conditions.hold(head)
+                && target.route.pattern().is_none_or(matches)
         };
         if let Some(exact) = index
             .exact
@@ -171,46 +188,48 @@ impl Paths {
         {
             return Some(exact);
         }
-        let mut prefixes =
-            index
-                .lengths
-                .iter()
-                .filter_map(|&length| match path.split_at_checked(length)? {
-                    (prefix, [] | [b'/', ..]) => {
-                        Some((length, index.prefixes.get(prefix)?.iter().find(holds)?))
-                    }
-                    _ => None,
-                });
-        let (length, mut best) = prefixes.next().unzip();
-        // Among the patterns of one namespace the longest wins, whichever prefixes confine them.
-        if let Some(best) = best.as_mut().filter(|best| best.route.pattern().is_some()) {
-            for (_, other) in prefixes {
-                if other.route.namespace() == best.route.namespace() && rank(&other.route) > rank(&best.route)
-                {
-                    *best = other;
-                }
-            }
-        }
-        let mut longer = self
-            .patterns
+        let prefix = index
+            .lengths
             .iter()
-            .take_while(|target| Some(rank(&target.route).0) >= length);
-        longer
+            .find_map(|&length| match path.split_at_checked(length)? {
+                (prefix, [] | [b'/', ..]) => Some((length, index.prefixes.get(prefix)?.iter().find(holds)?)),
+                _ => None,
+            });
+        let is_longer =
+            |target: &&Arc<Target>| prefix.is_none_or(|(length, _)| rank(&target.route).0 >= length);
+        if let Some(pattern) = self.patterns.iter().take_while(is_longer).find(holds) {
+            return Some(pattern);
+        }
+        let best = prefix
+            .map(|(_, target)| target)
+            .or_else(|| self.defaults.iter().find(holds));
+        // A prefix confines a pattern only towards other namespaces.
+        let beats = |other: &&Arc<Target>| {
+            best.is_some_and(|best| {
+                other.route.namespace() == best.route.namespace() && rank(&other.route) > rank(&best.route)
+            })
+        };
+        self.confined
+            .iter()
+            .take_while(is_longer)
+            .filter(beats)
             .find(holds)
             .or(best)
-            .or_else(|| self.defaults.iter().find(holds))
     }
 }
 
-fn rank(route: &Route) -> (usize, bool, usize, usize) {
+/// ingress-nginx breaks a tie between patterns by their text, which puts `/docs` before `/(.*)`.
+fn rank(route: &Route) -> (usize, Option<&str>, bool, usize, usize) {
     let Conditions {
         method,
         headers,
         query,
         ..
     } = &route.conditions;
+    let text = route.pattern().map(Pattern::as_str);
     (
-        route.pattern().map_or(0, |pattern| pattern.as_str().len()),
+        text.map_or(0, str::len),
+        text.filter(|_| route.kind.is_none()),
         method.is_some(),
         headers.len(),
         query.len(),

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use crate::{BackendGroup, backend::Group, report::RouteLabels, stats::RouteStats};
+use crate::{BackendGroup, Reach, backend::Group, report::RouteLabels, stats::RouteStats};
 
 /// Requests never use this.
 #[derive(Default)]
@@ -26,15 +26,15 @@ impl Registry {
         self.stats.get_or_default(labels)
     }
 
-    pub fn set_backends(&mut self, name: &str, backends: &BackendGroup) {
+    pub fn set_backends(&mut self, name: &str, backends: &BackendGroup, reach: Reach) {
         let group = self.group(name);
-        group.set(backends);
+        group.set(backends, reach);
         self.configured.insert(name.to_owned(), group);
     }
 
     pub fn remove_backends(&mut self, name: &str) {
         if let Some(group) = self.configured.remove(name) {
-            group.set(&BackendGroup::default());
+            group.set(&BackendGroup::default(), group.reach());
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use skiff_ingress::{Config, Connector, IngressPorts, Proxy};
+use skiff_ingress::{Config, Connector, IngressPorts, Proxy, Reach};
 use skiff_netns_proxy::{
     budget::{Budget, Holder, Pool},
     remote::Connection,
@@ -24,7 +24,7 @@ const SIZE: usize = 160;
 /// The descriptors of a lone client.
 const SHARE: usize = SIZE * 5 / 8;
 
-fn limited(backend: SocketAddr) -> (Fixture, &'static Budget) {
+fn limited(backend: SocketAddr, _: Reach) -> (Fixture, &'static Budget) {
     let budget: &'static Budget = Box::leak(Box::new(Budget::new(SIZE)));
     (Fixture::with(&[backend], |config| config.budget = budget), budget)
 }
@@ -127,10 +127,6 @@ struct Exhausted(parking_lot::Mutex<Vec<SocketAddr>>);
 
 #[async_trait::async_trait]
 impl Connector for Exhausted {
-    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection> {
-        self.connect(server).await
-    }
-
     async fn connect(&self, backend: SocketAddr) -> io::Result<Connection> {
         const EMFILE: i32 = 24;
         let is_short = {

@@ -19,7 +19,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use skiff_ingress::{
     BackendGroup, BackendProtocol, BackendRef, Config, Connector, Host, IngressPorts, PathMatch, Proxy,
-    Route, RouteReport, RouteTable, Rule, Server, Upstream,
+    Reach, Route, RouteReport, RouteTable, Rule, Server, Upstream,
 };
 use skiff_netns_proxy::{Backend, remote::Connection};
 use tokio::{
@@ -46,7 +46,11 @@ struct Loopback {
 
 #[async_trait::async_trait]
 impl Connector for Loopback {
-    async fn connect(&self, backend: SocketAddr) -> io::Result<Connection> {
+    async fn connect(&self, mut backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
+        // Every outside address stands for loopback.
+        if reach == Reach::Outside {
+            backend.set_ip(LOOPBACK.ip());
+        }
         if backend == UNRESPONSIVE {
             return std::future::pending().await;
         }
@@ -55,11 +59,6 @@ impl Connector for Loopback {
             true => Connection::Stream(Box::new(stream)),
             false => Connection::Socket(stream),
         })
-    }
-
-    /// Every outside address stands for loopback.
-    async fn connect_outside(&self, server: SocketAddr) -> io::Result<Connection> {
-        self.connect((Ipv4Addr::LOCALHOST, server.port()).into()).await
     }
 }
 

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Method, Response};
-use skiff_ingress::{AuthServer, BasicAuth, ExternalAuth, Guards, Passwords, Pattern, Rate, Route, Upstream};
+use skiff_ingress::{
+    AuthServer, BasicAuth, ExternalAuth, Guards, Passwords, PathMatch, Pattern, Rate, Route, Upstream,
+};
 
 use crate::{backends::Backend, fixture::*};
 
@@ -206,4 +208,48 @@ async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
             "!token",
         ],
     );
+}
+
+#[tokio::test]
+async fn a_pattern_protects_all_it_matches_and_a_guest_blocks_nothing() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let (mut confined, mut guest) = (guarded("/admin", office), guarded("/CART", office));
+    confined.conditions.pattern = Pattern::prefix("/admin").ok();
+    (guest.owner, guest.conditions.pattern) = ("guest/site".into(), Pattern::prefix("/CART").ok());
+    fixture
+        .proxy
+        .set_table(table([route("", prefix("/"), "web"), confined, guest]));
+    for (path, status) in [("/admin.php", 403), ("/cart", 200), (&"/a".repeat(5000), 414)] {
+        assert_eq!(fixture.get("a", path).await.0, status);
+    }
+    let pattern = |text| PathMatch::Pattern(Pattern::prefix(text).unwrap());
+    fixture.proxy.set_table(table([
+        route("", pattern("/(.*)"), "web"),
+        Route {
+            path: pattern("/docs"),
+            ..guarded("/", office)
+        },
+    ]));
+    assert_eq!(fixture.get("a", "/docs").await.0, 403);
+}
+
+#[tokio::test]
+async fn an_address_that_hides_its_clients_passes_only_a_rule_that_names_it() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.shared_address = Some(LOOPBACK.ip())
+    });
+    for (allow, deny, status) in [
+        ("127.0.0.0/8", "", 403),
+        ("", "192.0.2.0/24", 403),
+        ("127.0.0.1/32", "", 200),
+        ("", "", 200),
+    ] {
+        fixture.proxy.set_table(table([guarded("/", |guards| {
+            guards.allow = allow.parse().ok().map(|range| vec![range]);
+            guards.deny = deny.parse().into_iter().collect();
+        })]));
+        assert_eq!(fixture.get("a", "/").await.0, status, "{allow} {deny}");
+    }
 }

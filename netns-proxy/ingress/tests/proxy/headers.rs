@@ -18,7 +18,7 @@ X-Forwarded-Port: 443
 X-Forwarded-Prefix: /shop
 X-Real-IP: 192.0.2.3
 X_Forwarded_For: 192.0.2.4
-X_Real_IP: 192.0.2.5";
+X.Real.IP: 192.0.2.5";
 
 fn sorted_headers(description: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = description.lines().skip(1).collect();

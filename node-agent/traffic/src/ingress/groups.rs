@@ -69,7 +69,10 @@ impl Groups {
         for (name, source) in self.sources.iter().filter(|(_, source)| {
             due.contains(&source.service) && self.services.contains_key(&source.service)
         }) {
-            proxy.set_backends(name, self.group(source));
+            match source.is_opened {
+                true => proxy.set_backends(name, self.group(source)),
+                false => proxy.set_foreign_backends(name, self.group(source)),
+            }
         }
     }
 

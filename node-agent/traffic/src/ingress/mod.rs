@@ -97,6 +97,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         access_log: settings
             .access_log
             .then(|| context.config.data_dir.join("access.log")),
+        shared_address: context.config.router,
         trusted_proxies: settings.trusted_proxies.clone(),
         ..Default::default()
     };

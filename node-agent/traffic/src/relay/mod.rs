@@ -64,6 +64,9 @@ const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The client of a stream that an Ingress proxy opens. No real client has port 0.
 pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
+/// The same for a backend that another namespace has named, to which its network policies apply.
+pub(crate) const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+
 static SHED: ShedCounter = ShedCounter::new(
     "skiff_relay_connections_shed_total",
     "Connections of other agents reset for want of descriptors, or of a share of them",

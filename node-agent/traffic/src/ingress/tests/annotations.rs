@@ -213,3 +213,31 @@ fn a_canary_joins_only_a_route_of_its_namespace_and_inherits_its_rules() {
         assert_eq!(plan.problems.len(), 2 - expected.len());
     }
 }
+
+#[test]
+fn a_literal_pattern_does_not_hide_a_protected_prefix() {
+    let paths = [("ImplementationSpecific", "/admin", backend("web", json!(80)))];
+    let all = [
+        with(
+            "a/open",
+            2020,
+            "",
+            json!({"ingressClassName": "nginx", "rules": [rule("a.test", &paths)]}),
+        ),
+        with(
+            "a/admin",
+            2021,
+            "whitelist-source-range=10.0.0.0/8",
+            site("a.test", "/admin/"),
+        ),
+    ];
+    assert_eq!(
+        plan(&all, &[])
+            .table
+            .routes
+            .iter()
+            .map(is_closed)
+            .collect::<Vec<_>>(),
+        [true]
+    );
+}

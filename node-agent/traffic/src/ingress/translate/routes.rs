@@ -32,10 +32,7 @@ impl<'a> Translator<'a> {
         let (mut table, mut uncovered) = (Table::default(), Vec::new());
         for route in routes {
             let (ingress, condition) = (route.standing.ingress, self.condition(&route));
-            let is_literal = condition
-                .as_ref()
-                .is_none_or(|condition| condition.pattern.is_none())
-                || !self.hosts.get(ingress, &route.host).is_regex;
+            let is_literal = condition.as_ref().is_none_or(|condition| condition.is_literal);
             if is_literal && ingress.restriction.is_some() && ingress.settings.canary.is_none() {
                 let is_prefix = matches!(route.path, PathMatch::Prefix(_));
                 let prefix = route
@@ -102,6 +99,7 @@ impl<'a> Translator<'a> {
         Some(Condition {
             path: PathMatch::Prefix(prefix.to_owned()),
             pattern: Some(pattern.ok()?),
+            is_literal: syntax == Syntax::Literal,
             is_confined: !owner.is_some_and(|owner| owner.ingress.shares_with(ingress)),
         })
     }

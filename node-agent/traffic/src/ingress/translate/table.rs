@@ -16,8 +16,10 @@ pub(super) struct Condition {
     /// What it claims. For a pattern, that is its literal prefix.
     pub path: PathMatch,
     pub pattern: Option<Pattern>,
-    /// Whether the pattern gets no request outside of its prefix, because others have rights on the host.
+    /// Whether the pattern competes with other namespaces only as its prefix, because they have rights on the host.
     pub is_confined: bool,
+    /// Whether it is no regular expression. A literal pattern conflicts with the prefix of the same text.
+    pub is_literal: bool,
 }
 
 impl From<PathMatch> for Condition {
@@ -26,6 +28,7 @@ impl From<PathMatch> for Condition {
             path,
             pattern: None,
             is_confined: false,
+            is_literal: true,
         }
     }
 }
@@ -41,8 +44,8 @@ impl Condition {
 
     fn key(&self, host: &Host) -> Key {
         match &self.pattern {
-            Some(pattern) => (host.clone(), None, pattern.as_str().into()),
-            None => (
+            Some(pattern) if !self.is_literal => (host.clone(), None, pattern.as_str().into()),
+            _ => (
                 host.clone(),
                 Some(discriminant(&self.path)),
                 self.path.canonical().0,
