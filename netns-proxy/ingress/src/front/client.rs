@@ -46,7 +46,8 @@ impl Drop for Client {
 
 pub(crate) struct Activity {
     open_requests: usize,
-    has_served: bool,
+    /// Requests so far.
+    requests: u64,
     is_http2: bool,
     idle_since: Instant,
     /// Set while the headers of an HTTP/1 request, or of any first request, are awaited.
@@ -58,7 +59,7 @@ pub(crate) struct Activity {
     /// Whether the client may still be sending an HTTP/1 request.
     pub may_be_sending: bool,
     /// The body length of the last request, if another request line is certain to follow it.
-    pub body_length: Option<u64>,
+    body_length: Option<u64>,
     /// Whether to close with a reset, so that a broken stream does not look complete.
     pub must_reset: bool,
     /// Covers the connection and one request; `None` after an eviction.
@@ -71,6 +72,11 @@ impl Activity {
     /// Whether closing the connection loses no request that has arrived, and no response.
     fn is_evictable(&self) -> bool {
         self.open_requests == 0 && self.blocked_since.is_none() && self.permit.is_some()
+    }
+
+    /// Returns the body length of the request with this number, counted from 1, unless a pipelined one has followed it.
+    pub fn body_length(&self, number: u64) -> Option<u64> {
+        self.body_length.filter(|_| number == self.requests)
     }
 
     pub fn received_bytes(&mut self) {
@@ -104,7 +110,7 @@ impl OpenRequest {
     pub(super) fn new(client: &Arc<Client>, request: &Request<Incoming>) -> Self {
         let mut activity = client.activity.lock();
         activity.open_requests += 1;
-        activity.has_served = true;
+        activity.requests += 1;
         activity.header_since = None;
         activity.is_http2 = request.version() == Version::HTTP_2;
         activity.may_be_sending = !activity.is_http2 && !request.body().is_end_stream();
@@ -202,7 +208,7 @@ impl Client {
             membership,
             activity: Mutex::new(Activity {
                 open_requests: 0,
-                has_served: false,
+                requests: 0,
                 is_http2: false,
                 idle_since: now,
                 header_since: Some(now),
@@ -257,7 +263,7 @@ impl Client {
 
     async fn stopped(&self) {
         self.membership.signals.stopping.cancelled().await;
-        if !self.activity.lock().has_served {
+        if self.activity.lock().requests == 0 {
             sleep(FIRST_REQUEST_GRACE).await;
         }
     }

@@ -87,6 +87,8 @@ pub(super) struct Escaping<T> {
     stream: T,
     client: Arc<Client>,
     position: Position,
+    /// The heads whose body length has been asked for.
+    heads: u64,
     /// Encoded bytes that hyper has not read yet.
     pending: Bytes,
 }
@@ -97,6 +99,7 @@ impl<T> Escaping<T> {
             stream,
             client,
             position: Position::Method,
+            heads: 0,
             pending: Bytes::new(),
         }
     }
@@ -109,9 +112,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Escaping<T> {
             let before = buf.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
             let new = &buf.filled()[before..];
-            let refused = this
-                .position
-                .scan(new, || this.client.activity.lock().body_length.take());
+            let refused = this.position.scan(new, || {
+                this.heads += 1;
+                this.client.activity.lock().body_length(this.heads)
+            });
             if refused.is_empty() {
                 return Poll::Ready(Ok(()));
             }

@@ -24,7 +24,7 @@ const SIZE: usize = 160;
 /// The descriptors of a lone client.
 const SHARE: usize = SIZE * 5 / 8;
 
-fn limited(backend: SocketAddr, _: Reach) -> (Fixture, &'static Budget) {
+fn limited(backend: SocketAddr) -> (Fixture, &'static Budget) {
     let budget: &'static Budget = Box::leak(Box::new(Budget::new(SIZE)));
     (Fixture::with(&[backend], |config| config.budget = budget), budget)
 }
@@ -127,7 +127,7 @@ struct Exhausted(parking_lot::Mutex<Vec<SocketAddr>>);
 
 #[async_trait::async_trait]
 impl Connector for Exhausted {
-    async fn connect(&self, backend: SocketAddr) -> io::Result<Connection> {
+    async fn connect(&self, backend: SocketAddr, _: Reach) -> io::Result<Connection> {
         const EMFILE: i32 = 24;
         let is_short = {
             let mut asked = self.0.lock();

@@ -183,3 +183,17 @@ async fn a_response_may_have_hundreds_of_fields() {
     });
     assert_eq!(seen.matches("set-cookie").count(), 500);
 }
+
+#[tokio::test]
+async fn the_body_of_a_pipelined_request_is_never_taken_for_a_request_line() {
+    let backend = Backend::echoing().await;
+    let fixture = Fixture::new(&[backend.address]);
+    let body = format!("{} <", "a".repeat(998));
+    let heads = "GET / HTTP/1.1\r\nHost: a\r\n\r\nPUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\nConnection: close\r\n\r\n";
+    let mut client = fixture.send(heads).await;
+    for _ in 0..2 {
+        read_head(&mut client).await;
+    }
+    client.write_all(body.as_bytes()).await.unwrap();
+    assert_eq!(until_closed(&mut client).await, body);
+}
