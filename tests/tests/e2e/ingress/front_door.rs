@@ -1,13 +1,12 @@
 //! Runs `examples/front-door`.
 
 use std::{
-    env,
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
-use anyhow::{Context as _, Result, ensure};
-use skiff_tests::{Host, Lan, User, eventually, run, skiff_binary};
+use anyhow::{Result, ensure};
+use skiff_tests::{Host, Lan, User, eventually, run};
 
 use super::pebble::{EXAMPLE, Pebble};
 use crate::{has, same};
@@ -21,22 +20,23 @@ const BATCH: usize = 10;
 const MIN_REQUESTS_PER_NODE: usize = 200;
 
 fn deploy(server: &Host) -> Result<()> {
-    let binary = skiff_binary();
-    let path = format!(
-        "{}:{}",
-        binary.parent().context("its folder")?.display(),
-        env::var("PATH")?
+    // The script builds the archive, and the cluster's own user imports it.
+    let (script, archive) = (
+        format!("{EXAMPLE}/../hello-image.sh"),
+        format!("{}/hello.tar", server.home().display()),
     );
-    let mut import = server
-        .link()
-        .netns()
-        .command(&format!("{EXAMPLE}/../hello-image.sh"));
-    run(import
-        .env("PATH", path)
-        .env("KUBECONFIG", server.kubeconfig())
-        .env("SKIFF_DATA_DIR", server.data_dir())
-        .env("SKIFF_RUN_DIR", server.run_dir()))?
-    .ok()?;
+    server
+        .run(
+            "sh",
+            [
+                "-c",
+                r#"to=$1; skiff() { cp "$3" "$to"; }; . "$0""#,
+                &script,
+                &archive,
+            ],
+        )?
+        .ok()?;
+    server.skiff(["image", "import", &archive]).ok()?;
     server.kubectl(["apply", "-f", EXAMPLE]).ok()?;
     server
         .kubectl("-n front-door wait deployment --all --for=condition=Available --timeout=60s")

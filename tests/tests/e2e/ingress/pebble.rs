@@ -1,5 +1,7 @@
 //! The test CA of `examples/front-door`, on the bridge of a [`Lan`].
 
+use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
+
 use anyhow::Result;
 use skiff_tests::{Background, Host, Lan, eventually, need};
 
@@ -11,16 +13,18 @@ pub struct Pebble {
     pub options: Vec<String>,
     /// The file with the root of the certificates that it issues.
     pub root: String,
+    /// Not below a host's directory, because a server whose flags name that would count as the host's process.
+    _files: tempfile::TempDir,
 }
 
 impl Pebble {
     /// Starts a CA that validates all hosts at `node`. `settings` are further members of its JSON configuration.
     pub fn start(lan: &Lan, node: &Host, settings: &str) -> Result<Self> {
         need("pebble")?;
-        let (dir, address) = (
-            node.home().join("pebble").display().to_string(),
-            Lan::GATEWAY.to_string(),
-        );
+        let files = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o755))
+            .tempdir()?;
+        let (dir, address) = (files.path().display().to_string(), Lan::GATEWAY.to_string());
         let mut command = lan.switch().command(&format!("{EXAMPLE}/pebble.sh"));
         let mut process =
             Background::start(command.args([&dir, &address, &node.address().to_string(), settings]))?;
@@ -37,6 +41,7 @@ impl Pebble {
             process,
             options,
             root,
+            _files: files,
         })
     }
 }
