@@ -16,6 +16,9 @@ use crate::{
 const GROUP: &str = "gateway.networking.k8s.io";
 const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
 const MAX_GATEWAYS: usize = 12;
+/// Per route. This and the length of an address are bounded because each Service of the route gets a copy.
+const MAX_PARENTS: usize = 2;
+const MAX_ADDRESS_CHARS: usize = 120;
 
 /// The installed kinds with their objects; empty without the CRDs.
 pub struct Gateways(BTreeMap<&'static str, (Resource, Snapshot<Collection>)>);
@@ -61,7 +64,7 @@ impl Gateways {
         let mut entrances = Vec::new();
         for kind in ROUTE_KINDS {
             for (resource, route) in self.objects(kind) {
-                let parents = route.items("spec.parentRefs").iter();
+                let parents = route.items("spec.parentRefs").iter().take(MAX_PARENTS);
                 let parents: BTreeSet<_> = parents
                     .map(|parent| {
                         (
@@ -173,7 +176,15 @@ fn addresses(route: &Value) -> Vec<(String, String)> {
     let hosts = if hosts.is_empty() { "*" } else { &hosts };
     paths
         .into_iter()
-        .map(|(service, paths)| (service, format!("{hosts}{}", Vec::from_iter(paths).join(", "))))
+        .map(|(service, paths)| {
+            (
+                service,
+                format!(
+                    "{hosts:.MAX_ADDRESS_CHARS$}{:.MAX_ADDRESS_CHARS$}",
+                    Vec::from_iter(paths).join(", ")
+                ),
+            )
+        })
         .collect()
 }
 
