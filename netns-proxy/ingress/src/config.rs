@@ -46,7 +46,9 @@ pub enum Reach {
 #[async_trait::async_trait]
 pub trait Challenges: Send + Sync + 'static {
     /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause calls.
-    async fn answer(&self, host: &str, token: &str) -> Option<String>;
+    /// `site_address` is set if the request came to an address that one site has for itself.
+    async fn answer(&self, host: &str, token: &str, site_address: Option<std::net::IpAddr>)
+    -> Option<String>;
 }
 
 /// Proxy settings.

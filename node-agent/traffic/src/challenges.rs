@@ -3,7 +3,7 @@
 //! A watch could lag behind the CA's request, and would cost something at idle. So a request waits for a read that began after it
 //! arrived. Requests share reads, which bounds the load that strangers can put on the API server.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -75,7 +75,7 @@ impl Answers {
 
 #[async_trait]
 impl Challenges for Answers {
-    async fn answer(&self, host: &str, token: &str) -> Option<String> {
+    async fn answer(&self, host: &str, token: &str, site_address: Option<IpAddr>) -> Option<String> {
         if !is_token(token) {
             return None;
         }
@@ -85,10 +85,10 @@ impl Challenges for Answers {
             if !is_fresh {
                 self.demand.notify_one();
             }
-            is_fresh || find(&reading.lines, host, token).is_some()
+            is_fresh || find(&reading.lines, host, token, site_address).is_some()
         });
         let reading = timeout(ANSWER_TIMEOUT, settled).await.ok()?.ok()?;
-        find(&reading.lines, host, token).map(str::to_owned)
+        find(&reading.lines, host, token, site_address).map(str::to_owned)
     }
 }
 
@@ -110,17 +110,17 @@ mod tests {
             match READS.fetch_add(1, Ordering::Relaxed) {
                 0 => Some(String::new()),
                 1 => None,
-                _ => Some(line("shop.test", &format!("{TOKEN}.key"))),
+                _ => Some(line("shop.test", &format!("{TOKEN}.key"), &[])),
             }
         }));
-        let flood = futures::future::join_all((0..1000).map(|_| answers.answer("shop.test", TOKEN)));
+        let flood = futures::future::join_all((0..1000).map(|_| answers.answer("shop.test", TOKEN, None)));
         assert!(flood.await.iter().all(Option::is_none));
         tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(
-            answers.answer("shop.test", TOKEN).await,
+            answers.answer("shop.test", TOKEN, None).await,
             Some(format!("{TOKEN}.key"))
         );
-        assert_eq!(answers.answer("other.test", TOKEN).await, None);
+        assert_eq!(answers.answer("other.test", TOKEN, None).await, None);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(READS.load(Ordering::Relaxed), 3);
     }

@@ -40,8 +40,14 @@ pub async fn open(api: &dyn Api, settings: &Settings, transport: &Transport) -> 
     let account = if let Some(credentials) = state.value.credentials.clone() {
         let credentials = serde_json::from_value(credentials).map_err(instant_acme::Error::Json)?;
         let account = builder.from_credentials(credentials).await?;
-        if state.value.contact != contact {
-            account.update_contacts(&contacts).await?;
+        if state.value.contact != contact
+            && let Err(error) = account.update_contacts(&contacts).await
+        {
+            tracing::warn!(
+                error = format!("{:.600}", error.to_string()),
+                "the CA did not take --acme-email; the account keeps its contact"
+            );
+            return Ok(account);
         }
         account
     } else {

@@ -1,6 +1,6 @@
 //! The steps of an order. Each starts from the state that the CA reports, so a new leader can repeat them all.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
@@ -28,7 +28,7 @@ pub async fn place(account: &Account, hosts: &Hosts) -> Result<Order, Error> {
 }
 
 /// Returns the answers that the nodes must give, as lines of [`challenges`].
-pub async fn answers(order: &mut Order, hosts: &Hosts) -> Result<String, Error> {
+pub async fn answers(order: &mut Order, hosts: &Hosts, addresses: &[IpAddr]) -> Result<String, Error> {
     if order.state().authorizations.len() > hosts.len() {
         return Err(Error::Protocol(
             "asks for more authorizations than there are hosts",
@@ -44,7 +44,7 @@ pub async fn answers(order: &mut Order, hosts: &Hosts) -> Result<String, Error> 
             .challenge(ChallengeType::Http01)
             .filter(|challenge| hosts.contains(&host) && challenges::is_token(&challenge.token))
             .ok_or(Error::Protocol("offers no usable HTTP-01 challenge"))?;
-        lines += &challenges::line(&host, challenge.key_authorization().as_str());
+        lines += &challenges::line(&host, challenge.key_authorization().as_str(), addresses);
     }
     Ok(lines)
 }

@@ -21,6 +21,8 @@ const FIRST_DELAY: Duration = Duration::from_mins(1);
 const MAX_DELAY: Duration = Duration::from_hours(12);
 /// An order that makes no progress is replaced after this time.
 const ORDER_LIFETIME: Duration = Duration::from_hours(24);
+/// A namespace keeps its hosts through a fault or a recreated object for this long.
+const HOLD_TIME: Duration = Duration::from_hours(24);
 const MAX_MESSAGE_BYTES: usize = 600;
 
 #[derive(Default, Deserialize, Serialize)]
@@ -36,8 +38,8 @@ pub struct Ledger {
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Entry {
-    /// The hosts of the last certificate that have been asked for ever since.
-    held: Hosts,
+    /// The hosts that the CA has certified, each with the time since when it is no longer asked for.
+    held: BTreeMap<String, Option<Timestamp>>,
     renew_at: Option<Timestamp>,
     pub order: Option<PendingOrder>,
     pub failure: Option<Failure>,
@@ -88,7 +90,8 @@ pub enum Step {
 
 impl Entry {
     fn is_renewal(&self, goal: &Goal<'_>, now: Timestamp) -> bool {
-        self.held == goal.hosts && self.renew_at.is_some_and(|time| time <= now)
+        goal.hosts.iter().all(|host| self.held.contains_key(host))
+            && self.renew_at.is_some_and(|time| time <= now)
     }
 }
 
@@ -99,11 +102,16 @@ impl Ledger {
         self.certificates.retain(|time| *time > now - WEEK);
         self.secrets.retain(|secret, entry| {
             let request = requests.by_secret.get(secret);
-            entry
-                .held
-                .retain(|host| request.is_some_and(|request| request.hosts.contains(host)));
+            entry.held.retain(|host, lapsed| {
+                let since = lapsed.unwrap_or(now);
+                *lapsed = request
+                    .is_none_or(|request| !request.hosts.contains(host))
+                    .then_some(since);
+                since > now - HOLD_TIME
+            });
             entry.order.take_if(|order| order.placed < now - ORDER_LIFETIME);
             request.is_some()
+                || !entry.held.is_empty()
                 || entry
                     .failure
                     .as_ref()
@@ -117,7 +125,7 @@ impl Ledger {
 
     /// Returns the goal of a request. A namespace keeps a contested host that it held before, so a newcomer cannot stop renewals.
     pub fn goal<'a>(&self, directory: &str, secret: &'a str, request: &'a Request) -> Goal<'a> {
-        let is_held = |host: &String| self.secrets.values().any(|entry| entry.held.contains(host));
+        let is_held = |host: &String| self.secrets.values().any(|entry| entry.held.contains_key(host));
         let mut hosts = request.hosts.clone();
         hosts.retain(|host| !request.contested.contains_key(host) || is_held(host));
         let id = digest(serde_json::json!([directory, hosts]).to_string());
@@ -147,7 +155,6 @@ impl Ledger {
             let renew_at = leaf.renew_at.max(recorded.unwrap_or(leaf.renew_at));
             if now < renew_at {
                 entry.order = None;
-                entry.held.clone_from(&goal.hosts);
                 return Step::Keep(renew_at);
             }
         }
@@ -196,7 +203,9 @@ impl Ledger {
     /// Records that the CA has issued a certificate, whether or not it reaches its Secret.
     pub fn record_certificate(&mut self, goal: &Goal<'_>, leaf: &Leaf, now: Timestamp) {
         let entry = self.entry(goal.secret);
-        entry.held.clone_from(&goal.hosts);
+        entry
+            .held
+            .extend(goal.hosts.iter().map(|host| (host.clone(), None)));
         // A certificate that is dated far back would be due at once.
         entry.renew_at = Some(leaf.renew_at.max(now + leaf.not_after.duration_since(now) / 2));
         if entry
@@ -319,13 +328,16 @@ mod tests {
     #[test]
     fn a_contested_host_stays_with_its_holder_until_it_lets_go() {
         let request = request();
-        let (mut ledger, ..) = issued(&request);
+        let (mut ledger, goal, leaf) = issued(&request);
+        ledger.prune(&Requests::default(), START);
         let contested = Request {
             contested: [("shop.test".to_owned(), Reference::default())].into(),
             ..request.clone()
         };
         assert_eq!(ledger.goal("ca", "tls", &contested).hosts, request.hosts);
-        ledger.prune(&Requests::default(), START);
+        ledger.prune(&Requests::default(), START + HOLD_TIME);
+        // A certificate in the Secret, which may be forged, does not bring it back.
+        ledger.step(&goal, Some(&leaf), 1, START);
         assert!(ledger.goal("ca", "tls", &contested).hosts.is_empty());
     }
 }

@@ -236,7 +236,7 @@ impl Turn<'_> {
                 (order, key)
             }
         };
-        let answers = order::answers(&mut order, &goal.hosts).await?;
+        let answers = order::answers(&mut order, &goal.hosts, &goal.request.gateway_addresses).await?;
         if !answers.is_empty() {
             challenges::publish(self.api, self.namespace, &answers).await?;
             challenges::wait_for_ports(self.api, goal.request).await;

@@ -6,7 +6,10 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    net::IpAddr,
+};
 
 use skiff_ingress_rules::{challenges, class};
 
@@ -43,7 +46,8 @@ pub struct Request {
     pub applicants: Vec<Reference>,
     pub is_reachable: bool,
     /// The HTTP ports of the applicants that are not Ingresses.
-    pub gateway_ports: Vec<u16>,
+    pub gateway_ports: BTreeSet<u16>,
+    pub gateway_addresses: Vec<IpAddr>,
     /// The retry annotations of the applicants.
     pub retry: String,
 }
@@ -65,7 +69,7 @@ pub fn plan(inputs: &[&Input], domains: &[String]) -> Plan {
                     .or_else(|| requests.exceeded_limit(&entry.secret, host))
                 {
                     Some(fault) => requests.refuse(source, format!("no certificate for {host}: {fault}")),
-                    None => requests.add(source, &entry.secret, host, owners.rival(source, host)),
+                    None => requests.add(source, &entry.secret, host, &owners),
                 }
             }
         }
@@ -89,7 +93,8 @@ impl Requests {
         }
     }
 
-    fn add(&mut self, source: &Source, secret: &str, host: &str, rival: Option<&Source>) {
+    fn add(&mut self, source: &Source, secret: &str, host: &str, owners: &Owners<'_>) {
+        let rival = owners.rival(source, host);
         let request = self.by_secret.entry(secret.to_owned()).or_default();
         request.hosts.insert(host.to_owned());
         request
@@ -98,13 +103,17 @@ impl Requests {
         request.is_reachable |= source.is_reachable;
         if request.applicants.len() < MAX_APPLICANTS && !request.applicants.contains(&source.reference) {
             request.applicants.push(source.reference.clone());
-            request.gateway_ports.extend(&source.http_ports);
+            let gateway = owners.gateway_of(source).unwrap_or(source);
+            request.gateway_addresses.extend(&gateway.addresses);
+            request
+                .gateway_ports
+                .extend(source.http_ports.iter().chain(&gateway.http_ports));
             request.retry.push_str(&source.retry);
         }
     }
 }
 
-/// Returns the objects whose hosts the nodes serve, the oldest first.
+/// Returns the objects that the nodes serve, and all routes, the oldest first.
 fn served<'a>(inputs: &[&'a Input]) -> Vec<&'a Source> {
     let (mut ingress_classes, mut gateway_classes, mut sources) = (Vec::new(), Vec::new(), Vec::new());
     for input in inputs {
@@ -114,22 +123,20 @@ fn served<'a>(inputs: &[&'a Input]) -> Vec<&'a Source> {
             Input::Source(source) => sources.push(&**source),
         }
     }
-    let key = |source: &&Source| (source.reference.namespace.clone(), source.reference.name.clone());
     let is_ours =
         |source: &Source| matches!(&source.role, Role::Gateway { class } if gateway_classes.contains(&class));
-    let gateways: HashSet<_> = sources.iter().filter(|source| is_ours(source)).map(key).collect();
+    let gateways: HashSet<_> = sources
+        .iter()
+        .filter(|source| is_ours(source))
+        .map(|source| source.key())
+        .collect();
     let has_listeners = |source: &Source| {
         is_ours(source) || matches!(&source.role, Role::ListenerSet { gateway } if gateways.contains(gateway))
     };
-    // Under a listener with a host name, a route gets no host that the listener does not claim already.
-    let open = sources
-        .iter()
-        .filter(|source| has_listeners(source) && source.hosts.iter().any(String::is_empty));
-    let open: HashSet<_> = open.map(key).collect();
     sources.retain(|source| match &source.role {
         Role::Ingress { class } => class::is_built_in(class.as_deref(), ingress_classes.iter().copied()),
         Role::Gateway { .. } | Role::ListenerSet { .. } => has_listeners(source),
-        Role::Route { parents } => parents.iter().any(|parent| open.contains(parent)),
+        Role::Route { .. } => true,
     });
     sources.sort_by_key(|&source| (source.seniority(), &source.reference.kind));
     sources

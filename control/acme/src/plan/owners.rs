@@ -4,27 +4,62 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::source::Source;
+use super::source::{Role, Source};
+use crate::mirror::Key;
 
-/// The served objects that name each host or wildcard.
-pub struct Owners<'a>(HashMap<&'a str, Vec<&'a Source>>);
+pub struct Owners<'a> {
+    /// The served objects that name each host or wildcard.
+    claims: HashMap<&'a str, Vec<&'a Source>>,
+    /// Gateways and ListenerSets.
+    parents: HashMap<Key, Vec<&'a Source>>,
+}
 
 impl<'a> Owners<'a> {
     pub fn new(sources: &[&'a Source]) -> Self {
+        let mut parents = HashMap::<_, Vec<_>>::new();
+        for &source in sources {
+            if matches!(source.role, Role::Gateway { .. } | Role::ListenerSet { .. }) {
+                parents.entry(source.key()).or_default().push(source);
+            }
+        }
         let mut claims = HashMap::<_, Vec<_>>::new();
         for &source in sources {
-            for host in source.hosts.iter().collect::<HashSet<_>>() {
+            let mut hosts: HashSet<_> = source.hosts.iter().collect();
+            if let Role::Route { parents: keys } = &source.role {
+                let listeners = keys
+                    .iter()
+                    .filter_map(|key| parents.get(key))
+                    .flatten()
+                    .flat_map(|parent| &parent.hosts);
+                // With a wildcard, any tenant could block a whole domain.
+                hosts.retain(|host| {
+                    !host.starts_with('*') && listeners.clone().any(|listener| covers(listener, host))
+                });
+            }
+            for host in hosts {
                 claims.entry(host.as_str()).or_default().push(source);
             }
         }
         for (host, sources) in &mut claims {
             sources.sort_by_cached_key(|&source| source.standing(host));
         }
-        Self(claims)
+        Self { claims, parents }
+    }
+
+    /// Returns the Gateway of a ListenerSet.
+    pub fn gateway_of(&self, source: &Source) -> Option<&'a Source> {
+        let Role::ListenerSet { gateway } = &source.role else {
+            return None;
+        };
+        self.parents
+            .get(gateway)?
+            .iter()
+            .copied()
+            .find(|parent| matches!(parent.role, Role::Gateway { .. }))
     }
 
     fn claims(&self, host: &str) -> impl Iterator<Item = &'a Source> + use<'_, 'a> {
-        self.0.get(host).into_iter().flatten().copied()
+        self.claims.get(host).into_iter().flatten().copied()
     }
 
     /// Returns the Ingress that owns a host: the first to name it, unless a wildcard came earlier and is not shared.
@@ -52,6 +87,13 @@ impl<'a> Owners<'a> {
             .chain(self.ingress(host))
             .find(|source| !source.shares_with(applicant.namespace()))
     }
+}
+
+fn covers(listener: &str, host: &str) -> bool {
+    listener.is_empty()
+        || listener
+            .strip_prefix('*')
+            .map_or(listener == host, |suffix| host.ends_with(suffix))
 }
 
 /// Returns the wildcards that cover a host, the narrowest first. In an Ingress only that one does.

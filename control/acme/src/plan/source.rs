@@ -1,5 +1,7 @@
 //! The parts of Ingresses, Gateways, routes and classes that certificates depend on.
 
+use std::net::IpAddr;
+
 use serde_json::Value;
 use skiff_ingress_rules::{
     Size,
@@ -59,6 +61,8 @@ pub struct Source {
     pub is_reachable: bool,
     /// The ports of its HTTP listeners.
     pub http_ports: Vec<u16>,
+    /// The first two addresses of a Gateway: the pool gives it one of each family.
+    pub addresses: Vec<IpAddr>,
     pub retry: String,
     created: String,
     late_claims: Record,
@@ -137,6 +141,11 @@ impl Source {
                 Role::ListenerSet { .. } | Role::Route { .. } => true,
             },
             role,
+            addresses: list(object, "status.addresses")
+                .iter()
+                .filter_map(|address| text(address, "value").parse().ok())
+                .take(2)
+                .collect(),
             http_ports: list(object, "spec.listeners")
                 .iter()
                 .filter(|listener| listener["protocol"] == "HTTP")
@@ -154,6 +163,10 @@ impl Source {
 
     pub fn namespace(&self) -> &str {
         &self.reference.namespace
+    }
+
+    pub fn key(&self) -> Key {
+        (self.reference.namespace.clone(), self.reference.name.clone())
     }
 
     pub fn is_ingress(&self) -> bool {

@@ -32,6 +32,12 @@ fn gateway(namespace: &str, host: Option<&str>) -> Value {
     gateway
 }
 
+fn accepted_route(host: &str) -> Value {
+    let mut route = object("HTTPRoute", "c", json!({"hostnames": [host]}));
+    route["status"]["parents"] = json!([{"parentRef": {"namespace": "a", "name": "web"}, "conditions": [{"type": "Accepted", "status": "True"}]}]);
+    route
+}
+
 fn annotated(mut object: Value, key: &str, value: &str) -> Value {
     object["metadata"]["annotations"][key] = value.into();
     object
@@ -90,12 +96,12 @@ fn a_host_is_contested_across_the_two_apis() {
 #[test]
 fn an_accepted_route_holds_its_host_against_all_but_its_gateway() {
     let host = "shop.test";
-    let mut route = object("HTTPRoute", "c", json!({"hostnames": [host]}));
+    let route = object("HTTPRoute", "c", json!({"hostnames": [host]}));
     assert_eq!(
         granted(&[gateway("a", None), route.clone(), ingress("b", host)]),
         "b"
     );
-    route["status"]["parents"] = json!([{"parentRef": {"namespace": "a", "name": "web"}, "conditions": [{"type": "Accepted", "status": "True"}]}]);
+    let route = accepted_route(host);
     assert_eq!(
         granted(&[gateway("a", None), route.clone(), ingress("b", host)]),
         ""
@@ -104,6 +110,22 @@ fn an_accepted_route_holds_its_host_against_all_but_its_gateway() {
         granted(&[gateway("a", None), route, gateway("a", Some(host))]),
         "a"
     );
+}
+
+#[test]
+fn a_route_holds_only_exact_names_that_its_listener_covers() {
+    for (listener, name, expected) in [
+        ("*.shop.test", "a.shop.test", ""),
+        ("*.shop.test", "*.shop.test", "b"),
+        ("*.other.test", "a.shop.test", "b"),
+    ] {
+        let shared = annotated(gateway("a", Some(listener)), claims::SHARED_WITH_ANNOTATION, "*");
+        assert_eq!(
+            granted(&[shared, accepted_route(name), ingress("b", "a.shop.test")]),
+            expected,
+            "{listener} {name}"
+        );
+    }
 }
 
 #[test]

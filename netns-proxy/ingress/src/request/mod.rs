@@ -159,7 +159,8 @@ async fn answer_challenge(client: &Client, facts: &Facts) -> Result<(), Answer> 
     if let Some(token) = facts.uri.path().strip_prefix(ACME_PREFIX)
         && facts.method == Method::GET
         && let Some(challenges) = client.worker.proxy.challenges.get()
-        && let Some(text) = challenges.answer(&facts.host(), token).await
+        && let address = client.worker.proxy.ports.site_address(client.peer.local)
+        && let Some(text) = challenges.answer(&facts.host(), token, address).await
     {
         return Err(Answer::text(StatusCode::OK, text));
     }

@@ -172,6 +172,12 @@ impl Ports {
         targets
     }
 
+    /// Returns the IP address of `local` if a site has it for itself.
+    pub fn site_address(&self, local: SocketAddr) -> Option<IpAddr> {
+        let key = (Some(local.ip()), local.port());
+        key.0.filter(|_| self.sites.load().by_address.contains_key(&key))
+    }
+
     fn port<'a>(&'a self, sites: &'a Sites, local: SocketAddr) -> Option<Port<'a>> {
         let own = sites.by_address.get(&(Some(local.ip()), local.port()));
         let site = own.or_else(|| sites.by_address.get(&(None, local.port())));
