@@ -219,7 +219,8 @@ impl Proxy {
         self.set_weighted(service, &[]).await
     }
 
-    /// Like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`.
+    /// Like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`. A service with groups claims its
+    /// ports as a [`Claimant::Gateway`].
     ///
     /// # Errors
     /// As [`Self::set`].

@@ -322,6 +322,7 @@ impl RunningPort {
     ) -> Result<(), Reserved> {
         let claimant = match place {
             ListenerScope::Node => return Ok(()),
+            _ if !self.shared.balancer.lock().groups.is_empty() => Claimant::Gateway(&self.shared.service),
             ListenerScope::Host => Claimant::HostPort,
             ListenerScope::External => Claimant::External(&self.shared.service),
         };

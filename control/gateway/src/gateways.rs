@@ -79,15 +79,7 @@ pub fn resolve(
         Some(((key.split_once('/')?.0, &**uid), *address))
     });
     let addresses: HashMap<_, _> = addresses.filter(|_| has_pool).collect();
-    let mut sets: HashMap<String, Vec<_>> = HashMap::new();
-    for set in oldest_first(&objects.listener_sets) {
-        if set.spec.parent_ref.kind_or(Kind::Gateway) == Some(Kind::Gateway) {
-            sets.entry(set.spec.parent_ref.key(&set.meta.namespace))
-                .or_default()
-                .push(set);
-        }
-    }
-    let (mut gateways, mut foreign, mut ports) = (Vec::new(), BTreeSet::new(), Ports::default());
+    let (mut gateways, mut foreign) = (Vec::new(), BTreeSet::new());
     for object in oldest_first(&objects.gateways) {
         let (meta, spec) = (&object.meta, &object.spec);
         let of_class = match objects.classes.get(&format!("/{}", spec.gateway_class_name)) {
@@ -102,32 +94,6 @@ pub fn resolve(
         };
         let address = addresses.get(&(&*meta.namespace, &*meta.uid)).copied();
         let mut gateway = Gateway::new(object, of_class, address, has_pool);
-        let scope = if has_pool || !gateway.is_served {
-            &meta.uid
-        } else {
-            ""
-        };
-        let mut listeners = |owner: (Kind, &Meta), specs: &[spec::Listener]| {
-            let new = |spec| Listener::new(objects, certificates, object, owner, spec);
-            let mut listeners: Vec<_> = specs.iter().map(new).collect();
-            ports.place(scope, meta, &owner.1.namespace, &mut listeners);
-            listeners
-        };
-        gateway.listeners = listeners((Kind::Gateway, meta), &spec.listeners);
-        for set in sets.remove(&meta.key()).unwrap_or_default() {
-            let is_allowed = objects.admits(
-                &spec.allowed_listeners.namespaces,
-                "None",
-                &meta.namespace,
-                &set.meta.namespace,
-            );
-            let specs = if is_allowed { &set.spec.listeners[..] } else { &[] };
-            gateway.sets.push(ListenerSet {
-                object: Arc::clone(set),
-                listeners: listeners((Kind::ListenerSet, &set.meta), specs),
-                is_allowed,
-            });
-        }
         if let Some(reference) = &spec.tls.backend.client_certificate_ref {
             let (key, fault) = certificates.certificate(
                 objects,
@@ -139,7 +105,50 @@ pub fn resolve(
         }
         gateways.push(gateway);
     }
+    add_listeners(objects, certificates, &mut gateways, has_pool);
     (gateways, foreign)
+}
+
+/// Places the listeners of all Gateways before those of any ListenerSet, so that a set gains nothing from the age of its Gateway.
+fn add_listeners(
+    objects: &Objects,
+    certificates: &mut Certificates,
+    gateways: &mut [Gateway],
+    has_pool: bool,
+) {
+    let mut ports = Ports::default();
+    let mut place = |gateway: &Gateway, owner: (Kind, &Meta), specs: &[spec::Listener]| {
+        let is_alone = has_pool || !gateway.is_served;
+        let scope = if is_alone { &gateway.meta().uid } else { "" };
+        let new = |spec| Listener::new(objects, certificates, &gateway.object, owner, spec);
+        let mut listeners: Vec<_> = specs.iter().map(new).collect();
+        ports.place(scope, gateway.meta(), &owner.1.namespace, &mut listeners);
+        listeners
+    };
+    let mut by_key = HashMap::new();
+    for gateway in gateways {
+        gateway.listeners = place(
+            gateway,
+            (Kind::Gateway, gateway.meta()),
+            &gateway.object.spec.listeners,
+        );
+        by_key.insert((Some(Kind::Gateway), gateway.meta().key()), gateway);
+    }
+    for set in oldest_first(&objects.listener_sets) {
+        let (parent, namespace) = (&set.spec.parent_ref, &set.meta.namespace);
+        let Some(gateway) = by_key.get_mut(&(parent.kind_or(Kind::Gateway), parent.key(namespace))) else {
+            continue;
+        };
+        let allowed = &gateway.object.spec.allowed_listeners.namespaces;
+        let is_allowed = objects.admits(allowed, "None", &gateway.meta().namespace, namespace);
+        let specs = if is_allowed { &set.spec.listeners[..] } else { &[] };
+        let listeners = place(gateway, (Kind::ListenerSet, &set.meta), specs);
+        gateway.sets.push(ListenerSet {
+            object: Arc::clone(set),
+            listeners,
+            is_allowed,
+        });
+    }
 }
 
 fn requested_address(addresses: &[spec::Typed], has_pool: bool) -> Result<Option<IpAddr>, Fault> {

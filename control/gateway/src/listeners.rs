@@ -179,16 +179,18 @@ fn protocol(spec: &spec::Listener) -> Option<Protocol> {
 struct Claim {
     protocol: Protocol,
     host: String,
-    /// That of the Gateway.
+    gateway_uid: String,
+    /// That of the Gateway or ListenerSet.
     namespace: String,
 }
 
 impl Claim {
-    fn of(gateway: &Meta, listener: &Listener) -> Option<Self> {
+    fn of(gateway: &Meta, namespace: &str, listener: &Listener) -> Option<Self> {
         Some(Self {
             protocol: listener.protocol?,
             host: listener.spec.hostname.clone(),
-            namespace: gateway.namespace.clone(),
+            gateway_uid: gateway.uid.clone(),
+            namespace: namespace.to_owned(),
         })
     }
 
@@ -203,8 +205,11 @@ impl Claim {
         }
         let message = if self.host == earlier.host {
             "another listener has this port and host name"
-        } else if self.namespace != earlier.namespace && hostname::covers(&earlier.host, &self.host) {
-            "an older Gateway of another namespace covers this host name on this port"
+        } else if self.namespace != earlier.namespace
+            && self.gateway_uid != earlier.gateway_uid
+            && hostname::covers(&earlier.host, &self.host)
+        {
+            "a Gateway of another namespace covers this host name on this port"
         } else {
             return None;
         };
@@ -227,7 +232,7 @@ impl Ports {
         let port = |listener: &Listener| (scope.to_owned(), listener.spec.port, listener.is_udp());
         let mut candidates = Vec::new();
         for (index, listener) in listeners.iter_mut().enumerate() {
-            let Some(claim) = Claim::of(gateway, listener) else {
+            let Some(claim) = Claim::of(gateway, namespace, listener) else {
                 continue;
             };
             let mut earlier = self.claims.get(&port(listener)).into_iter().flatten();

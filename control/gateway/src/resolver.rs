@@ -274,6 +274,11 @@ impl Resolver {
                     room -= binding.cost;
                 } else {
                     binding.is_over_limit = true;
+                    room -= if binding.pattern_cost <= room {
+                        binding.pattern_cost
+                    } else {
+                        0
+                    };
                     // The limit protects this process too.
                     (binding.item, binding.listeners) = (None, Vec::new());
                 }

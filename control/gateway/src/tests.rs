@@ -169,6 +169,37 @@ fn filters_that_cannot_be_honoured_fail_their_requests() {
 }
 
 #[test]
+fn an_access_rule_whose_match_is_invalid_closes_its_route() {
+    let (mut cluster, mut admin) = (Cluster::new(), to_web());
+    admin["matches"] = json!([{"path": {"type": "RegularExpression", "value": "/admin(?!/public).*"}}]);
+    for (filters, expected) in [
+        (json!([]), vec![]),
+        (json!([{"type": "ExternalAuth"}]), vec![Filter::Fail]),
+    ] {
+        admin["filters"] = filters;
+        cluster.set(Kind::HttpRoute, "shop/r", route(json!([admin, to_web()])));
+        assert_eq!(cluster.route("shop/r").unwrap().rules[0].filters, expected);
+    }
+}
+
+#[test]
+fn a_listener_set_of_an_old_gateway_takes_nothing_from_a_newer_one() {
+    let mut cluster = Cluster::new();
+    cluster.gateway(
+        "edge/a",
+        json!({"allowedListeners": {"namespaces": {"from": "All"}}}),
+    );
+    for (host, is_served) in [("*.test", false), ("bank.test", false), ("shop.example", true)] {
+        let listener = json!({"name": "l", "port": 80, "protocol": "HTTP", "hostname": host});
+        let spec = json!({"parentRef": {"namespace": "edge", "name": "a"}, "listeners": [listener]});
+        cluster.set(Kind::ListenerSet, "shop/s", json!({"spec": spec}));
+        let items = cluster.items();
+        assert!(items.contains_key("Gateway/edge/main/web"));
+        assert_eq!(items.contains_key("ListenerSet/shop/s/l"), is_served);
+    }
+}
+
+#[test]
 fn a_status_is_written_once_and_keeps_other_controllers_entries() {
     let (mut cluster, mut object) = (Cluster::new(), route(json!([to_web()])));
     cluster.set(Kind::HttpRoute, "shop/r", object.clone());

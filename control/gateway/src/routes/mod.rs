@@ -24,7 +24,9 @@ use crate::{
 };
 
 /// A node's memory for one match on one host of one listener, without the strings.
-const ENTRY_BYTES: usize = 512;
+const ENTRY_BYTES: usize = 1024;
+/// The counters and labels of each backend of such an entry.
+const BACKEND_BYTES: usize = 1024;
 /// The ratio of a node's memory for rules to their JSON.
 const RULE_FACTOR: usize = 4;
 
@@ -49,6 +51,8 @@ pub struct Binding {
     pub item: Option<(Arc<str>, Bytes)>,
     /// An estimate of its memory on a node, in bytes.
     pub cost: usize,
+    /// The part for regular expressions. If they fit, they are compiled and count, even if the whole route does not.
+    pub pattern_cost: usize,
     /// Whether its namespace had no room for it. It then has no item.
     pub is_over_limit: bool,
 }
@@ -82,7 +86,8 @@ pub fn bind(
         return binding;
     }
     // Invalid expressions count too, so that the limit also bounds the time that a namespace takes to resolve.
-    binding.cost = matches::cost_of_patterns(&route.spec);
+    binding.pattern_cost = matches::cost_of_patterns(&route.spec);
+    binding.cost = binding.pattern_cost;
     if binding.cost > room {
         return binding;
     }
@@ -190,6 +195,12 @@ fn cost_of_matches(owner: &str, attachments: &[Attachment], rules: &[Rule]) -> u
     let hosts = || attachments.iter().flat_map(|attachment| &attachment.hosts);
     let count = hosts().count();
     let entries: usize = hosts().map(|host| ENTRY_BYTES + owner.len() + host.len()).sum();
-    let all = rules.iter().flat_map(|rule| &rule.matches);
-    all.map(|one| entries + matches::cost(one, count)).sum()
+    let of_rule = |rule: &Rule| -> usize {
+        let fixed = entries + count * rule.backends.len() * BACKEND_BYTES;
+        rule.matches
+            .iter()
+            .map(|one| fixed + matches::cost(one, count))
+            .sum()
+    };
+    rules.iter().map(of_rule).sum()
 }

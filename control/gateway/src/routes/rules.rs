@@ -47,6 +47,7 @@ pub fn resolve(
         findings: Findings::default(),
     };
     let (mut rules, everything) = (Vec::new(), [spec::Match::default()]);
+    let mut has_lost_guard = false;
     for (index, spec) in route.spec.rules.iter().enumerate() {
         let specs = if spec.matches.is_empty() {
             &everything[..]
@@ -59,6 +60,7 @@ pub fn resolve(
             .collect();
         let matches: Vec<_> = results.iter().flatten().cloned().collect();
         let fault = results.into_iter().find_map(Result::err);
+        has_lost_guard |= fault.is_some() && resolver.may_restrict_access(spec);
         let rule = match fault.map_or_else(|| resolver.rule(spec, &matches), Err) {
             Ok(rule) => {
                 resolver.findings.has_valid_rule = true;
@@ -80,10 +82,29 @@ pub fn resolve(
             rules.push(Rule { matches, ..rule });
         }
     }
+    // The other rules would otherwise serve the requests that it was meant to stop.
+    if has_lost_guard {
+        resolver.findings.has_valid_rule = false;
+        rules
+            .iter_mut()
+            .for_each(|rule| rule.filters = vec![Filter::Fail]);
+    }
     (rules, resolver.findings)
 }
 
 impl RuleResolver<'_> {
+    /// Whether a rule forwards nothing, or has a filter that may be an access rule.
+    fn may_restrict_access(&mut self, spec: &spec::Rule) -> bool {
+        let Ok(rule) = self.rule(spec, &[]) else {
+            return true;
+        };
+        let of_backends = rule.backends.iter().flat_map(|backend| &backend.filters);
+        rule.backends.is_empty()
+            || of_backends
+                .chain(&rule.filters)
+                .any(|filter| *filter == Filter::Fail)
+    }
+
     fn rule(&mut self, spec: &spec::Rule, matches: &[Match]) -> Result<Rule, Fault> {
         if spec.session_persistence.is_some() {
             self.findings.warning = Some("sessionPersistence is not supported, and has no effect");

@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 use futures::StreamExt as _;
 use skiff_gateway_config::{REPORT_ANNOTATION, Report};
 use skiff_ingress::Proxy;
-use skiff_netns_proxy::succession::{self, Loading};
+use skiff_netns_proxy::succession::{self, Loading, Phase};
 use tokio::{sync::watch, time::Instant};
 
 use self::{backends::Backends, sockets::Sockets, tables::Tables};
@@ -25,6 +25,9 @@ use crate::{annotation, context::Context, ingress, relay::ClusterDialer, service
 
 /// How long the Ingress waits for the Gateways' routes. Inherited sockets are closed after 10 s.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Without a configuration for this long, the previous agent's report is no longer true.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the controller, after that of the Ingress. It does nothing until the cluster has a Gateway.
 pub(crate) fn start(
@@ -84,6 +87,10 @@ impl Controller {
         }
         let mut batches = stream::follow(self.context.node.client.clone());
         let mut is_configured = false;
+        let mut report_expires = std::pin::pin!(async {
+            succession::reached(Phase::Serving).await;
+            tokio::time::sleep(REPORT_TIMEOUT).await;
+        });
         loop {
             let retry = self.sockets.retry;
             tokio::select! {
@@ -95,6 +102,7 @@ impl Controller {
                 Ok(()) = self.ingress.changed(), if is_configured => {}
                 () = tokio::time::sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
                 () = tokio::time::sleep(WARM_UP_TIMEOUT), if !loaded.is_cancelled() => {}
+                () = &mut report_expires, if self.loading.is_some() => self.publish(Report::default()),
             }
             loaded.cancel();
             // Clients of the Ingress may be queued on a shared port, so its routes must be there too.

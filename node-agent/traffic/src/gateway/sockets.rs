@@ -197,10 +197,20 @@ impl Entry {
                     .cloned()
                     .collect();
                 let service = udp_service(context, &self.name, socket, backends);
+                let ip = socket.address.or(service.host_addresses.first().copied());
                 binder
                     .set_weighted(service, &groups)
                     .await
-                    .map_err(|error| error.source)
+                    .map_err(|error| error.source)?;
+                // Without endpoints nothing is bound. The port must not be reported, and so reserved, if it is another's.
+                match ip.filter(|_| groups.iter().all(|group| group.members.is_empty())) {
+                    Some(ip) => {
+                        binder
+                            .can_listen(&[], proxy::Protocol::Udp, (ip, socket.port).into())
+                            .await
+                    }
+                    None => Ok(()),
+                }
             }
         }
     }

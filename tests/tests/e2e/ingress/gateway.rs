@@ -186,7 +186,10 @@ fn a_gateway_keeps_its_pool_address_beside_the_ingress(user: User) -> Result<()>
         .ip(&format!("address add {ADDRESS}/32 dev lo"))?;
     let ns = node.namespace()?;
     prepare(&ns, &node, &node)?;
-    let (mut edge, own) = (gateway(&[("HTTP", HTTP)]), format!("{ADDRESS}:{HTTP}"));
+    let (mut edge, own) = (
+        gateway(&[("HTTP", HTTP), ("HTTP", 80)]),
+        format!("{ADDRESS}:{HTTP}"),
+    );
     ns.apply(&[edge.clone()])?;
     eventually("both", || {
         reaches_web(&node, &own).and_then(|()| reaches_ingress(&node))

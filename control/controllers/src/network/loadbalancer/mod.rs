@@ -276,6 +276,13 @@ fn can_listen(node: &Node, service: &Service) -> bool {
 
 /// Returns a port of the service that no node may listen on, if there are nodes.
 fn privileged_port(service: &Service, nodes: &[Arc<Node>]) -> Option<i32> {
+    // A Gateway reports such a port on its listener, and serves the others.
+    if service
+        .annotations()
+        .contains_key(skiff_gateway_config::SERVICE_ANNOTATION)
+    {
+        return None;
+    }
     let lowest = |node: &Arc<Node>| {
         let annotated = node.annotations().get(LOWEST_PORT);
         annotated.and_then(|port| port.parse().ok()).unwrap_or(0)

@@ -18,7 +18,7 @@ use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
-use skiff_gateway_config::{REPORT_ANNOTATION, Report};
+use skiff_gateway_config::{REPORT_ANNOTATION, Report, Socket};
 use skiff_names::ingress::LISTENERS;
 use skiff_netns_proxy::{Claimant, Handover, PortGuard as _, Protocol, Proxy};
 use skiff_pod_network::versioned;
@@ -49,9 +49,9 @@ struct Observed {
     /// The ports of the API servers that were last seen on this machine.
     server_ports: BTreeSet<u16>,
     ingress: Option<IngressListeners>,
-    /// The TCP sockets that Gateways have open. No address stands for all.
+    /// The sockets that Gateways have open. No address stands for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    gateways: Vec<(Option<IpAddr>, u16)>,
+    gateways: Vec<Socket>,
 }
 
 impl Observed {
@@ -214,10 +214,11 @@ impl Reservations {
         let report: Report = annotation
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
-        let tcp = report.open.iter().filter(|socket| !socket.udp);
-        self.observed.gateways = tcp
-            .map(|socket| (socket.address.or(report.address), socket.port))
-            .collect();
+        let located = |socket: &Socket| Socket {
+            address: socket.address.or(report.address),
+            ..*socket
+        };
+        self.observed.gateways = report.open.iter().map(located).collect();
     }
 
     fn own_ports(&self, context: &Context) -> Vec<OwnPort> {
@@ -225,7 +226,10 @@ impl Reservations {
         let servers = self.observed.server_ports.iter();
         ports.extend(servers.map(|port| own_port(Protocol::Tcp, None, *port, Purpose::Api)));
         let gateways = self.observed.gateways.iter();
-        ports.extend(gateways.map(|(ip, port)| own_port(Protocol::Tcp, *ip, *port, Purpose::Gateway)));
+        ports.extend(gateways.map(|socket| {
+            let protocol = if socket.udp { Protocol::Udp } else { Protocol::Tcp };
+            own_port(protocol, socket.address, socket.port, Purpose::Gateway)
+        }));
         let Some(IngressListeners { http, https }) = self.observed.ingress else {
             return ports;
         };

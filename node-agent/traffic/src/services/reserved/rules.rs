@@ -51,6 +51,14 @@ pub(super) struct OwnPort {
     pub purpose: Purpose,
 }
 
+impl OwnPort {
+    fn contains(&self, other: &Self) -> bool {
+        (self.purpose, self.protocol, self.address.port())
+            == (other.purpose, other.protocol, other.address.port())
+            && (self.address.ip().is_unspecified() || self.address == other.address)
+    }
+}
+
 fn overlaps(one: IpAddr, other: IpAddr) -> bool {
     let (one, other) = (one.to_canonical(), other.to_canonical());
     one == other || one.is_unspecified() || other.is_unspecified()
@@ -157,6 +165,13 @@ impl PortGuard for Rules {
         let mut assigned = [self.claims.node_port(protocol, address), balancer]
             .into_iter()
             .flatten();
+        // A Gateway keeps its port from a Service that came later.
+        let held = OwnPort {
+            protocol,
+            address,
+            purpose: Purpose::Gateway,
+        };
+        let is_held = || self.own.iter().any(|own| own.contains(&held));
         let owner = match self.own.iter().find(is_in_the_way) {
             Some(own) => own.purpose.owner(),
             // The event is for a tenant, and does not name the other.
@@ -164,7 +179,9 @@ impl PortGuard for Rules {
                 "a Service of another namespace"
             }
             None => match claimant {
-                Claimant::Gateway(name) if self.claims.excludes_gateway(name, protocol, address) => {
+                Claimant::Gateway(name)
+                    if !is_held() && self.claims.excludes_gateway(name, protocol, address) =>
+                {
                     "a Service"
                 }
                 _ => return Ok(()),
@@ -256,6 +273,11 @@ mod tests {
     #[test]
     fn a_gateway_shares_only_with_the_ingress_and_other_gateways() {
         let gateway = Claimant::Gateway("blue/edge");
+        assert!(allows(
+            &rules("[::]:30080", Purpose::Gateway),
+            gateway,
+            "0.0.0.0:30080"
+        ));
         for (purpose, is_shared) in [
             (Purpose::Api, false),
             (Purpose::Kubelet, false),
