@@ -70,25 +70,19 @@ struct Port<'a> {
 }
 
 impl<'a> Port<'a> {
-    /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, a listener with a host needs routes
-    /// for a name to take it from an Ingress, and one without a host gets only names that no Ingress has.
+    /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, routes for a name win over an Ingress
+    /// if they or their listener have a host: any tenant can write an Ingress, but a Gateway's owner decides who may attach routes.
     fn listener(&self, name: &str) -> Option<&'a Listener> {
         let listener = self.listeners?.covering(name).next()?;
         let Some(ingress) = self.ingress else {
             return Some(listener);
         };
         let is_free = ingress.router.load().hosts.named(name).is_none();
-        let has_routes = listener
-            .spec
-            .table
-            .router
-            .load()
-            .candidates(name)
-            .next()
-            .is_some();
+        let router = listener.spec.table.router.load();
+        let nearest = router.hosts.covering(name).next().copied();
         let wins = match listener.spec.host {
-            Host::Any => is_free && has_routes,
-            _ => is_free || has_routes,
+            Host::Any => nearest.is_some() && (is_free || nearest != router.hosts.any),
+            _ => nearest.is_some() || is_free,
         };
         wins.then_some(listener)
     }

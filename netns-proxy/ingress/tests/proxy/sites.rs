@@ -52,7 +52,7 @@ fn https(fixture: &Fixture, host: &str, own: &Issued, clients: Option<&Issued>) 
 }
 
 #[tokio::test]
-async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_ingresses_their_hosts() {
+async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_other_hosts_to_ingresses() {
     let (fixture, mut backends) = (Fixture::new(&[]), Vec::new());
     for name in ["query", "header", "method", "wildcard", "any", "ingress"] {
         let backend = Backend::describing(name).await;
@@ -77,9 +77,9 @@ async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_ingresses_their_
         route("*.test", prefix("/w"), "wildcard"),
         route("", prefix("/"), "any"),
     ];
-    fixture
-        .proxy
-        .set_table(table([route("old.test", prefix("/"), "ingress")]));
+    fixture.proxy.set_table(table(
+        ["old.example", "app.test"].map(|host| route(host, prefix("/"), "ingress")),
+    ));
     fixture.proxy.set_sites(vec![Site {
         address: None,
         port: fixture.http.port(),
@@ -92,7 +92,7 @@ async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_ingresses_their_
         ("GET /w", "wildcard"),
         ("GET http://a.b.test/w", "wildcard"),
         ("GET /", "any"),
-        ("GET http://old.test/w", "ingress"),
+        ("GET http://old.example/w", "ingress"),
     ] {
         assert_has(&fixture.ask(request).await, &[&format!("\n{name} ")]);
     }
