@@ -109,6 +109,15 @@ impl Background {
         self.seen.join("\n")
     }
 
+    /// Kills the program, and returns all its lines.
+    ///
+    /// # Errors
+    /// As [`Self::end`].
+    pub fn kill(mut self) -> Result<String> {
+        self.child.kill()?;
+        Ok(self.end()?.1)
+    }
+
     /// Sends SIGINT, as Ctrl-C does.
     pub fn interrupt(&self) {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {

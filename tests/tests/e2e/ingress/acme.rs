@@ -36,8 +36,7 @@ fn secret(server: &Host, name: &str) -> Result<String> {
 
 /// Stops the CA, and returns the number of orders that it got.
 fn orders(pebble: Pebble) -> Result<usize> {
-    pebble.process.interrupt();
-    Ok(pebble.process.end()?.1.matches("Added order").count())
+    Ok(pebble.process.kill()?.matches("Added order").count())
 }
 
 fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> Result<()> {
