@@ -1,6 +1,9 @@
 //! The headers that describe a client to backends.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::OnceLock,
+};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Version,
@@ -28,8 +31,8 @@ pub(crate) struct Peer {
     address: HeaderValue,
     port: HeaderValue,
     is_https: bool,
-    /// A `Forwarded` element, up to the opening quote of its host.
-    forwarded: String,
+    /// The authority of the first request, and its `Forwarded` header.
+    forwarded: OnceLock<(Vec<u8>, HeaderValue)>,
 }
 
 /// Where a request comes from, according to the trusted proxies before this one.
@@ -52,13 +55,13 @@ pub(crate) fn is_in(ranges: &[IpNet], ip: IpAddr) -> bool {
 }
 
 impl Origin {
-    /// Returns a `Forwarded` element, up to the opening quote of its host.
-    fn forwarded(self) -> String {
-        let scheme = scheme(self.is_https);
-        match self.ip {
-            IpAddr::V4(ip) => format!("for={ip};proto={scheme};host=\""),
-            IpAddr::V6(ip) => format!("for=\"[{ip}]\";proto={scheme};host=\""),
-        }
+    /// Returns the `Forwarded` header for a valid authority.
+    fn forwarded(self, authority: &HeaderValue) -> HeaderValue {
+        let (scheme, host) = (scheme(self.is_https), authority.to_str().unwrap_or_default());
+        value(match self.ip {
+            IpAddr::V4(ip) => format!("for={ip};proto={scheme};host=\"{host}\""),
+            IpAddr::V6(ip) => format!("for=\"[{ip}]\";proto={scheme};host=\"{host}\""),
+        })
     }
 }
 
@@ -71,7 +74,7 @@ impl Peer {
             address: value(ip.to_string()),
             port: local.port().into(),
             is_https,
-            forwarded: Origin { ip, is_https }.forwarded(),
+            forwarded: OnceLock::new(),
         }
     }
 
@@ -108,19 +111,27 @@ impl Peer {
         if self.is_trusted {
             return self.extend(headers, authority, trusted);
         }
+        let origin = Origin {
+            ip: self.ip,
+            is_https: self.is_https,
+        };
+        let (first, forwarded) = self
+            .forwarded
+            .get_or_init(|| (authority.as_bytes().to_vec(), origin.forwarded(authority)));
         headers.insert(
             FORWARDED,
-            value([self.forwarded.as_bytes(), authority.as_bytes(), b"\""].concat()),
+            if first == authority.as_bytes() {
+                forwarded.clone()
+            } else {
+                origin.forwarded(authority)
+            },
         );
         headers.insert(X_FORWARDED_FOR, self.address.clone());
         headers.insert(X_REAL_IP, self.address.clone());
         headers.insert(X_FORWARDED_HOST, authority.clone());
         headers.insert(X_FORWARDED_PORT, self.port.clone());
         headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme(self.is_https)));
-        Origin {
-            ip: self.ip,
-            is_https: self.is_https,
-        }
+        origin
     }
 
     /// Completes the headers of a trusted proxy so that they agree. Most proxies write only `X-Forwarded-*`, and pass on a forged
@@ -148,10 +159,7 @@ impl Peer {
                 .and_then(|(_, port)| port)
                 .unwrap_or(default_port(is_https))
         });
-        headers.insert(
-            FORWARDED,
-            value([origin.forwarded().as_bytes(), host.as_bytes(), b"\""].concat()),
-        );
+        headers.insert(FORWARDED, origin.forwarded(&host));
         headers.insert(X_REAL_IP, value(origin.ip.to_string()));
         headers.append(X_FORWARDED_FOR, self.address.clone());
         join(headers, X_FORWARDED_FOR, b", ");

@@ -1,6 +1,6 @@
 //! HTTP on a client connection, up to its close by the client, a timeout or a drain.
 
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use hyper::service::service_fn;
 use hyper_util::{
@@ -51,7 +51,7 @@ where
     let service = service_fn(|request| {
         let open = OpenRequest::new(client, &request);
         // Boxed because hyper moves the future.
-        Box::pin(async move { Ok::<_, Infallible>(request::handle(open, request).await) })
+        Box::pin(request::handle(open, request))
     });
     let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
     let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));

@@ -13,7 +13,7 @@ mod send;
 pub(crate) mod stream;
 mod url;
 
-use std::{sync::atomic::Ordering::Relaxed, time::Instant};
+use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Instant};
 
 use http::{
     HeaderValue, Method, Request, Response, StatusCode, Version,
@@ -40,7 +40,10 @@ use crate::{
 /// Where a certificate authority asks for HTTP-01 challenges (RFC 8555, section 8.3).
 const ACME_PREFIX: &str = "/.well-known/acme-challenge/";
 
-pub(crate) async fn handle(open: OpenRequest, request: Request<Incoming>) -> Response<ResponseBody> {
+pub(crate) async fn handle(
+    open: OpenRequest,
+    request: Request<Incoming>,
+) -> Result<Response<ResponseBody>, Infallible> {
     let started = Instant::now();
     let (mut head, body) = request.into_parts();
     let mut body = RequestBody::new(body, started);
@@ -74,7 +77,7 @@ pub(crate) async fn handle(open: OpenRequest, request: Request<Incoming>) -> Res
                 entry.status = Some(response.status().as_u16());
             }
             announce_close(&open, &mut response);
-            return response;
+            return Ok(response);
         }
     };
 
@@ -98,7 +101,7 @@ pub(crate) async fn handle(open: OpenRequest, request: Request<Incoming>) -> Res
         Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),
         Rest::Tunnel(client, backend) => _ = tokio::spawn(stream::tunnel(exchange, client, backend)),
     }
-    response
+    Ok(response)
 }
 
 /// Validates a request, and turns `head` into the HTTP/1.1 request that a backend would get.

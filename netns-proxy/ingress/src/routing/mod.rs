@@ -49,7 +49,8 @@ impl Table {
     pub(crate) fn new(registry: &Arc<Mutex<Registry>>, is_ingress: bool) -> Self {
         let router = Router {
             is_ingress,
-            hosts: HostMap::default(),
+            hosts: Arc::default(),
+            layout: Vec::new(),
             ordered: Vec::new(),
         };
         Self {
@@ -62,23 +63,11 @@ impl Table {
     pub fn set(&self, routes: Vec<Arc<Route>>) {
         let mut registry = self.registry.lock();
         let old = self.router.load_full();
-        let (mut hosts, mut lists) = (HostMap::default(), Vec::<Vec<_>>::new());
-        for route in routes {
-            let position = *hosts.get_or_insert(&route.host, lists.len());
-            match lists.get_mut(position) {
-                Some(list) => list.push(route),
-                None => lists.push(vec![route]),
-            }
-        }
-        let ordered = lists
-            .into_iter()
-            .map(|routes| index(old.paths(&routes[0].host), routes, &mut registry))
-            .collect();
-        self.router.store(Arc::new(Router {
-            is_ingress: old.is_ingress,
-            hosts,
-            ordered,
-        }));
+        let new = match old.edited_hosts(&routes) {
+            Some(edited) => old.edit(routes, edited, &mut registry),
+            None => old.rebuild(routes, &mut registry),
+        };
+        self.router.store(Arc::new(new));
     }
 }
 
@@ -108,11 +97,81 @@ struct Router {
     /// Whether hosts match as in an Ingress, not as in the Gateway API.
     is_ingress: bool,
     /// Indexes into `ordered`.
-    hosts: HostMap<usize>,
+    hosts: Arc<HostMap<usize>>,
     ordered: Vec<Arc<Paths>>,
+    /// The routes as they were given, each with the index of its host.
+    layout: Vec<(Arc<Route>, usize)>,
 }
 
 impl Router {
+    /// Returns the indexes of the hosts whose routes differ, if each route has the host of the one that it replaces.
+    fn edited_hosts(&self, routes: &[Arc<Route>]) -> Option<Vec<usize>> {
+        if routes.len() != self.layout.len() {
+            return None;
+        }
+        let replaced = self
+            .layout
+            .iter()
+            .zip(routes)
+            .filter(|((old, _), new)| !Arc::ptr_eq(old, new));
+        replaced
+            .map(|((old, position), new)| (old.host == new.host).then_some(*position))
+            .collect()
+    }
+
+    /// Returns a router with the same map of hosts, which is the slow part of a large one.
+    fn edit(&self, routes: Vec<Arc<Route>>, edited: Vec<usize>, registry: &mut Registry) -> Self {
+        let layout: Vec<_> = routes
+            .into_iter()
+            .zip(self.layout.iter().map(|(_, position)| *position))
+            .collect();
+        let mut lists: Map<_, _> = edited
+            .into_iter()
+            .map(|position| (position, Vec::new()))
+            .collect();
+        for (route, position) in &layout {
+            if let Some(list) = lists.get_mut(position) {
+                list.push(Arc::clone(route));
+            }
+        }
+        let mut ordered = self.ordered.clone();
+        for (position, routes) in lists {
+            ordered[position] = index(self.ordered.get(position), routes, registry);
+        }
+        Self {
+            is_ingress: self.is_ingress,
+            hosts: Arc::clone(&self.hosts),
+            ordered,
+            layout,
+        }
+    }
+
+    fn rebuild(&self, routes: Vec<Arc<Route>>, registry: &mut Registry) -> Self {
+        let (mut hosts, mut lists, mut layout) = (
+            HostMap::default(),
+            Vec::<Vec<_>>::new(),
+            Vec::with_capacity(routes.len()),
+        );
+        for route in routes {
+            let position = *hosts.get_or_insert(&route.host, lists.len());
+            layout.push((Arc::clone(&route), position));
+            match lists.get_mut(position) {
+                Some(list) => list.push(route),
+                None => lists.push(vec![route]),
+            }
+        }
+        let ordered = lists
+            .into_iter()
+            .map(|routes| index(self.paths(&routes[0].host), routes, registry))
+            .collect();
+        Self {
+            is_ingress: self.is_ingress,
+            hosts: Arc::new(hosts),
+            ordered,
+            layout,
+        }
+    }
+
     fn paths(&self, host: &Host) -> Option<&Arc<Paths>> {
         self.hosts.get(host).map(|position| &self.ordered[*position])
     }

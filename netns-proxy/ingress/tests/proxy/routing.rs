@@ -188,3 +188,31 @@ async fn a_host_with_one_route_gets_every_valid_path_unchanged() {
         "web /%60?q={a=%22b%22}"
     );
 }
+
+#[tokio::test]
+async fn an_edit_of_one_route_leaves_the_others() {
+    let routes = [
+        ("a.test", prefix("/"), "one"),
+        ("b.test", prefix("/"), "two"),
+        ("a.test", prefix("/x"), "two"),
+    ];
+    let (fixture, _backends) = serving(&routes).await;
+    let mut table = table(routes.map(|(host, path, name)| route(host, path, name)));
+    fixture.proxy.set_table(table.clone());
+    table.routes[2] = route("a.test", prefix("/y"), "two").into();
+    fixture.proxy.set_table(table);
+    let mut client = fixture.client(false).await;
+    for (host, path, name) in [
+        ("a.test", "/x", "one"),
+        ("a.test", "/y", "two"),
+        ("b.test", "/", "two"),
+    ] {
+        let (_, seen) = client
+            .fetch(http::Request::get(format!("http://{host}{path}")))
+            .await;
+        assert!(
+            seen.starts_with(name) && seen.contains(&format!("host=\"{host}\"")),
+            "{seen}"
+        );
+    }
+}

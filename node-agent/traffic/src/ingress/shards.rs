@@ -35,6 +35,9 @@ struct Shard {
 #[derive(Default)]
 pub(super) struct Shards {
     shards: Vec<Shard>,
+    /// The served Ingresses, and the shard of each.
+    served: Vec<Arc<Source>>,
+    division: Vec<usize>,
     /// The exact names of the broad shard.
     broad_names: HashSet<String>,
     certificates: Vec<(Host, skiff_ingress::Certificate)>,
@@ -84,8 +87,9 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
 impl Shards {
     /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services or Secrets.
     pub fn assign(&mut self, ingresses: &[&Arc<Source>], cluster_domain: &str) -> bool {
+        self.update_division(ingresses);
         let mut members = vec![Vec::new(); 1 + SHARDS];
-        for (shard, ingress) in divide(ingresses).into_iter().zip(ingresses) {
+        for (shard, ingress) in self.division.iter().copied().zip(ingresses) {
             members[shard].push(*ingress);
         }
         self.broad_names = members[0]
@@ -125,15 +129,33 @@ impl Shards {
         has_new_needs
     }
 
+    /// Divides the Ingresses again, unless all have kept their hosts.
+    fn update_division(&mut self, ingresses: &[&Arc<Source>]) {
+        let mut holds = self.served.len() == ingresses.len();
+        for (old, new) in self
+            .served
+            .iter_mut()
+            .zip(ingresses)
+            .filter(|(old, new)| !Arc::ptr_eq(old, new))
+        {
+            holds = holds && old.exceeded == new.exceeded && names(old).eq(names(new));
+            *old = Arc::clone(new);
+        }
+        if !holds {
+            self.served = ingresses.iter().copied().cloned().collect();
+            self.division = divide(ingresses);
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.ingresses().next().is_none()
     }
 
-    /// Returns the served Ingresses. These lists may have repetitions.
     pub fn ingresses(&self) -> impl Iterator<Item = &Arc<Source>> {
-        self.shards.iter().flat_map(|shard| &shard.ingresses)
+        self.served.iter()
     }
 
+    /// This list and the next may have repetitions.
     pub fn services(&self) -> impl Iterator<Item = &String> {
         self.shards.iter().flat_map(|shard| &shard.services)
     }

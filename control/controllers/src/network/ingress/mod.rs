@@ -62,7 +62,12 @@ impl Controller {
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<&'static str>> = Arc::new(Queue::default());
         let q = queue.clone();
-        client.caches.ingresses.listen(move |_, _| q.add(KEY));
+        client.caches.ingresses.listen(move |old, new| {
+            let [old, new] = [old, new].map(|one| one.map(|one| (one.uid(), class_name(one), status(one))));
+            if old != new {
+                q.add(KEY);
+            }
+        });
         let q = queue.clone();
         client.caches.ingress_classes.listen(move |_, _| q.add(KEY));
         let q = queue.clone();
