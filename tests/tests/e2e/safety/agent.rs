@@ -198,8 +198,10 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
 
     first.signal(Signal::TERM);
     eventually("the next agent", || {
+        // Its main thread exits. The others may wait in the kernel, uninterruptibly, for a lock that a hung call of its successor holds.
+        let has_exited = fs::read_link(format!("/proc/{}/exe", first.pid)).is_err();
         ensure!(
-            !first.is_alive() && agent(&cluster)? != first,
+            has_exited && agent(&cluster)? != first,
             "the first one still runs"
         );
         Ok(())
@@ -209,7 +211,10 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
     })?;
     let pod = ns.wait_ready("healthy")?;
     ensure!(container_status(&pod, "main").is_some_and(|main| main.restart_count == 0));
-    Ok(())
+    drop(daemon);
+    eventually("the last threads of the first agent", || {
+        crate::same(first.is_alive(), false)
+    })
 }
 
 /// Runs a command when it is dropped.
