@@ -88,8 +88,12 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             let since = proposed.doubted;
             since.is_some_and(|since| now.saturating_sub(since) > timeout)
         };
+        // A dead leader's connection breaks before the election begins, so this comes before `give_up_without_leader`.
+        let reason = match self.raw.raft.leader_id {
+            raft::INVALID_ID => "the cluster has no leader; it may or may not have happened",
+            _ => "the connection to the leader broke; it may or may not have happened",
+        };
         for (_, lost) in self.proposed.extract_if(.., |_, proposed| is_lost(proposed)) {
-            let reason = "the connection to the leader broke; it may or may not have happened";
             lost.answer.send(Err(Error::Unavailable(reason.into()))).ok();
         }
     }
