@@ -1,0 +1,1 @@
+//! The state machines of volume moves, standby copies and failover.

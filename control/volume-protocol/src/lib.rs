@@ -1,0 +1,1 @@
+//! The records by which the controller, agents and commands move and copy volumes.

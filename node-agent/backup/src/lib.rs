@@ -1,0 +1,1 @@
+//! Backs volumes up to restic repositories, and restores them.

@@ -1,0 +1,1 @@
+//! Keeps an exact copy of a directory tree, locally or over a stream.

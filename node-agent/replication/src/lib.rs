@@ -1,0 +1,1 @@
+//! Moves, clones, replicates and backs up the volumes of a node.
