@@ -1,1 +1,13 @@
-//! The state machines of volume moves, standby copies and failover.
+//! The state machines of volume moves, standby copies and failover. They have no clock, randomness or I/O.
+//!
+//! ```text
+//!        move              owner: copied       target: sealed            target: installed
+//! idle ────────► Copy ───────────────────► Stop ──────────────► Install ───────────────────► idle, new owner, epoch + 1
+//!   │              └─────── cancel, or a permanent failure ────────┴──► idle, same owner
+//!   └──────────────────────────── failover ─────────────────────► Install
+//! ```
+//!
+//! [`controller`] changes the placement, in writes that are conditional on the version it read. [`node`] decides what a node does to
+//! its disk. No pod runs from `Stop` until the handover ends, so it can be abandoned at any step without a loss.
+
+pub mod controller;
