@@ -242,9 +242,8 @@ fn switch(status: &mut Status) {
         return;
     };
     let from = &status.owner;
-    let data_time = standby
-        .and(installed(status, &to, id))
-        .map(|installed| installed.seal.time);
+    let seal = installed(status, &to, id).map(|installed| installed.seal);
+    let data_time = standby.and(seal).map(|seal| seal.time);
     let message = match data_time {
         None => format!("The volume moved from node {from} to {to}"),
         Some(time) => format!("The volume failed over from node {from} to {to}, with the data of {time:.3}"),
@@ -259,11 +258,8 @@ fn switch(status: &mut Status) {
         status,
         to,
         id,
-        if standby.is_some() {
-            Cause::Fenced
-        } else {
-            Cause::Moved
-        },
+        seal.filter(|_| standby.is_none())
+            .map_or(Cause::Fenced, Cause::Moved),
     );
 }
 

@@ -11,3 +11,6 @@
 //! its disk. No pod runs from `Stop` until the handover ends, so it can be abandoned at any step without a loss.
 
 pub mod controller;
+pub mod node;
+#[cfg(test)]
+mod simulation;

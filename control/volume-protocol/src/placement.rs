@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Id, Settings};
+use crate::{Answer, Id, Seal, Settings};
 
 /// Where the copies of a volume belong. The owner is the label `skiff.dev/node`, which changes in the same write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,8 +100,8 @@ pub struct Retired {
 pub enum Cause {
     /// The incoming or standby copy is no longer needed.
     Unneeded,
-    /// The volume has moved away, whole.
-    Moved,
+    /// The volume has moved away, as it was when it was closed with this seal.
+    Moved(Seal),
     /// The volume has failed over, so this node may have writes that no other has.
     Fenced,
 }
