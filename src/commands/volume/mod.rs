@@ -1,0 +1,5 @@
+//! `skiff volume`.
+
+mod local;
+
+pub use self::local::{describe, run, store, visible};
