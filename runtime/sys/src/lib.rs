@@ -17,6 +17,7 @@ pub mod path;
 pub mod process;
 pub mod pty;
 pub mod random;
+pub mod range;
 pub mod schedule;
 pub mod seccomp;
 pub mod title;
