@@ -38,6 +38,7 @@ fn main() -> ExitCode {
     // The monitor blocks the signals that it reads, and its children inherit the signal mask.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
     skiff_runtime::spawner::serve_if_launched();
+    skiff_node_agent::quiesce::serve_if_launched();
     // The OCI runtime has a command line of its own and starts containers: nothing may come before it.
     if let Some(args) = oci_arguments() {
         return exit_code(skiff_runtime::cli::main(&args));

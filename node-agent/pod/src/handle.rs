@@ -5,8 +5,14 @@ use std::{collections::HashMap, io, os::fd::OwnedFd, sync::Arc};
 use parking_lot::Mutex;
 use skiff_runtime::supervisor::{self, ContainerState, Event, Exec, Exit, Streams};
 use skiff_tasks::offload::Lane;
-use tokio::{io::unix::AsyncFd, sync::oneshot};
+use tokio::{
+    io::unix::AsyncFd,
+    sync::{OwnedMutexGuard, oneshot},
+};
 use tracing::warn;
+
+/// An exit without a caller, such as that of a quiesce hook, is forgotten after this many later execs.
+const UNCLAIMED_EXITS: u64 = 256;
 
 /// A connection to a pod's supervisor.
 #[derive(Debug)]
@@ -14,6 +20,8 @@ pub struct Handle {
     pod: supervisor::Pod,
     /// A supervisor answers one call at a time, and can hang in a mount while probes keep calling.
     calls: Lane,
+    /// Locked by each call, and by a pause: an exec in a frozen cgroup would hang the supervisor.
+    gate: Arc<tokio::sync::Mutex<()>>,
     execs: Mutex<HashMap<u64, ExecExit>>,
 }
 
@@ -46,6 +54,7 @@ impl Handle {
         let handle = Arc::new(Self {
             pod,
             calls: Lane::default(),
+            gate: Arc::default(),
             execs: Mutex::default(),
         });
         let weak = Arc::downgrade(&handle);
@@ -85,6 +94,7 @@ impl Handle {
         if let Some(ExecExit::Awaited(sender)) = execs.remove(&exec) {
             let _ = sender.send(exit);
         } else {
+            execs.retain(|id, exit| matches!(exit, ExecExit::Awaited(_)) || id + UNCLAIMED_EXITS > exec);
             execs.insert(exec, ExecExit::Exited(exit));
         }
     }
@@ -95,7 +105,15 @@ impl Handle {
         work: impl FnOnce(&supervisor::Pod) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let this = Arc::clone(self);
+        let _open = self.gate.lock().await;
         self.calls.run(move || work(&this.pod)).await
+    }
+
+    /// Lists the containers once earlier calls have ended. Later calls wait until the guard is dropped.
+    pub(crate) async fn hold(self: &Arc<Self>) -> io::Result<(OwnedMutexGuard<()>, Vec<ContainerState>)> {
+        let this = Arc::clone(self);
+        let guard = Arc::clone(&self.gate).lock_owned().await;
+        Ok((guard, self.calls.run(move || this.pod.list()).await?))
     }
 
     /// Returns the supervisor's PID.

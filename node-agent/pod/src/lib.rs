@@ -31,6 +31,7 @@ mod plan;
 pub mod pressure;
 mod probe;
 mod publish;
+pub mod quiesce;
 mod resize;
 mod restore;
 mod runtime_class;
@@ -51,6 +52,7 @@ pub use self::{
     instance_files::{discard, discard_instance},
     manager::Pods,
     probe::refused,
+    quiesce::{Paused, QuiesceError},
     runtime_class::HANDLERS as RUNTIME_HANDLERS,
     shared::{PodState, PodWorker},
 };

@@ -146,6 +146,10 @@ impl Pods {
         found.last().map(|running| Arc::clone(&running.state))
     }
 
+    pub(crate) fn state(&self, uid: &str) -> Option<Arc<PodState>> {
+        self.pods.read().get(uid).map(|worker| Arc::clone(&worker.state))
+    }
+
     /// Returns all pods as the API has them.
     pub fn list(&self) -> Vec<Arc<Pod>> {
         self.pods

@@ -15,6 +15,8 @@ pub struct PodState {
     pub(crate) view: RwLock<View>,
     pub(crate) handle: RwLock<Option<Arc<Handle>>>,
     pub(crate) probes: ProbeMetrics,
+    /// Shared by probe attempts and container starts, and exclusive during a pause.
+    pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
     /// Counts changes of the view, and the API showing that the pod has ended.
     pub(crate) changed: watch::Sender<u64>,
 }
@@ -117,6 +119,7 @@ mod tests {
             view: RwLock::new(view),
             handle: RwLock::default(),
             probes: Default::default(),
+            activity: Arc::default(),
             changed: watch::Sender::new(0),
         });
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();

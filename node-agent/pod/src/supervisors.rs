@@ -91,7 +91,11 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     let kill = || alive.map_or(Ok(()), |pid| kill(dir, pid));
     thread::scope(|scope| {
         let (sender, answer) = mpsc::channel();
-        let ask = move || sender.send(supervisor::Pod::adopt(dir).map(|pod| pod.stop()));
+        let ask = move || {
+            // SIGKILL does not end a process in a frozen v1 cgroup.
+            crate::quiesce::recover(dir);
+            sender.send(supervisor::Pod::adopt(dir).map(|pod| pod.stop()))
+        };
         thread::Builder::new().spawn_scoped(scope, ask)?;
         match answer.recv_timeout(STOP_TIMEOUT) {
             Ok(Ok(stopped)) => stopped,

@@ -53,6 +53,8 @@ pub(crate) struct Target {
     pub attempt: u32,
     pub handle: Arc<Handle>,
     pub metrics: metrics::ProbeMetrics,
+    /// Keeps attempts and pauses of the pod apart.
+    pub activity: Arc<tokio::sync::RwLock<()>>,
     /// Address of the pod.
     pub ip: IpAddr,
     /// Start of the process.
@@ -211,6 +213,7 @@ impl ProbeFailure {
 
 /// Runs one attempt.
 async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), ProbeFailure> {
+    let _unpaused = target.activity.read().await;
     if let Some(exec) = &probe.exec {
         let id = model::instance_id(&target.container.name, target.attempt);
         let command = exec.command.clone().unwrap_or_default();

@@ -11,12 +11,13 @@ use super::Worker;
 use crate::{
     admit,
     model::{self, Image, Sandbox, State},
-    restore,
+    quiesce, restore,
 };
 
 impl Worker {
     /// Takes over what an earlier agent left of this pod.
     pub(super) async fn restore(&mut self) {
+        quiesce::resume_abandoned(&self.dirs).await;
         let saved = std::mem::take(&mut self.view);
         let restored = restore::restore(&self.dirs, saved, &self.sender).await;
         self.view = restored.view;

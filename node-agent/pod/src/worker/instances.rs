@@ -136,7 +136,9 @@ impl Worker {
             object_cache: Arc::clone(&self.object_cache),
         };
         let (context, sender) = (self.context.clone(), self.sender.clone());
+        let activity = Arc::clone(&self.shared.activity);
         tokio::spawn(async move {
+            let _unpaused = activity.read().await;
             cgroup_update::resize_sandbox(&context, &request.pod, &request.handle).await;
             let result = container::start(&context, request).await;
             let _ = sender.send(Msg::Started(name, attempt, result));
@@ -386,6 +388,7 @@ impl Worker {
             attempt,
             handle,
             metrics: self.shared.probes.clone(),
+            activity: Arc::clone(&self.shared.activity),
             ip: self.ip(),
             started_at,
             started: instance.started,

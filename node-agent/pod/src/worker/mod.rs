@@ -52,6 +52,7 @@ pub(crate) fn start(
         view: RwLock::default(),
         handle: RwLock::default(),
         probes: Default::default(),
+        activity: Arc::default(),
         changed: watch::Sender::new(0),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));

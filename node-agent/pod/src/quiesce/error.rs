@@ -1,0 +1,82 @@
+//! The ways in which a pause fails.
+
+use std::{io, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use skiff_error_chain::chain;
+use skiff_volume_protocol::{MAX_PAUSE, QUIESCE};
+
+/// A pod could not be paused, or did not stay paused.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot pause pod {pod}: {cause}")]
+pub struct QuiesceError {
+    pod: String,
+    cause: Cause,
+}
+
+impl QuiesceError {
+    /// Whether a retry fails too, until the pod or the volume's settings change.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self.cause,
+            Cause::NoFreezer | Cause::NoChildLists | Cause::Annotation { .. }
+        )
+    }
+}
+
+/// It has no sources, because the watchdog sends it to the agent.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum Cause {
+    #[error(
+        "it has no cgroup freezer, which a rootless node has only with a delegated cgroup v2; annotate the claim with \
+         `{QUIESCE}: stop` to use SIGSTOP, or with `{QUIESCE}: hook` to run the pod's own commands"
+    )]
+    NoFreezer,
+    #[error("`{QUIESCE}: stop` needs a kernel with CONFIG_PROC_CHILDREN; use freeze or hook")]
+    NoChildLists,
+    #[error("with `{QUIESCE}: hook`, the pod's annotation {key} must be {expected}")]
+    Annotation { key: String, expected: String },
+    #[error("container {0} is not running, so its hooks cannot run")]
+    NotRunning(String),
+    /// The output may be secret, so it goes only to the agent's log.
+    #[error("the command of {key} exited with {code}; the agent's log has its output")]
+    HookFailed { key: String, code: i32, output: String },
+    #[error("the command of {0} did not end in time, and was killed")]
+    HookTimeout(String),
+    #[error("it is starting or stopping")]
+    Changing,
+    #[error("a probe, a container start or another pause has not ended")]
+    Busy,
+    #[error("the pause reached its limit of {0:?}; raise {MAX_PAUSE}")]
+    Limit(Duration),
+    #[error("one of its processes ran or ended during the pause")]
+    Ran,
+    #[error("the pause was cancelled")]
+    Cancelled,
+    #[error("the process that paused it has died or hangs")]
+    WatchdogLost,
+    #[error("{0}")]
+    Io(String),
+}
+
+impl Cause {
+    pub fn of(self, pod: &str) -> QuiesceError {
+        QuiesceError {
+            pod: pod.into(),
+            cause: self,
+        }
+    }
+
+    pub fn at(path: &std::path::Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self::Io(format!("{path:?}: {error}"))
+    }
+}
+
+impl From<io::Error> for Cause {
+    fn from(error: io::Error) -> Self {
+        Self::Io(chain(&error))
+    }
+}
+
+/// Sleeps between two polls, or fails if the pause must end.
+pub(super) type Tick<'a> = &'a dyn Fn() -> Result<(), Cause>;

@@ -1,0 +1,240 @@
+//! Pauses pods, so that their volumes can be copied as of one instant.
+//!
+//! A process of its own, the [`watchdog`], pauses each pod. It resumes the pod at the limit or when its socket closes, so it does not
+//! depend on the agent, and it needs nothing new from the supervisor. If it is killed, this agent, the next one or `skiff down` undoes
+//! the steps in its [`journal`].
+//!
+//! The pauses of one pod take turns, because shared ones could chain beyond every limit.
+
+mod error;
+mod freezer;
+mod hook;
+mod journal;
+mod signals;
+#[cfg(test)]
+mod tests;
+mod watchdog;
+
+use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
+
+use futures::future::{join_all, try_join_all};
+use skiff_pod_spec::{PodDirs, pod};
+use skiff_tasks::offload::blocking;
+use skiff_volume_protocol::Quiesce;
+use tokio::{
+    sync::{OwnedMutexGuard, OwnedRwLockWriteGuard, oneshot},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::warn;
+
+pub(crate) use self::journal::recover;
+use self::{
+    error::Cause,
+    freezer::Freezer,
+    hook::Hooks,
+    watchdog::{Method, Request, Watchdog},
+};
+pub use self::{error::QuiesceError, watchdog::serve_if_launched};
+use crate::{
+    PodState, Pods,
+    model::{Sandbox, State, View},
+};
+
+/// The longest wait for a pod's probes, container starts and other pauses.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Between two pauses a pod runs for as long as the first took, up to this time.
+const MAX_REST: Duration = Duration::from_secs(1);
+
+impl Pods {
+    /// Checks that these pods support a method, without pausing them.
+    pub fn can_quiesce(&self, pod_uids: &[String], method: Quiesce) -> Result<(), QuiesceError> {
+        self.targets(pod_uids)?.iter().try_for_each(|target| {
+            let view = target.state.view.read();
+            let is_running = view.containers.values().any(|one| one.state.is_alive());
+            drop(view);
+            let checked = match method {
+                Quiesce::Freeze if is_running => Freezer::of(&target.dirs.run).map(drop),
+                Quiesce::Hook if is_running => Hooks::of(&target.state.pod()).map(drop),
+                _ => Ok(()),
+            };
+            checked.map_err(|cause| cause.of(&target.name))
+        })
+    }
+
+    /// Pauses pods for at most `limit`, once their other pauses have ended. Their probes, execs and container starts wait meanwhile,
+    /// and a pod that has to stop is resumed early. An error, or dropping the future, resumes all.
+    pub async fn quiesce(
+        &self,
+        pod_uids: &[String],
+        method: Quiesce,
+        limit: Duration,
+    ) -> Result<Paused, QuiesceError> {
+        let mut turns = Vec::new();
+        for target in self.targets(pod_uids)? {
+            let turn = timeout(TURN_TIMEOUT, target.take_turn(method)).await;
+            let turn = turn.unwrap_or(Err(Cause::Busy));
+            turns.push((turn.map_err(|cause| cause.of(&target.name))?, target));
+        }
+        let resume = CancellationToken::new();
+        let guard = resume.clone().drop_guard();
+        let pausing = turns.into_iter().map(|(turn, target)| async {
+            let (paused, is_paused) = oneshot::channel();
+            let name = target.name.clone();
+            let task = tokio::spawn(target.pause(turn, limit, paused, resume.clone()));
+            match is_paused.await {
+                Ok(()) => Ok((name, task)),
+                Err(_) => Err(outcome(task).await.err().unwrap_or(Cause::Ran).of(&name)),
+            }
+        });
+        let pods = try_join_all(pausing).await?;
+        Ok(Paused { guard, pods })
+    }
+
+    /// Returns the pods in the order of their UIDs, which is the order of locking.
+    fn targets(&self, uids: &[String]) -> Result<Vec<Target>, QuiesceError> {
+        let dirs = &self.config().dirs;
+        let mut targets = Vec::new();
+        for uid in BTreeSet::from_iter(uids) {
+            if let Some(state) = self.state(uid) {
+                let pod = state.pod();
+                let name = format!("{}/{}", pod::namespace(&pod), pod::name(&pod));
+                let dirs = dirs.pod(&pod);
+                targets.push(Target { name, dirs, state });
+            } else if may_have_processes(&dirs.run.join("pods").join(uid)) {
+                return Err(Cause::Changing.of(uid));
+            }
+        }
+        Ok(targets)
+    }
+}
+
+/// Pods that are paused. Dropping it resumes them.
+#[derive(Debug)]
+#[must_use]
+pub struct Paused {
+    guard: DropGuard,
+    pods: Vec<(String, PauseTask)>,
+}
+
+type PauseTask = JoinHandle<Result<Duration, Cause>>;
+
+impl Paused {
+    /// Resumes the pods, and returns the longest pause.
+    ///
+    /// # Errors
+    /// A pod may have written since [`Pods::quiesce`] returned, or did not resume properly. Discard what was copied.
+    pub async fn resume(self) -> Result<Duration, QuiesceError> {
+        drop(self.guard);
+        let (names, tasks): (Vec<_>, Vec<_>) = self.pods.into_iter().unzip();
+        let mut longest = Duration::ZERO;
+        for (name, pause) in names.iter().zip(join_all(tasks.into_iter().map(outcome)).await) {
+            longest = longest.max(pause.map_err(|cause| cause.of(name))?);
+        }
+        Ok(longest)
+    }
+}
+
+async fn outcome(task: PauseTask) -> Result<Duration, Cause> {
+    task.await.map_err(io::Error::from)?
+}
+
+struct Target {
+    name: String,
+    dirs: PodDirs,
+    state: Arc<PodState>,
+}
+
+/// The right to pause a pod. The agent starts nothing in it meanwhile.
+struct Turn {
+    activity: OwnedRwLockWriteGuard<()>,
+    calls: Option<OwnedMutexGuard<()>>,
+    method: Method,
+}
+
+impl Target {
+    async fn take_turn(&self, method: Quiesce) -> Result<Turn, Cause> {
+        let mut turn = Turn {
+            activity: Arc::clone(&self.state.activity).write_owned().await,
+            calls: None,
+            method: Method::Idle,
+        };
+        let handle = match self.state.supervisor() {
+            Some(handle) if !is_stopping(&self.state.view.read()) => handle,
+            None if !may_have_processes(&self.dirs.run) => return Ok(turn),
+            _ => return Err(Cause::Changing),
+        };
+        let (calls, mut containers) = handle.hold().await?;
+        containers.retain(|container| container.exit.is_none());
+        turn.calls = Some(calls);
+        turn.method = match method {
+            Quiesce::Freeze if !containers.is_empty() => Method::Freeze(Freezer::of(&self.dirs.run)?),
+            Quiesce::Hook if !containers.is_empty() => {
+                let hooks = Hooks::of(&self.state.pod())?;
+                Method::Hook(hooks.resolve(&self.dirs, &containers).await?)
+            }
+            // Also without containers: in a shared PID namespace their children can outlive them.
+            _ => Method::Stop(handle.pid()),
+        };
+        Ok(turn)
+    }
+
+    /// Keeps the pod paused until `resume`. It is a task, so that the turn lasts until the pod runs again.
+    async fn pause(
+        self,
+        turn: Turn,
+        limit: Duration,
+        paused: oneshot::Sender<()>,
+        resume: CancellationToken,
+    ) -> Result<Duration, Cause> {
+        let request = Request {
+            dir: self.dirs.run.clone(),
+            method: turn.method,
+            limit,
+        };
+        let until = async {
+            tokio::select! {
+                () = resume.cancelled() => Ok(()),
+                () = self.state.wait_for(is_stopping) => Err(Cause::Changing),
+            }
+        };
+        let result = Watchdog::launch()?.run(&request, paused, until).await;
+        if let Err(Cause::HookFailed { key, output, .. }) = &result {
+            warn!(pod = self.name, key, output, "quiesce hook failed");
+        }
+        resume_abandoned(&self.dirs).await;
+        drop(turn.calls);
+        let rest = result.as_ref().map_or(limit, |pause| *pause).min(MAX_REST);
+        let resting = turn.activity.downgrade();
+        tokio::spawn(async move {
+            sleep(rest).await;
+            drop(resting);
+        });
+        result
+    }
+}
+
+/// Resumes a pod whose watchdog was killed, or waits for the watchdog of an earlier agent to do so.
+pub(crate) async fn resume_abandoned(dirs: &PodDirs) {
+    if journal::has_steps(&dirs.run) {
+        let dir = dirs.run.clone();
+        let work = blocking(move || {
+            recover(&dir);
+            Ok(())
+        });
+        // A supervisor can hang.
+        let _ = timeout(journal::UNDO_TIMEOUT, work).await;
+    }
+}
+
+/// Whether a pause would use up a grace period, or delay the pod's removal.
+fn is_stopping(view: &View) -> bool {
+    let mut states = view.containers.values().map(|instance| &instance.state);
+    matches!(view.sandbox, Sandbox::Removing) || states.any(|state| matches!(state, State::Stopping { .. }))
+}
+
+/// A supervisor's state stays until its containers are gone, also after a crash.
+fn may_have_processes(dir: &Path) -> bool {
+    dir.join("state.json").try_exists().unwrap_or(true)
+}
