@@ -57,6 +57,7 @@ fn main() -> ExitCode {
     };
     // Now, because in a user namespace the defaults would be root's.
     let named_command = cli.cluster.as_ref().map(|_| paths.command());
+    let has_data_dir = cli.data_dir.is_some() || cli.cluster.is_some();
     let result = match &cli.command {
         Command::Up { args, forget_flags } => up::run(&paths, args, &invocation, *forget_flags),
         Command::Clusters(args) => clusters::run(&paths, args),
@@ -103,8 +104,8 @@ fn main() -> ExitCode {
         }
         Command::Manual { dir } => manual::run(dir),
         Command::Snapshot(args) => snapshot::run(&paths, args),
-        Command::Image(args) => image::run(&paths, args, cli.data_dir.is_some() || cli.cluster.is_some()),
-        Command::Volume(args) => volume::run(&paths, args),
+        Command::Image(args) => image::run(&paths, args, has_data_dir),
+        Command::Volume(args) => volume::run(&paths, args, has_data_dir),
         Command::Oci { .. } => unreachable!("taken before parsing"),
         Command::Completion { shell } => {
             let mut script = Vec::new();

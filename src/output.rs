@@ -69,6 +69,14 @@ pub fn amount(bytes: u64) -> String {
     }
 }
 
+/// Replaces the characters with which an object's text could control a terminal, or reorder its line.
+pub fn printable(text: &str) -> String {
+    text.replace(
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'),
+        " ",
+    )
+}
+
 /// Quotes a word for a command that a person pastes into a shell.
 pub fn shell_word(word: &str) -> String {
     match !word.is_empty()

@@ -1,33 +1,93 @@
-//! The progress bar of `skiff image pull` and `skiff image import`.
+//! The progress bar of the commands that copy images and volumes.
 
 use std::{
     io::{IsTerminal as _, Write as _, stderr},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use skiff_image::Progress;
 
-use crate::output::amount;
+use crate::output::{amount, printable};
 
 const REDRAW_PERIOD: Duration = Duration::from_millis(100);
+const LINE_PERIOD: Duration = Duration::from_secs(5);
 const BAR_WIDTH: usize = 30;
 /// Returns to the start of the line and clears it.
 const ERASE: &str = "\r\x1b[K";
 
 /// Runs `work`, with a bar on standard error if that is a terminal. The bar is erased at the end.
 pub async fn show<T>(verb: &str, progress: &Progress, work: impl Future<Output = T>) -> T {
-    if !stderr().is_terminal() || std::env::var_os("TERM").is_some_and(|term| term == "dumb") {
+    if !can_draw() {
         return work.await;
     }
     let mut work = std::pin::pin!(work);
     loop {
-        let columns = rustix::termios::tcgetwinsize(stderr()).map_or(0, |size| size.ws_col);
-        let columns = if columns == 0 { 80 } else { columns.into() };
-        let _ = stderr().write_all(format!("{ERASE}{}", line(verb, progress.bytes(), columns)).as_bytes());
+        draw(verb, progress.bytes());
         if let Ok(result) = tokio::time::timeout(REDRAW_PERIOD, &mut work).await {
-            let _ = stderr().write_all(ERASE.as_bytes());
+            erase();
             return result;
         }
+    }
+}
+
+/// Shows the steps of remote work on standard error: as a bar on a terminal, and elsewhere as occasional lines.
+#[derive(Default)]
+pub struct Steps {
+    printed: Option<(String, Instant)>,
+    warning: Option<String>,
+}
+
+impl Steps {
+    /// Shows the current step, with the bytes done and in total; a total of 0 is unknown.
+    pub fn show(&mut self, step: &str, (done, total): (u64, u64)) {
+        let (step, done) = (printable(step), done.min(total));
+        if can_draw() {
+            draw(&step, (done, total));
+        } else if self
+            .printed
+            .as_ref()
+            .is_some_and(|(last, at)| *last == step && (total == 0 || at.elapsed() < LINE_PERIOD))
+        {
+            return;
+        } else if total == 0 {
+            let _ = writeln!(stderr(), "{step}");
+        } else {
+            let _ = writeln!(stderr(), "{step}: {} of {}", amount(done), amount(total));
+        }
+        self.printed = Some((step, Instant::now()));
+    }
+
+    /// Prints a failure that will be retried, unless it repeats the previous one.
+    pub fn warn(&mut self, failure: &str) {
+        if self.warning.as_deref() != Some(failure) {
+            erase();
+            let _ = writeln!(stderr(), "skiff: warning: {} (retrying)", printable(failure));
+            self.warning = Some(failure.into());
+        }
+    }
+}
+
+impl Drop for Steps {
+    fn drop(&mut self) {
+        if self.printed.is_some() {
+            erase();
+        }
+    }
+}
+
+fn can_draw() -> bool {
+    stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+}
+
+fn draw(verb: &str, bytes: (u64, u64)) {
+    let columns = rustix::termios::tcgetwinsize(stderr()).map_or(0, |size| size.ws_col);
+    let columns = if columns == 0 { 80 } else { columns.into() };
+    let _ = stderr().write_all(format!("{ERASE}{}", line(verb, bytes, columns)).as_bytes());
+}
+
+fn erase() {
+    if can_draw() {
+        let _ = stderr().write_all(ERASE.as_bytes());
     }
 }
 

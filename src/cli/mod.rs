@@ -14,6 +14,7 @@ mod oidc;
 mod pod_range;
 mod token;
 mod values;
+mod volume;
 
 use std::{
     ffi::OsString,
@@ -39,6 +40,7 @@ pub use self::{
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
     values::expand_home,
+    volume::{AccessArgs, ClaimArgs, ClaimCommand, CopyArgs, LocalVolumeCommand, VolumeArgs, VolumeCommand},
 };
 
 /// Port that API servers listen on unless told otherwise.
@@ -141,7 +143,7 @@ pub enum Command {
     Snapshot(SnapshotArgs),
     /// Images of this node: import, pull, list, prune, remove
     Image(ImageArgs),
-    /// Persistent volumes of this node: list, export, import, delete, adopt
+    /// Persistent volumes: move, copy and back up claims; list, export and import the files of this node
     Volume(VolumeArgs),
     /// The OCI runtime (the command line of runc)
     #[command(disable_help_flag = true, disable_version_flag = true)]
@@ -577,59 +579,6 @@ pub struct KubeconfigArgs {
     /// With --merge: the name of the context [default: skiff, or skiff-NAME for a named cluster]
     #[arg(long, value_name = "NAME", requires = "merge", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub context: Option<String>,
-}
-
-#[derive(Args, Clone)]
-pub struct VolumeArgs {
-    /// Node of `skiff up --nodes` to act on [default: node-1]
-    #[arg(long, global = true)]
-    pub node: Option<crate::local_nodes::NodeId>,
-    #[command(subcommand)]
-    pub command: VolumeCommand,
-}
-
-#[derive(Subcommand, Clone)]
-pub enum VolumeCommand {
-    /// List the volumes with their claims and disk usage
-    #[command(alias = "ls")]
-    List(FormatArgs),
-    /// Write a volume's files as a tar archive, with the owners that pods see
-    Export {
-        /// Name of the PersistentVolume, or NAMESPACE/CLAIM
-        volume: String,
-        /// File to write; -: standard output
-        #[arg(default_value = "-")]
-        file: PathBuf,
-    },
-    /// Fill a volume that no pod uses from a tar archive; a failure leaves it unchanged
-    Import {
-        /// Name of the PersistentVolume, or NAMESPACE/CLAIM
-        volume: String,
-        /// File to read; -: standard input
-        #[arg(default_value = "-")]
-        file: PathBuf,
-        /// Discard the files that the volume has
-        #[arg(long)]
-        replace: bool,
-    },
-    /// Delete the files of a volume that no pod uses, whatever its reclaim policy
-    #[command(alias = "rm")]
-    Delete {
-        /// Name of the PersistentVolume, or NAMESPACE/CLAIM
-        volume: String,
-        /// Do not ask
-        #[arg(long, short)]
-        yes: bool,
-    },
-    /// Take over a volume directory and its volumes from a node that is gone, and create new volumes there
-    Adopt {
-        /// The --volume-dir of that node
-        #[arg(value_parser = absolute)]
-        dir: PathBuf,
-        /// Do not ask
-        #[arg(long, short)]
-        yes: bool,
-    },
 }
 
 #[cfg(test)]

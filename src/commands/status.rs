@@ -20,13 +20,13 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::FormatArgs,
-    commands::{backup::BackupStatus, install, members, server},
+    commands::{backup::BackupStatus, install, members, server, volume},
     kubeconfig::client,
     local_nodes,
     local_server::LocalServer,
     manifests,
     monitor::process::{self, ALL_ROLES, ROLES},
-    output::say,
+    output::{printable, say},
     paths::Paths,
 };
 
@@ -62,6 +62,9 @@ struct Cluster {
     /// The cluster images with too few copies.
     #[serde(rename = "imagesAtRisk", skip_serializing_if = "Vec::is_empty")]
     images_at_risk: Vec<skiff_image_protocol::Listed>,
+    /// The volumes that are being copied or have a problem.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    volumes: Vec<volume::Described>,
 }
 
 #[derive(Serialize)]
@@ -245,6 +248,10 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
     // A server of an earlier release has no cluster images.
     let mut images_at_risk = super::image::remote::list(&client).await.unwrap_or_default();
     images_at_risk.retain(|image| image.is_at_risk);
+    let volumes = volume::noteworthy(&client).await.unwrap_or_else(|error| {
+        eprintln!("skiff: warning: {}", crate::output::error_chain(&error));
+        Vec::new()
+    });
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
     let is_ready = |pod: &&Pod| is_true(pod.status.as_ref().and_then(|s| s.conditions.as_deref()), "Ready");
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
@@ -258,6 +265,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         members: members["members"].clone(),
         virtual_ips,
         images_at_risk,
+        volumes,
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
@@ -363,6 +371,9 @@ fn print_cluster(cluster: &Cluster) {
                 format!("the only copy is on {node}")
             });
         say!("image    {} is at risk: {place}", image.names.join(", "));
+    }
+    for note in cluster.volumes.iter().flat_map(volume::Described::notes) {
+        say!("volume   {}", printable(&note));
     }
 }
 

@@ -1,4 +1,4 @@
-//! `skiff volume`: the persistent volumes of this node. Works on the files, so neither server nor agent has to run.
+//! The commands for the volumes of this node. They work on the files, so neither server nor agent has to run.
 
 use std::{
     fs::File,
@@ -11,7 +11,7 @@ use serde_json::json;
 use skiff_node_agent::volumes::{Owner, Store, Volume};
 
 use crate::{
-    cli::{Format, NodeArgs, VolumeArgs, VolumeCommand},
+    cli::{Format, LocalVolumeCommand, NodeArgs},
     cluster::{self, FixedSettings},
     output::{self, say},
     paths::Paths,
@@ -21,11 +21,10 @@ use crate::{
 const BUFFER: usize = 128 << 10;
 
 /// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
-pub fn run(paths: &Paths, args: &VolumeArgs) -> Result<()> {
-    let paths = &crate::local_nodes::command::paths_of(paths, args.node)?;
+pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
     // Before the user namespace, in which this process is UID 0 and would look for root's directories.
-    let _pinned = match &args.command {
-        VolumeCommand::Import { .. } | VolumeCommand::Delete { .. } => {
+    let _pinned = match command {
+        LocalVolumeCommand::Import { .. } | LocalVolumeCommand::Delete { .. } => {
             ensure!(
                 paths.data.join("agent").exists(),
                 "{:?} holds no node: start one first",
@@ -33,21 +32,21 @@ pub fn run(paths: &Paths, args: &VolumeArgs) -> Result<()> {
             );
             Some(paths.pin_run_dir()?)
         }
-        VolumeCommand::Adopt { .. } => paths.create().map(|()| None)?,
-        VolumeCommand::List(_) | VolumeCommand::Export { .. } => None,
+        LocalVolumeCommand::Adopt { .. } => paths.create().map(|()| None)?,
+        LocalVolumeCommand::List(_) | LocalVolumeCommand::Export { .. } => None,
     };
     skiff_node_agent::map_ids()?;
     let store = store(paths);
-    match &args.command {
-        VolumeCommand::List(format) => list(&store, format.output),
-        VolumeCommand::Export { volume, file } => export(&store, volume, file),
-        VolumeCommand::Import {
+    match command {
+        LocalVolumeCommand::List(format) => list(&store, format.output),
+        LocalVolumeCommand::Export { volume, file } => export(&store, volume, file),
+        LocalVolumeCommand::Import {
             volume,
             file,
             replace,
         } => import(&store, volume, file, *replace),
-        VolumeCommand::Delete { volume, yes } => delete(&store, volume, *yes),
-        VolumeCommand::Adopt { dir, yes } => adopt(&store, dir, *yes),
+        LocalVolumeCommand::Delete { volume, yes } => delete(&store, volume, *yes),
+        LocalVolumeCommand::Adopt { dir, yes } => adopt(&store, dir, *yes),
     }
 }
 

@@ -1,5 +1,79 @@
-//! `skiff volume`.
+//! `skiff volume`: [`local`] works on this node's files, and the other commands on claims, through the API.
 
+mod claim;
+mod connection;
+mod copy;
+mod fill;
+mod handover;
 mod local;
+mod status;
 
-pub use self::local::{describe, run, store, visible};
+use anyhow::{Result, anyhow, bail, ensure};
+
+use self::connection::Connection;
+pub use self::{
+    local::{describe, store, visible},
+    status::{Described, noteworthy},
+};
+use crate::{
+    cli::{AccessArgs, ClaimCommand, VolumeArgs, VolumeCommand},
+    commands::server,
+    local_nodes,
+    output::{error_chain, printable},
+    paths::Paths,
+};
+
+/// Runs a subcommand. `has_data_dir` says that the user has chosen `paths`.
+pub fn run(paths: &Paths, args: &VolumeArgs, has_data_dir: bool) -> Result<()> {
+    match &args.command {
+        VolumeCommand::Local(command) => {
+            local::run(&local_nodes::command::paths_of(paths, args.node)?, command)
+        }
+        VolumeCommand::Claim(command) => {
+            ensure!(
+                args.node.is_none(),
+                "this command acts on the cluster, and takes no --node"
+            );
+            let done = server::local_runtime()?.block_on(run_on_claim(paths, command, has_data_dir));
+            done.map_err(|error| anyhow!(printable(&error_chain(&error))))
+        }
+    }
+}
+
+async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool) -> Result<()> {
+    let connect = async |access: &AccessArgs| Connection::open(paths, access, has_data_dir).await;
+    match command {
+        ClaimCommand::Status {
+            claim,
+            all_namespaces,
+            access,
+            format,
+        } => {
+            status::run(
+                &connect(access).await?,
+                claim.as_deref(),
+                *all_namespaces,
+                format.output,
+            )
+            .await
+        }
+        ClaimCommand::Move {
+            target, to: Some(to), ..
+        } => handover::move_to(&connect(&target.access).await?, target, to).await,
+        ClaimCommand::Move { target, .. } => handover::cancel(&connect(&target.access).await?, target).await,
+        ClaimCommand::Failover { target, yes } => {
+            handover::fail_over(&connect(&target.access).await?, target, *yes).await
+        }
+        ClaimCommand::Snapshot(args) => copy::run(&connect(&args.source.access).await?, args, true).await,
+        ClaimCommand::Clone(args) => copy::run(&connect(&args.source.access).await?, args, false).await,
+    }
+}
+
+/// Waits for work that the cluster does. Ctrl-C ends only the wait, with `note` as the error.
+async fn interruptible<T>(note: &str, wait: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => bail!("interrupted; {note}"),
+        done = wait => done,
+    }
+}

@@ -1,0 +1,227 @@
+//! A claim as the commands see it: they write requests to it and follow its status. That takes no right on any other kind.
+
+use std::{
+    fmt,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use http::Method;
+use serde_json::{Value, json};
+use skiff_names::local_volume::PROVISIONER;
+use skiff_volume_protocol::{Action, Answer, Id, REQUEST, Request, Status, encode};
+
+use super::connection::{Connection, code};
+
+/// How long the controller may take to react, which covers an election. One of an earlier release never does.
+pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A longer wait for the claim's next version was an outage, in which the controller could not react either.
+const MAX_COUNTED_WAIT: Duration = Duration::from_secs(3);
+
+/// One version of a claim. It displays as `NAMESPACE/NAME`.
+pub struct Claim {
+    pub object: Value,
+    pub status: Status,
+}
+
+/// Returns the API path of a namespace's claims.
+pub fn collection(namespace: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
+}
+
+/// Returns the namespace and name for `NAME` or `NAMESPACE/NAME`.
+pub fn split<'a>(api: &'a Connection, given: &'a str) -> Result<(&'a str, &'a str)> {
+    let (namespace, name) = given.split_once('/').unwrap_or((api.namespace(), given));
+    let is_name = |text: &str| {
+        text.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text
+                .chars()
+                .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.'))
+    };
+    ensure!(
+        is_name(namespace) && is_name(name),
+        "{given:?} is not a claim's NAME or NAMESPACE/NAME"
+    );
+    ensure!(
+        api.given_namespace.as_ref().is_none_or(|flag| flag == namespace),
+        "{given} is not in the namespace that --namespace names"
+    );
+    Ok((namespace, name))
+}
+
+impl Claim {
+    pub fn new(object: Value) -> Self {
+        Self {
+            status: skiff_volume_summary::claim_status(&object),
+            object,
+        }
+    }
+
+    /// Reads the claim `NAME` or `NAMESPACE/NAME`.
+    pub async fn find(api: &Connection, given: &str) -> Result<Self> {
+        let (namespace, name) = split(api, given)?;
+        let found = api.get(&format!("{}/{name}", collection(namespace))).await;
+        found
+            .map(Self::new)
+            .with_context(|| format!("read claim {namespace}/{name}"))
+    }
+
+    /// Reads a claim that is bound to a volume of the built-in provisioner.
+    pub async fn find_bound(api: &Connection, given: &str) -> Result<Self> {
+        let claim = Self::find(api, given).await?;
+        let volume = claim.text("/spec/volumeName");
+        ensure!(
+            claim.text("/metadata/deletionTimestamp").is_empty(),
+            "claim {claim} is being deleted"
+        );
+        ensure!(
+            claim.text("/status/phase") != "Lost",
+            "claim {claim} has lost its PersistentVolume {volume}"
+        );
+        ensure!(
+            claim.is_bound(),
+            "claim {claim} has no volume yet; it gets one with its first pod"
+        );
+        // A claim that was bound to a retained volume names no provisioner, so the controller has the last word.
+        let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
+        ensure!(
+            volume.starts_with("pvc-") && provisioner.is_none_or(|name| name == PROVISIONER),
+            "volume {volume} of claim {claim} was not provisioned by {PROVISIONER}, so skiff cannot move or copy it"
+        );
+        Ok(claim)
+    }
+
+    /// Returns the string at a JSON pointer, or an empty one.
+    pub fn text(&self, pointer: &str) -> &str {
+        self.object
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.text("/metadata/namespace")
+    }
+
+    pub fn name(&self) -> &str {
+        self.text("/metadata/name")
+    }
+
+    pub fn uid(&self) -> &str {
+        self.text("/metadata/uid")
+    }
+
+    pub fn version(&self) -> &str {
+        self.text("/metadata/resourceVersion")
+    }
+
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        self.object["metadata"]["annotations"][key].as_str()
+    }
+
+    pub fn is_bound(&self) -> bool {
+        self.text("/status/phase") == "Bound"
+    }
+
+    pub fn path(&self) -> String {
+        format!("{}/{}", collection(self.namespace()), self.name())
+    }
+
+    /// Reads the claim again. Fails if it was deleted.
+    pub async fn reload(&mut self, api: &Connection) -> Result<()> {
+        match api.get(&self.path()).await.map(Self::new) {
+            Ok(new) if new.uid() == self.uid() => *self = new,
+            Err(error) if code(&error) != Some(404) => {
+                return Err(error.context(format!("follow claim {self}")));
+            }
+            _ => bail!("claim {self} was deleted"),
+        }
+        Ok(())
+    }
+
+    /// Waits for the next version, or for two seconds. Returns the time that counts towards [`CONTROLLER_TIMEOUT`].
+    pub async fn advance(&mut self, api: &Connection) -> Result<Duration> {
+        let (started, claims) = (Instant::now(), collection(self.namespace()));
+        let watch = format!(
+            "{claims}?watch=true&fieldSelector=metadata.name%3D{}&resourceVersion={}",
+            self.name(),
+            self.version()
+        );
+        match api.first_change(&watch).await {
+            Some(object) => *self = Self::new(object),
+            None => self.reload(api).await?,
+        }
+        Ok(started.elapsed().min(MAX_COUNTED_WAIT))
+    }
+
+    /// Sends a request, and waits until the controller has accepted it. A refusal is the error.
+    pub async fn request(&mut self, api: &Connection, action: Action) -> Result<Id> {
+        let id = Id(rand::random());
+        let request = encode(&Request {
+            id,
+            claim_uid: self.uid().into(),
+            epoch: self.status.placement.epoch,
+            action,
+        });
+        while self.annotation(REQUEST) != Some(&request) && !self.has_handled(id) {
+            self.set_request(api, Some(&request)).await?;
+        }
+        let mut waited = Duration::ZERO;
+        while !self.has_handled(id) {
+            if waited < CONTROLLER_TIMEOUT {
+                waited += self.advance(api).await?;
+                continue;
+            }
+            ensure!(
+                self.annotation(REQUEST) == Some(&request),
+                "another request replaced this one; see `skiff volume status {self}`"
+            );
+            // Otherwise it would be carried out after an upgrade, when nobody expects it.
+            ensure!(
+                !self.set_request(api, None).await?,
+                "the cluster did not answer the request for {self}, so it was withdrawn; upgrade all servers to this release"
+            );
+        }
+        match self.answer(id) {
+            Some(answer) if !answer.is_success => bail!("{self}: {}", answer.message),
+            _ => Ok(id),
+        }
+    }
+
+    /// Returns the outcome of a request, until that of another replaces it.
+    pub fn answer(&self, request: Id) -> Option<&Answer> {
+        self.status
+            .placement
+            .answer
+            .as_ref()
+            .filter(|answer| answer.request == Some(request))
+    }
+
+    fn has_handled(&self, request: Id) -> bool {
+        let placement = &self.status.placement;
+        let is_running = placement
+            .handover
+            .as_ref()
+            .is_some_and(|handover| handover.request == Some(request));
+        placement.handled == Some(request) || is_running || self.answer(request).is_some()
+    }
+
+    /// Writes the annotation. If the claim has changed, reads it again instead and returns false.
+    async fn set_request(&mut self, api: &Connection, request: Option<&str>) -> Result<bool> {
+        let patch =
+            json!({"metadata": {"resourceVersion": self.version(), "annotations": {REQUEST: request}}});
+        match api.send(Method::PATCH, &self.path(), &patch).await {
+            Err(error) if code(&error) == Some(409) => self.reload(api).await.map(|()| false),
+            patched => {
+                *self = Self::new(patched.with_context(|| format!("write the request to claim {self}"))?);
+                Ok(true)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Claim {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.namespace(), self.name())
+    }
+}

@@ -1,0 +1,169 @@
+//! API requests with the caller's credentials, which outlast the loss of a server or leader.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, anyhow};
+use futures::{AsyncBufReadExt as _, StreamExt as _};
+use http::{Method, Request, header::CONTENT_TYPE};
+use kube::{Client, Config, config::Kubeconfig};
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use crate::{cli::AccessArgs, commands::image::remote, kubeconfig, paths::Paths, progress::Steps};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a request is retried once the cluster has answered.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(120);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The servers of one cluster.
+pub struct Connection {
+    servers: Vec<(http::Uri, Client)>,
+    /// The number of failed attempts. Each selects the next server.
+    failures: Cell<usize>,
+    has_answered: Cell<bool>,
+    /// The value of `--namespace`.
+    pub given_namespace: Option<String>,
+}
+
+/// Returns the HTTP status of a server's refusal.
+pub fn code(error: &anyhow::Error) -> Option<u16> {
+    match error.downcast_ref()? {
+        kube::Error::Api(status) => Some(status.code),
+        _ => None,
+    }
+}
+
+impl Connection {
+    /// Finds the cluster as `skiff image` does.
+    pub async fn open(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<Self> {
+        let chosen = remote::choose(paths, access.kubeconfig.as_deref(), has_data_dir).await;
+        let chosen = chosen.context("find the cluster (--kubeconfig names one)")?;
+        let file = match &access.kubeconfig {
+            Some(file) => Kubeconfig::read_from(file),
+            None if remote::is_server(paths) => Kubeconfig::read_from(paths.admin_kubeconfig()),
+            None => Kubeconfig::read(),
+        };
+        let others = other_servers(&file?, &chosen).await;
+        let server = |config: Config| Ok((config.cluster_url.clone(), config.try_into()?));
+        Ok(Self {
+            servers: [chosen]
+                .into_iter()
+                .chain(others)
+                .map(server)
+                .collect::<Result<_>>()?,
+            failures: Cell::new(0),
+            has_answered: Cell::new(false),
+            given_namespace: access.namespace.clone(),
+        })
+    }
+
+    fn server(&self) -> &(http::Uri, Client) {
+        &self.servers[self.failures.get() % self.servers.len()]
+    }
+
+    /// Returns a client of the server that answered last.
+    pub fn client(&self) -> &Client {
+        &self.server().1
+    }
+
+    /// Returns the namespace of `--namespace`, or else of the context.
+    pub fn namespace(&self) -> &str {
+        self.given_namespace
+            .as_deref()
+            .unwrap_or(self.servers[0].1.default_namespace())
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Value> {
+        self.send(Method::GET, path, &Value::Null).await
+    }
+
+    /// Sends a request that is safe to repeat. A patch is a merge patch.
+    pub async fn send(&self, method: Method, path: &str, body: &Value) -> Result<Value> {
+        let media = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let body = if body.is_null() {
+            Vec::new()
+        } else {
+            serde_json::to_vec(body)?
+        };
+        let (started, mut steps) = (Instant::now(), Steps::default());
+        loop {
+            let (url, client) = self.server();
+            let request = Request::builder()
+                .method(&method)
+                .uri(path)
+                .header(CONTENT_TYPE, media);
+            let answer = timeout(REQUEST_TIMEOUT, client.request(request.body(body.clone())?)).await;
+            if matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_)))) {
+                self.has_answered.set(true);
+            }
+            let error = match answer.map(|answer| answer.map_err(anyhow::Error::from)) {
+                Ok(Err(error)) if matches!(code(&error), Some(429 | 502..=504)) => error,
+                Ok(Err(error)) if code(&error).is_none() => {
+                    anyhow!("{url} does not answer: {}", error.root_cause())
+                }
+                Ok(answer) => return answer,
+                Err(_) => anyhow!("{url} does not answer"),
+            };
+            self.failures.set(self.failures.get() + 1);
+            let is_absent = !self.has_answered.get() && self.failures.get() >= self.servers.len();
+            if is_absent || started.elapsed() > OUTAGE_LIMIT {
+                return Err(error);
+            }
+            steps.warn("the API server is unavailable");
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns the object of a watch's first event, if that is a change and comes soon. Otherwise the caller reads the object again.
+    pub async fn first_change(&self, path: &str) -> Option<Value> {
+        let watch = async {
+            let stream = self
+                .client()
+                .request_stream(Request::get(path).body(Vec::new()).ok()?)
+                .await
+                .ok()?;
+            let mut event: Value =
+                serde_json::from_str(&std::pin::pin!(stream).lines().next().await?.ok()?).ok()?;
+            (event["type"] == "MODIFIED").then(|| event["object"].take())
+        };
+        let changed = timeout(WATCH_TIMEOUT, watch).await.ok()?;
+        if changed.is_none() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        changed
+    }
+}
+
+/// Returns the contexts with the current one's user and CA, which `skiff kubeconfig` writes for the other servers.
+async fn other_servers(file: &Kubeconfig, chosen: &Config) -> Vec<Config> {
+    let user = |name: &str| {
+        file.contexts
+            .iter()
+            .find(|named| named.name == name)?
+            .context
+            .as_ref()?
+            .user
+            .as_ref()
+    };
+    let current = file.current_context.as_deref().and_then(user);
+    let mut others = Vec::new();
+    for named in file.contexts.iter().filter(|named| user(&named.name) == current) {
+        if let Ok(other) = kubeconfig::config(file, &named.name).await
+            && other.root_cert.is_some()
+            && other.root_cert == chosen.root_cert
+            && other.cluster_url != chosen.cluster_url
+        {
+            others.push(other);
+        }
+    }
+    others
+}

@@ -1,0 +1,71 @@
+//! `skiff volume snapshot` and `clone`.
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+use skiff_volume_protocol::{MAX_PAUSE, QUIESCE, SNAPSHOT, Settings};
+use skiff_volume_summary::{Activity, SELECTED_NODE};
+
+use super::{claim::Claim, connection::Connection, fill};
+use crate::{
+    cli::CopyArgs,
+    output::{printable, say},
+};
+
+/// Creates a claim from another one, on that one's node.
+pub async fn run(api: &Connection, args: &CopyArgs, is_snapshot: bool) -> Result<()> {
+    let mut annotations = json!({});
+    for (key, value) in [(QUIESCE, &args.quiesce), (MAX_PAUSE, &args.max_pause)] {
+        if let Some(value) = value {
+            annotations[key] = json!(value);
+        }
+    }
+    if let Err(invalid) = Settings::parse(&|key| annotations[key].as_str()) {
+        bail!(
+            "{} must be {}",
+            invalid.key.replace("skiff.dev/", "--"),
+            invalid.expected
+        );
+    }
+    let source = Claim::find_bound(api, &args.source.claim).await?;
+    let (namespace, name) = args
+        .name
+        .split_once('/')
+        .unwrap_or((source.namespace(), &args.name));
+    ensure!(
+        namespace == source.namespace(),
+        "a copy of {source} must be in the same namespace"
+    );
+    if let Some(activity) = Activity::of(&source.status) {
+        bail!("{source} is {activity}; wait until that has ended");
+    }
+    if is_snapshot {
+        annotations[SNAPSHOT] = json!("true");
+    } else if !source.status.owner.is_empty() {
+        annotations[SELECTED_NODE] = json!(source.status.owner);
+    }
+    let mut spec = fill::spec_like(&source);
+    spec["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source.name()});
+    let mut claim = fill::create(api, namespace, name, annotations, spec).await?;
+    let kind = if is_snapshot { "snapshot" } else { "clone" };
+    if !is_snapshot && source.status.owner.is_empty() {
+        say!(
+            "ordered clone {claim}; it is filled for its first pod, because {source} does not name its node"
+        );
+    } else if args.source.no_wait {
+        say!("ordered {kind} {claim} of {source}");
+    } else {
+        fill::complete(api, &mut claim).await?;
+        let node = &claim.status.owner;
+        let pause = match claim
+            .status
+            .reports
+            .get(node)
+            .and_then(|report| report.pause_millis)
+        {
+            Some(millis) => format!("; writers were paused for {millis} ms"),
+            None => String::new(),
+        };
+        say!("created {kind} {claim} of {source} on {}{pause}", printable(node));
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! `skiff volume move` and `failover`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use jiff::Timestamp;
+use skiff_volume_protocol::{Action, Phase, STANDBY, Task};
+use skiff_volume_summary::{Activity, age, failures};
+
+use super::{claim::Claim, connection::Connection, interruptible};
+use crate::{
+    cli::ClaimArgs,
+    output::{confirm, printable, say},
+    progress::Steps,
+};
+
+/// Moves a volume, or follows the move to that node that has already begun.
+pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()> {
+    ensure!(!to.is_empty(), "--to needs the name of a node");
+    let mut claim = Claim::find_bound(api, &args.claim).await?;
+    let placement = &claim.status.placement;
+    let (epoch, handover) = (placement.epoch, placement.handover.clone());
+    if handover.is_none() && claim.status.owner == to {
+        say!("{claim} is already on {to}");
+        return Ok(());
+    }
+    let note = format!(
+        "the move goes on: run this command again to follow it, or `skiff volume move {claim} --cancel`"
+    );
+    interruptible(&note, async {
+        let is_new = handover.is_none_or(|handover| handover.to != to || handover.standby.is_some());
+        if is_new {
+            claim.request(api, Action::Move(to.into())).await?;
+        }
+        if args.no_wait {
+            say!("{claim} is moving to {to}");
+            return Ok(());
+        }
+        let sees_stop = is_new || claim.status.placement.admits_pods();
+        let downtime = follow(api, &mut claim).await?.filter(|_| sees_stop);
+        // A failover may have taken the move's place, even to the same node.
+        let has_moved =
+            claim.status.placement.epoch > epoch && claim.status.owner == to && data_time(&claim).is_none();
+        ensure!(has_moved, "{claim}: {}", outcome(&claim));
+        match downtime {
+            Some(time) => say!(
+                "moved {claim} to {to}; it was unavailable for {:.1} s",
+                time.as_secs_f64()
+            ),
+            None => say!("moved {claim} to {to}"),
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Ends the move in progress.
+pub async fn cancel(api: &Connection, args: &ClaimArgs) -> Result<()> {
+    let mut claim = Claim::find_bound(api, &args.claim).await?;
+    claim.request(api, Action::Cancel).await?;
+    say!(
+        "cancelled the move; {claim} stays on {}",
+        printable(&claim.status.owner)
+    );
+    Ok(())
+}
+
+/// Makes the standby copy the volume, or follows the failover that has already begun.
+pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<()> {
+    let mut claim = Claim::find_bound(api, &args.claim).await?;
+    let (status, epoch) = (&claim.status, claim.status.placement.epoch);
+    let is_new = status
+        .placement
+        .handover
+        .as_ref()
+        .is_none_or(|handover| handover.standby.is_none());
+    if is_new {
+        let (standby, seal) =
+            status
+                .newest_standby()
+                .with_context(|| match status.placement.settings.standby_millis {
+                    Some(_) => {
+                        format!("{claim} has no complete standby copy; see `skiff volume status {claim}`")
+                    }
+                    None => format!("{claim} has no standby copy; the annotation {STANDBY} turns one on"),
+                })?;
+        say!(
+            "the standby copy on {} has {}",
+            printable(&standby.node),
+            data_of(seal.time)
+        );
+        let question = format!(
+            "Continue without the later writes on {}?",
+            printable(&status.owner)
+        );
+        ensure!(yes || confirm(&question)?, "nothing was changed");
+    }
+    interruptible(
+        &format!("the failover goes on: see `skiff volume status {claim}`"),
+        async {
+            if is_new {
+                claim.request(api, Action::Failover).await?;
+            }
+            if args.no_wait {
+                say!("{claim} is failing over");
+                return Ok(());
+            }
+            follow(api, &mut claim).await?;
+            let Some(time) = data_time(&claim).filter(|_| claim.status.placement.epoch > epoch) else {
+                bail!("{claim}: {}", outcome(&claim));
+            };
+            say!(
+                "{claim} failed over to {}, with {}",
+                printable(&claim.status.owner),
+                data_of(time)
+            );
+            Ok(())
+        },
+    )
+    .await
+}
+
+/// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.
+async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>> {
+    let (mut steps, mut stopped, mut followed) = (Steps::default(), None, None);
+    while let Some(handover) = &claim.status.placement.handover
+        && *followed.get_or_insert(handover.id) == handover.id
+        && let Some(activity) = Activity::of(&claim.status)
+    {
+        if handover.phase > Phase::Copy {
+            stopped.get_or_insert_with(Instant::now);
+        }
+        if let Some(failure) = failures(&claim.status, Task::Handover).find(|failure| !failure.is_permanent) {
+            steps.warn(&failure.message);
+        }
+        steps.show(&activity.to_string(), (activity.bytes, activity.total_bytes));
+        claim.advance(api).await?;
+    }
+    Ok(stopped.map(|since| since.elapsed()))
+}
+
+fn outcome(claim: &Claim) -> &str {
+    claim
+        .status
+        .placement
+        .answer
+        .as_ref()
+        .map_or("the outcome is unknown; see `skiff volume status`", |answer| {
+            &answer.message
+        })
+}
+
+fn data_time(claim: &Claim) -> Option<Timestamp> {
+    claim.status.placement.answer.as_ref()?.data_time
+}
+
+fn data_of(time: Timestamp) -> String {
+    format!("the data of {time:.3} ({} old)", age(time, Timestamp::now()))
+}
