@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_volume_summary::{Summary, claim_status};
 
 use crate::{
     api::{AUTOSCALERS, CLAIMS, DEPLOYMENTS, INGRESSES, JOBS, NODES, PODS, Resource, SERVICES},
@@ -184,7 +185,16 @@ impl<'a> Problems<'a> {
                     (Tone::Bad, "Lost"),
                     "Its volume is gone.".into(),
                 ),
-                _ => {}
+                _ => {
+                    for problem in Summary::of(&claim_status(claim), Timestamp::now()).problems {
+                        self.add(
+                            (&CLAIMS, "Volume claim"),
+                            claim,
+                            (Tone::Warn, problem.reason),
+                            problem.message,
+                        );
+                    }
+                }
             }
         }
     }

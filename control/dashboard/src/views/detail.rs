@@ -4,15 +4,19 @@ use std::{collections::HashSet, sync::Arc};
 
 use maud::{Markup, html};
 use serde_json::Value;
+use skiff_volume_protocol::{REQUEST, STATUS};
 
 use super::{
-    Context, FAST_POLL, SLOW_POLL, autoscaler, chart, events, kinds, overview, pod,
+    Context, FAST_POLL, SLOW_POLL, autoscaler, chart,
+    claim::Claim,
+    events, kinds, overview, pod,
     widgets::{self, badge, card, fact},
     workload::{self, Workload},
 };
 use crate::{
     api::{
-        AUTOSCALERS, CONFIG_MAPS, EVENTS, INGRESSES, NAMESPACES, NODE_METRICS, NODES, PODS, SECRETS, SERVICES,
+        AUTOSCALERS, CLAIMS, CONFIG_MAPS, EVENTS, INGRESSES, NAMESPACES, NODE_METRICS, NODES, PODS, SECRETS,
+        SERVICES,
     },
     cache::traffic::Flow,
     format,
@@ -83,6 +87,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
         Some(workload) => Some(workload.state()),
         None if *resource == PODS => Some(pod_state(object)),
         None if *resource == NODES => Some(overview::node_state(object)),
+        None if *resource == CLAIMS => Some(Claim::new(object).state()),
         None => object.is_deleting().then_some((Tone::Idle, "Terminating")),
     };
     let scale = format!("{}/scale", resource.plural);
@@ -187,11 +192,12 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         None if *resource == AUTOSCALERS => autoscaler::detail(cx, object),
         None if *resource == SECRETS => (fact("Type", object.text("type")), data(object, true)),
         None if *resource == CONFIG_MAPS => (html! {}, data(object, false)),
+        None if *resource == CLAIMS => Claim::new(object).detail(cx),
         None => (scalars(object), html! {}),
     };
     let annotations = object
         .entries("metadata.annotations")
-        .filter(|(key, _)| *key != LAST_APPLIED);
+        .filter(|(key, _)| ![LAST_APPLIED, REQUEST, STATUS].contains(&key.as_str()));
     html! {
         section.card { dl.facts {
             (facts)

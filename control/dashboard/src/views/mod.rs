@@ -2,6 +2,7 @@
 
 mod autoscaler;
 mod chart;
+mod claim;
 mod detail;
 mod events;
 mod frame;
@@ -20,7 +21,7 @@ use serde_json::Value;
 
 pub use self::frame::shell;
 use crate::{
-    api::{JSON, NODE_METRICS, PODS, Resource},
+    api::{CLAIMS, JSON, NODE_METRICS, PODS, Resource},
     cache::{Cache, Collection, Snapshot, usage::Usage},
     object::Object as _,
     route::{Page, Route, object_path},
@@ -62,6 +63,7 @@ pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
         Page::Events => events::page(&cx),
         Page::Kinds => kinds::index(&cx),
         Page::List(resource) if *resource == PODS => pod::page(&cx),
+        Page::List(resource) if *resource == CLAIMS => claim::page(&cx),
         Page::List(resource) => kinds::list(&cx, resource),
         Page::Object(target) => detail::page(&cx, target),
         Page::Unknown => widgets::empty("No such page", "Choose a page from the menu."),

@@ -76,6 +76,7 @@ fn the_dashboard_is_guarded_live_and_keeps_markup_as_text(user: User) -> Result<
     guards(&dashboard, &browser, &launch_url)?;
     markup_and_live_updates(&dashboard, &browser, &namespace)?;
     secrets(&dashboard, &browser, &namespace)?;
+    claims(&dashboard, &browser, &namespace)?;
     actions(&dashboard, &browser, &namespace)?;
     drop(dashboard.process);
     browser.wait_text("#offline", "Disconnected")?;
@@ -100,6 +101,25 @@ fn the_map_shows_gateways_and_the_traffic_of_routes(user: User) -> Result<()> {
         browser.wait_text(".box.route", "HTTPRoute route · via edge")?;
         browser.wait_text(".box.route", "p99")
     })
+}
+
+/// No controller corrects the status of a claim without a class, so this one can state anything.
+fn claims(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace<'_>) -> Result<()> {
+    let time = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(72 * 60 - 30);
+    let status = json!({"owner": "a",
+        "placement": {"handover": {"id": "1", "to": MARKUP, "phase": "Copy"}, "standbys": [{"id": "2", "node": "b"}], "backupDeadline": time},
+        "reports": {
+            "a": {"progress": {"id": "1", "bytes": 1, "totalBytes": 4}, "backup": {"order": "3", "snapshot": "f", "time": time, "addedBytes": 0}},
+            "b": {"sealed": {"2": {"epoch": 0, "time": time}}}}});
+    namespace.apply(&[json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "data", "annotations": {"skiff.dev/volume-status": status.to_string()}},
+        "spec": {"storageClassName": "", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}})])?;
+    dashboard.open(browser, &format!("/?ns={}", namespace.name()))?;
+    browser.wait_text("main", "the backup is late")?;
+    browser.click("nav a[href*=persistentvolumeclaims]")?;
+    ["standby, 3d0h old", MARKUP, "25%", "3d0h ago", "BackupLate"]
+        .iter()
+        .try_for_each(|text| browser.wait_text("td", text))
 }
 
 fn guards(dashboard: &Dashboard, browser: &Browser, launch_url: &str) -> Result<()> {
