@@ -39,8 +39,8 @@ const INSTALLED: &str = "skiff";
 /// A cluster with its own directories and port. Dropping it runs `skiff down --purge`, and panics if anything is left.
 pub struct Cluster {
     user: User,
-    /// See [`Self::without_id_range`].
-    id_range: bool,
+    /// The file that skiff sees as `/etc/subuid` and `/etc/subgid`, if not the machine's.
+    id_ranges: OnceLock<PathBuf>,
     /// Holds `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
     dir: TempDir,
     /// Its fake clock, if it has one.
@@ -131,7 +131,7 @@ impl Cluster {
         let runtime = runtime.build()?;
         Ok(Self {
             user,
-            id_range: true,
+            id_ranges: OnceLock::new(),
             clock: OnceLock::new(),
             program: Program::find(user)?,
             dir,
@@ -150,11 +150,17 @@ impl Cluster {
     ///
     /// # Errors
     /// [`UnmetNeed`](crate::UnmetNeed) unless root runs the tests.
-    pub fn without_id_range(mut self) -> Result<Self> {
+    pub fn without_id_range(self) -> Result<Self> {
+        self.replace_id_ranges("").map(|()| self)
+    }
+
+    /// Shows skiff this text as `/etc/subuid` and `/etc/subgid`. Fails as [`Self::without_id_range`] does.
+    pub fn replace_id_ranges(&self, text: &str) -> Result<()> {
         crate::need_root()?;
         need("unshare")?;
-        self.id_range = false;
-        Ok(self)
+        let file = self.id_ranges.get_or_init(|| self.dir.path().join("subid"));
+        fs::write(file, text)?;
+        Ok(fs::set_permissions(file, fs::Permissions::from_mode(0o644))?)
     }
 
     /// Installs a binary as this cluster's `skiff`. It replaces the previous one at the same path, as a package upgrade does.
@@ -212,11 +218,13 @@ impl Cluster {
             self.program.path()
         };
         let mut command = self.user.command(binary)?;
-        if !self.id_range {
-            let hidden = "for file in /etc/subuid /etc/subgid; do mount --bind /dev/null $file || exit 1; done; exec \"$@\"";
+        if let Some(ranges) = self.id_ranges.get() {
+            let script =
+                "for file in /etc/subuid /etc/subgid; do mount --bind $0 $file || exit 1; done; exec \"$@\"";
             let mut outer = Command::new(need("unshare")?);
             outer
-                .args(["--mount", "sh", "-c", hidden, "sh"])
+                .args(["--mount", "sh", "-c", script])
+                .arg(ranges)
                 .arg(command.get_program())
                 .args(command.get_args())
                 .current_dir("/");

@@ -1,4 +1,5 @@
 //! PersistentVolumes and their claims.
 
 mod binding;
+mod copies;
 mod local;
