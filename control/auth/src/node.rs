@@ -7,6 +7,7 @@ pub use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
 pub use skiff_names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
 
 use skiff_names::custom_dns;
+use skiff_volume_protocol::MEMBER_PREFIX;
 
 use crate::{Attributes, Decision};
 
@@ -17,7 +18,7 @@ pub trait Graph: Send + Sync {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
     /// The node a pod is bound to.
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String>;
-    /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name.
+    /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name, or this node's member label.
     fn stores(&self, node: &str, volume: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
@@ -77,7 +78,10 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         }
         ("", "persistentvolumes", "") => match verb {
             "get" => graph.stores(node, what.name) || graph.refers(node, what.resource, "", what.name),
-            "list" | "watch" => what.label_selector == format!("{VOLUME_NODE_LABEL}={node}"),
+            "list" | "watch" => {
+                what.label_selector == format!("{VOLUME_NODE_LABEL}={node}")
+                    || what.label_selector.strip_prefix(MEMBER_PREFIX) == Some(node)
+            }
             // NodeRestriction limits the fields.
             "patch" => graph.stores(node, what.name),
             _ => false,

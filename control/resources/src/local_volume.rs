@@ -1,3 +1,31 @@
-//! Re-exports the names of the volumes of the default StorageClass.
+//! The names and annotations of the built-in provisioner's volumes that the API server and the controllers share.
 
+use serde_json::Value;
 pub use skiff_names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
+use skiff_volume_protocol::{Origin, PLACEMENT, Placement};
+
+use crate::validate::names;
+
+/// Annotation of a PersistentVolume that follows its pod: the time of the first attempt to evict the pod from a cordoned node.
+pub const DRAIN: &str = "skiff.dev/drain";
+/// The controller's value for [`DRAIN`] once it has started a move, or found that it cannot.
+pub const DRAIN_SEEN: &str = "seen";
+/// Finalizer of a pod that a drain may evict now. It keeps the drain waiting until the pod's volumes have moved.
+pub const DRAIN_FINALIZER: &str = "skiff.dev/volume-move";
+
+/// Returns the placement of a PersistentVolume, if it has a valid one.
+pub fn placement(volume: &Value) -> Option<Placement> {
+    serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()
+}
+
+/// Parses the value of [`skiff_volume_protocol::RESTORE_FROM`].
+pub fn backup_origin(text: &str) -> Option<Origin> {
+    let (claim, backup) = text
+        .split_once('@')
+        .map_or((text, None), |(claim, id)| (claim, Some(id)));
+    let is_id = |id: &str| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (names::dns1123_subdomain(claim).is_empty() && backup.is_none_or(is_id)).then(|| Origin::Backup {
+        claim: claim.into(),
+        backup: backup.map(str::to_lowercase),
+    })
+}

@@ -112,6 +112,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         Operation::Create | Operation::Update(Part::Main | Part::Other("ephemeralcontainers")) => {
             let mut warnings = security::check(storage, resource, object, old)?;
             warnings.extend(ingress::warnings(storage, resource, object)?);
+            warnings.extend(super::volume_settings::check(attributes, object)?);
             Ok(warnings)
         }
         _ => Ok(Vec::new()),

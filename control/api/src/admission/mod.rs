@@ -26,6 +26,7 @@ mod security;
 mod service_account;
 mod signer;
 mod virtual_ip;
+mod volume_settings;
 mod volumes;
 mod webhook;
 

@@ -2,11 +2,40 @@
 
 use serde_json::Value;
 use skiff_resources::local_volume::{CREATED, FINALIZER, NODE_LABEL};
+use skiff_volume_protocol::{MAX_REPORT_BYTES, MEMBER_PREFIX, REPORT_PREFIX, Report};
 
 use crate::storage::meta;
 
-/// Allows two changes: adding [`CREATED`], and removing [`FINALIZER`] from a volume that is being deleted. Returns why any other is refused.
+/// Lets a member write its own report, and the owner do more. Returns why a change is refused.
 pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), String> {
+    let labels = &old["metadata"]["labels"];
+    if labels[format!("{MEMBER_PREFIX}{node}")].is_null() {
+        return check_owner(node, new, old);
+    }
+    let key = format!("{REPORT_PREFIX}{node}");
+    let (mut new, mut old) = (new.clone(), old.clone());
+    let [report, before] =
+        [&mut new, &mut old].map(|volume| meta::child(&mut volume["metadata"], "annotations").remove(&key));
+    if let Some(text) = report.as_ref().and_then(Value::as_str)
+        && report != before
+        && (text.len() > MAX_REPORT_BYTES || serde_json::from_str::<Report>(text).is_err())
+    {
+        return Err(format!(
+            "the annotation {key} must be a report of at most {MAX_REPORT_BYTES} bytes"
+        ));
+    }
+    if labels[NODE_LABEL] == node {
+        return check_owner(node, &new, &old);
+    }
+    let is_kept = |field: &str| new["metadata"][field] == old["metadata"][field];
+    if is_kept("annotations") && is_kept("finalizers") && protected(&new) == protected(&old) {
+        return Ok(());
+    }
+    Err(format!("node \"{node}\" can only change the annotation {key}"))
+}
+
+/// Allows two changes: adding [`CREATED`], and removing [`FINALIZER`] from a volume that is being deleted.
+fn check_owner(node: &str, new: &Value, old: &Value) -> Result<(), String> {
     if old["metadata"]["labels"][NODE_LABEL] != node {
         return Err(format!(
             "node \"{node}\" can only update volumes with the label {NODE_LABEL}={node}"

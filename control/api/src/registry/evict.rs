@@ -16,7 +16,7 @@ impl Registry {
     /// Evicts a pod.
     ///
     /// # Errors
-    /// 429 when a disruption budget does not allow it now.
+    /// 429 when a disruption budget does not allow it now, or a volume is to leave the node with the pod.
     pub async fn evict(
         &self,
         ctx: &RequestContext,
@@ -56,6 +56,9 @@ impl Registry {
     ) -> Result<(), Status> {
         let phase = meta::text(pod, "status.phase");
         let is_over = matches!(phase, "Succeeded" | "Failed") || meta::deleting(pod);
+        if !is_over && !ctx.dry_run {
+            self.hold_for_volumes(pod).await?;
+        }
         let mut options = options.clone();
         // A pod that is evicted because it is unready may have become ready meanwhile.
         if !is_over && (phase == "Pending" || !self.take_from_budget(ctx, target, pod).await?) {

@@ -13,6 +13,7 @@ mod commit;
 mod create;
 mod default_class;
 mod delete;
+mod drain;
 mod evict;
 pub(crate) mod identity;
 pub(crate) mod managed;

@@ -12,6 +12,7 @@ use skiff_auth::{
 };
 use skiff_ingress_rules::nginx;
 use skiff_resources::{kinds::ingress, value::list};
+use skiff_volume_protocol::MEMBER_PREFIX;
 
 use crate::{
     request::RequestInfo,
@@ -157,7 +158,10 @@ impl Graph for Storage {
 
     fn stores(&self, node: &str, volume: &str) -> bool {
         let volume = self.peek("", "persistentvolumes", "", volume);
-        volume.is_some_and(|volume| volume["metadata"]["labels"][VOLUME_NODE_LABEL] == node)
+        volume.is_some_and(|volume| {
+            let labels = &volume["metadata"]["labels"];
+            labels[VOLUME_NODE_LABEL] == node || labels[format!("{MEMBER_PREFIX}{node}")].is_string()
+        })
     }
 
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {

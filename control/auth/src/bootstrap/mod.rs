@@ -328,6 +328,18 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "volume-placement-controller",
+        &[
+            "R patch @ core : persistentvolumeclaims persistentvolumes",
+            "delete R patch @ core : pods",
+            "create @ core : pods/eviction",
+            "patch @ core : pods/status",
+            "R @ core : nodes",
+            "R @ policy : poddisruptionbudgets",
+            "R @ storage.k8s.io : storageclasses",
+        ],
+    ),
+    (
         "endpointslice-controller",
         &[
             "R @ core : nodes pods services",

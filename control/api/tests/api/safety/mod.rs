@@ -11,6 +11,7 @@ mod pod_security;
 mod readable;
 mod timeouts;
 mod unreadable;
+mod volumes;
 
 use serde_json::{Value, json};
 

@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::{
     FieldError,
     kinds::pod,
+    local_volume::{NODE_LABEL, PROVISIONER, placement},
     quantity::{FORMAT_ERROR, Quantity},
     validate::{
         Errors, Path, fields,
@@ -12,7 +13,7 @@ use crate::{
         names, no_backsteps, required_text,
         volume_source::{self, Owner},
     },
-    value::{entries, get, has, list, list_mut, remove, same, set, text},
+    value::{carry, entries, get, has, list, list_mut, remove, same, set, text},
 };
 
 /// The volume sources, in the order in which Kubernetes looks for them.
@@ -59,7 +60,12 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
     meta::update(&mut errors, new, old);
     let before = &old["spec"];
-    let spec = &without_permitted_changes(new["spec"].clone(), before);
+    let mut spec = without_permitted_changes(new["spec"].clone(), before);
+    if changes_owner(new, old) {
+        carry("nodeAffinity", before, &mut spec);
+        carry("local.path", before, &mut spec);
+    }
+    let spec = &spec;
     if has(before, "volumeAttributesClassName") && !has(spec, "volumeAttributesClassName") {
         errors.forbidden(
             &Path::root("spec.volumeAttributesClassName"),
@@ -81,6 +87,17 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         }
     }
     [errors.into_vec(), create(new)].concat()
+}
+
+/// Whether a volume of the built-in provisioner goes to another node, in a later epoch.
+fn changes_owner(new: &Value, old: &Value) -> bool {
+    let [after, before] = [new, old].map(|volume| &volume["metadata"]["labels"][NODE_LABEL]);
+    let epoch = |volume| placement(volume).map_or(0, |placement| placement.epoch);
+    old["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
+        && after.is_string()
+        && after != before
+        && has(new, "spec.local")
+        && epoch(new) > epoch(old)
 }
 
 /// Undoes the changes that immutable fields allow: a first secret for expansion, and the successor of a beta node label.

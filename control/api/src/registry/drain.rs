@@ -1,0 +1,96 @@
+//! Delays the eviction of a pod from a cordoned node while the volumes that follow it are copied.
+//!
+//! ```text
+//! eviction ─► DRAIN on the volume, 429 ─► the controller copies ─► DRAIN_FINALIZER on the pod ─► the next eviction succeeds
+//!                                      └► no move is possible ──► DRAIN_SEEN ─────────────────┘
+//! ```
+//!
+//! The drain's own eviction stops the pod. If the controller did, the drain's next attempt would hit a replacement of the same name.
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+use skiff_auth::User;
+use skiff_json_path::{list, text};
+use skiff_resources::{
+    Part,
+    local_volume::{DRAIN, DRAIN_FINALIZER, NODE_LABEL, placement},
+};
+use skiff_volume_protocol::Phase;
+
+use super::{Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
+use crate::status::Status;
+
+/// The eviction goes ahead if the controller has not reacted by then, as when the leader is of an earlier release.
+const CONTROLLER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+
+impl Registry {
+    /// Returns 429 if the pod is to run on for now.
+    pub(super) async fn hold_for_volumes(&self, pod: &Value) -> Result<(), Status> {
+        let name = text(pod, "spec.nodeName");
+        let node = self.peek("", "nodes", "", name).unwrap_or_default();
+        let is_ready = list(&node, "status.conditions")
+            .iter()
+            .any(|found| found["type"] == "Ready" && found["status"] == "True");
+        if node["spec"]["unschedulable"] != true
+            || !is_ready
+            || meta::finalizers(pod).contains(&DRAIN_FINALIZER)
+        {
+            return Ok(());
+        }
+        for source in list(pod, "spec.volumes") {
+            let claim_name = text(source, "persistentVolumeClaim.claimName");
+            if let Some(claim) = self.peek("", "persistentvolumeclaims", meta::namespace(pod), claim_name)
+                && let Some(volume) = self.peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))
+                && text(&volume, "spec.claimRef.uid") == meta::uid(&claim)
+                && volume["metadata"]["labels"][NODE_LABEL] == name
+                && self.is_leaving(&volume).await?
+            {
+                let message = format!(
+                    "Cannot evict pod until the volume of claim {claim_name} has been copied to another node."
+                );
+                return Err(Status::new(429, "TooManyRequests", message).retry_after(1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the controller of the drain. Returns whether the volume is being copied, or may be soon.
+    async fn is_leaving(&self, volume: &Value) -> Result<bool, Status> {
+        let placement =
+            placement(volume).filter(|placement| placement.settings.follows_pod && placement.admits_pods());
+        let (Some(placement), Some(resource)) = (placement, self.resource("", "v1", "persistentvolumes"))
+        else {
+            return Ok(false);
+        };
+        if let Some(drain) = volume["metadata"]["annotations"][DRAIN].as_str() {
+            let is_recent = |since| Timestamp::now().duration_since(since).abs() < CONTROLLER_TIMEOUT;
+            return Ok(placement
+                .handover
+                .is_some_and(|handover| handover.phase == Phase::Copy)
+                || drain.parse().is_ok_and(is_recent));
+        }
+        let ctx = RequestContext::internal(
+            User::authenticated("system:apiserver", &["system:masters"]),
+            "kube-apiserver",
+        );
+        let target = Target {
+            resource,
+            namespace: "",
+            name: meta::name(volume),
+        };
+        self.modify(
+            &ctx,
+            &target,
+            Part::Main,
+            Tracking::Needed,
+            &Preconditions::default(),
+            |old| {
+                let mut new = (**old).clone();
+                new["metadata"]["annotations"][DRAIN] = meta::rfc3339(meta::now()).into();
+                Ok(new)
+            },
+        )
+        .await?;
+        Ok(true)
+    }
+}
