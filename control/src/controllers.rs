@@ -304,6 +304,20 @@ impl Api for ControllerApi {
             .map_err(error)
     }
 
+    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
+        let pods = self.row(ResourceName {
+            group: "",
+            version: "v1",
+            plural: "pods",
+        })?;
+        let mut options = DeleteOptions::default();
+        options.preconditions.uid = Some(uid.into());
+        self.registry
+            .evict(&self.ctx, &target(&pods, namespace, name), &options)
+            .await
+            .map_err(error)
+    }
+
     async fn scale(
         &self,
         r: ResourceName<'_>,

@@ -6,10 +6,10 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
-use skiff_controllers::RETAINED_BY_RESTORE;
+use skiff_controllers::{RETAINED_BY_RESTORE, withdraw_volume_orders};
 use skiff_store::{Entry, Error, Op, Range, Store, Txn, key};
 
-/// Retains every volume that the state in `store` is about to delete. Safe to repeat.
+/// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. Safe to repeat.
 pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
@@ -19,16 +19,22 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let state = State::new(&entries);
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
-        let Some(volume) = parse(entry).filter(|volume| state.is_losing_data(volume)) else {
+        let Some(old) = parse(entry) else { continue };
+        let mut volume = old.clone();
+        state.withdraw_orders(&mut volume);
+        if state.is_losing_data(&volume) {
+            tracing::warn!(
+                volume = text(&volume["metadata"]["name"]),
+                "a deletion was pending in the restored state; the volume's reclaim policy is now Retain"
+            );
+            retain(&mut volume);
+        }
+        if volume == old {
             continue;
-        };
-        tracing::warn!(
-            volume = text(&volume["metadata"]["name"]),
-            "a deletion was pending in the restored state; the volume's reclaim policy is now Retain"
-        );
+        }
         let txn = Txn {
             compare: Vec::new(),
-            ops: vec![Op::Put(entry.key.clone(), retained(volume))],
+            ops: vec![Op::Put(entry.key.clone(), stored(volume))],
         };
         store.commit(txn).await?;
     }
@@ -55,6 +61,24 @@ impl<'a> State<'a> {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         let key = key::object(group, plural, namespace, name);
         parse(self.named(name).find(|entry| entry.key == key)?)
+    }
+
+    fn withdraw_orders(&self, volume: &mut Value) {
+        let reference = &volume["spec"]["claimRef"];
+        let claim = self.get(
+            "",
+            "persistentvolumeclaims",
+            text(&reference["namespace"]),
+            text(&reference["name"]),
+        );
+        let read = |object: &Value| serde_json::from_value(object["metadata"]["annotations"].clone()).ok();
+        if let Some(mut annotations) = read(volume) {
+            withdraw_volume_orders(
+                &mut annotations,
+                &claim.as_ref().and_then(read).unwrap_or_default(),
+            );
+            volume["metadata"]["annotations"] = json!(annotations);
+        }
     }
 
     /// Whether the controllers would have the volume's data deleted without a further request.
@@ -141,28 +165,25 @@ fn is_ending(object: &Value) -> bool {
         || (is_finished && !object["spec"]["ttlSecondsAfterFinished"].is_null())
 }
 
-/// Returns the retained volume in the API's stored layout, which begins with the type and the `resourceVersion`.
-fn retained(mut volume: Value) -> skiff_store::Value {
-    const HEAD: &str = r#"{"apiVersion":"v1","kind":"PersistentVolume","metadata":{"resourceVersion":""#;
+fn retain(volume: &mut Value) {
     volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
-    let mut metadata = volume["metadata"].take();
-    metadata["annotations"][RETAINED_BY_RESTORE] = volume["spec"]["claimRef"]["uid"].clone();
+    volume["metadata"]["annotations"][RETAINED_BY_RESTORE] = volume["spec"]["claimRef"]["uid"].clone();
+    skiff_json_path::remove(volume, "metadata.deletionTimestamp");
+    skiff_json_path::remove(volume, "metadata.deletionGracePeriodSeconds");
+}
+
+/// Returns the volume in the API's stored layout, which begins with the type and the `resourceVersion`.
+fn stored(mut volume: Value) -> skiff_store::Value {
+    const HEAD: &str = r#"{"apiVersion":"v1","kind":"PersistentVolume","metadata":{"resourceVersion":""#;
     // Returns the remaining fields, of which there is at least one, and the closing brace.
-    let without = |mut object: Value, fields: [&str; 3]| {
+    let without = |mut object: Value, fields: &[&str]| {
         if let Some(object) = object.as_object_mut() {
             object.retain(|field, _| !fields.contains(&field.as_str()));
         }
         object.to_string().split_off(1)
     };
-    let metadata = without(
-        metadata,
-        [
-            "resourceVersion",
-            "deletionTimestamp",
-            "deletionGracePeriodSeconds",
-        ],
-    );
-    let rest = without(volume, ["apiVersion", "kind", "metadata"]);
+    let metadata = without(volume["metadata"].take(), &["resourceVersion"]);
+    let rest = without(volume, &["apiVersion", "kind", "metadata"]);
     skiff_store::Value {
         bytes: format!("{HEAD}\",{metadata},{rest}").into(),
         revision_at: Some(HEAD.len() as u32),
@@ -262,7 +283,8 @@ mod tests {
     fn a_retained_volume_is_no_longer_being_deleted() {
         let mut volume = healthy().remove(VOLUME).unwrap();
         set(&mut volume, "metadata.deletionTimestamp", json!("now"));
-        let stored = retained(volume);
+        retain(&mut volume);
+        let stored = stored(volume);
         let (head, tail) = stored.bytes.split_at(stored.revision_at.unwrap() as usize);
         let volume: Value = serde_json::from_slice(&[head, b"7", tail].concat()).unwrap();
         let expected =

@@ -31,7 +31,7 @@ pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
 pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::Pool;
-pub use storage::localvolume::RETAINED_BY_RESTORE;
+pub use storage::{localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders};
 
 /// Names a resource: group (empty for core), version, plural.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -141,6 +141,8 @@ pub trait Api: Send + Sync + 'static {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), ApiError>;
+    /// Evicts the pod with this UID. 429 if its disruption budget does not allow that now.
+    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError>;
     /// Reads the `scale` subresource of an object. `None` if its resource has none.
     async fn scale(
         &self,

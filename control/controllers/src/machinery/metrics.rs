@@ -1,6 +1,11 @@
 //! Work queue metrics, under the names that kube-controller-manager uses.
 
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 use prometheus_client::{
+    collector::Collector,
+    encoding::DescriptorEncoder,
     metrics::{
         counter::Counter,
         family::Family,
@@ -22,6 +27,18 @@ pub struct Metrics {
     waited: Durations,
     worked: Durations,
     panics: Family<Name, Counter>,
+    exported: Exported,
+}
+
+/// The collector of [`Metrics::export`].
+#[derive(Clone, Debug, Default)]
+struct Exported(Arc<Mutex<Option<Weak<dyn Collector>>>>);
+
+impl Collector for Exported {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let collector = self.0.lock().as_ref().and_then(Weak::upgrade);
+        collector.map_or(Ok(()), |collector| collector.encode(encoder))
+    }
 }
 
 /// The metrics of one controller.
@@ -46,6 +63,7 @@ impl Default for Metrics {
             waited: durations(),
             worked: durations(),
             panics: Family::default(),
+            exported: Exported::default(),
         }
     }
 }
@@ -79,6 +97,13 @@ impl Metrics {
             "Panics that a controller recovered from",
             self.panics.clone(),
         );
+        registry.register_collector(Box::new(self.exported.clone()));
+    }
+
+    /// Serves a collector, in place of any other, until the result is dropped. A former leader thus reports no stale values.
+    pub(crate) fn export(&self, collector: Arc<dyn Collector>) -> Arc<dyn Collector> {
+        *self.exported.0.lock() = Some(Arc::downgrade(&collector));
+        collector
     }
 
     pub(super) fn of(&self, controller: &'static str) -> QueueMetrics {

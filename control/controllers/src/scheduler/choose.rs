@@ -135,9 +135,10 @@ impl Work {
             message: format!("{why} preemption: {preemption}"),
             awaits_storage: matches!(
                 error,
-                ClaimError::Unbound {
-                    is_class_missing: true
-                }
+                ClaimError::Busy(_)
+                    | ClaimError::Unbound {
+                        is_class_missing: true
+                    }
             ),
             ..Refusal::default()
         }

@@ -26,7 +26,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod topology;
-mod volumes;
+pub(crate) mod trial;
+pub(crate) mod volumes;
 mod work;
 mod write;
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     machinery::{Caches, Client, Object, podcontrol::api_message},
-    storage::volume::matching,
+    storage::{record, volume::matching},
 };
 
 /// How long a pod holds its node while its claims are unbound, as in kube-scheduler.
@@ -113,6 +113,7 @@ impl Reservation {
         let claim = claim.ok_or_else(|| BindError::ClaimGone(name()))?;
         if matching::is_bound(&claim) {
             return match caches.volumes.get("", matching::volume_name(&claim)) {
+                Some(volume) if !record::admits_pods(&volume) => Ok(false),
                 Some(volume) if !is_reachable(&volume, &node) => Err(BindError::NodeAffinity {
                     volume: volume.name().to_owned(),
                     node: self.node.clone(),

@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     machinery::{Caches, Key, Object},
-    storage::volume::matching::{self, PodClaim},
+    storage::{
+        record,
+        volume::matching::{self, PodClaim},
+    },
 };
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
@@ -50,6 +53,8 @@ pub enum ClaimError {
     Lost { claim: String, volume: String },
     #[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]
     NotOwned { claim: Key, pod: Key },
+    #[error("the volume of persistentvolumeclaim {0:?} is being moved or filled")]
+    Busy(String),
     #[error("pod has unbound immediate PersistentVolumeClaims")]
     Unbound {
         /// The claim's class may yet be created with `WaitForFirstConsumer`.
@@ -107,9 +112,11 @@ impl PodVolumes {
                 volumes.exclusive.push(claim.key());
             }
             if matching::is_bound(&claim) {
-                volumes
-                    .bound
-                    .push(caches.volumes.get("", matching::volume_name(&claim)));
+                let volume = caches.volumes.get("", matching::volume_name(&claim));
+                if volume.as_ref().is_some_and(|volume| !record::admits_pods(volume)) {
+                    return Err(ClaimError::Busy(claim.name().into()));
+                }
+                volumes.bound.push(volume);
             } else {
                 volumes
                     .delayed
@@ -266,7 +273,8 @@ fn is_in_zone(volume: &PersistentVolume, node: &Node) -> bool {
     ZONE_LABELS.iter().all(agrees) || !ZONE_LABELS.iter().flatten().any(|key| labels.contains_key(*key))
 }
 
-fn can_provision(class: &StorageClass, node: &Node) -> bool {
+/// Whether the class can have volumes on the node.
+pub fn can_provision(class: &StorageClass, node: &Node) -> bool {
     let is_allowed = |term: &TopologySelectorTerm| {
         let requirements = term.match_label_expressions.as_deref().unwrap_or_default();
         !requirements.is_empty()

@@ -1,4 +1,6 @@
 //! Controllers of PersistentVolumes and their claims, and the built-in provisioner.
 
 pub mod localvolume;
+pub mod placement;
+pub mod record;
 pub mod volume;

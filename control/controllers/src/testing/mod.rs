@@ -471,6 +471,19 @@ impl Api for MemoryApi {
         self.state.lock().delete(r, namespace, name, options)
     }
 
+    /// Budgets are not modelled. A pod with the label `unevictable` is refused.
+    async fn evict(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
+        let pods = resource_of::<k8s_openapi::api::core::v1::Pod>();
+        if self.get(pods, namespace, name).await?["metadata"]["labels"]["unevictable"].is_string() {
+            return Err(error(429, "TooManyRequests", "the budget is exhausted"));
+        }
+        let options = DeleteOptions {
+            uid: Some(uid.into()),
+            ..DeleteOptions::default()
+        };
+        self.delete(pods, namespace, name, &options).await
+    }
+
     /// No subresource but `status` is modelled.
     async fn scale(&self, _: ResourceName<'_>, _: &str, _: &str) -> Result<Option<Value>, ApiError> {
         Ok(None)

@@ -2,7 +2,7 @@
 
 mod cidr;
 mod disruption;
-pub(super) mod plan;
+pub mod plan;
 pub mod ranges;
 #[cfg(test)]
 mod tests;

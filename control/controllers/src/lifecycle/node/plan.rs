@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSpec, NodeStatus, Tain
 
 use crate::machinery::seconds;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
+pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 /// Conditions that keep new pods away, and the taint that does so.
@@ -49,7 +49,8 @@ pub fn is_evicting(node: &Node) -> bool {
     taints.any(|t| t.effect == "NoExecute" && (t.key == NOT_READY || t.key == UNREACHABLE))
 }
 
-fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
+/// The status of a condition.
+pub fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
     status
         .conditions
         .iter()

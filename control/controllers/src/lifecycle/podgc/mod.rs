@@ -1,6 +1,6 @@
 //! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating pods that no node will stop.
 
-mod plan;
+pub mod plan;
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 

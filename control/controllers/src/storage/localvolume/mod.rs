@@ -10,7 +10,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
@@ -18,16 +18,24 @@ use k8s_openapi::api::{
 };
 use skiff_error_chain::chain;
 use skiff_names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
+use skiff_volume_protocol::NODE_VERSION;
 
 use self::plan::{Reclaim, Refusal};
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen},
-    storage::volume::matching::{self, SELECTED_NODE},
+    storage::{
+        record::{self, COPIES_FINALIZER},
+        volume::matching::{self, SELECTED_NODE},
+    },
 };
 
 /// Annotation of a PersistentVolume that a restore gave the policy `Retain`: the UID of its claim at that time.
 pub const RETAINED_BY_RESTORE: &str = "skiff.dev/retained-by-restore";
+
+/// The pauses of a clone whose source is being moved or filled, and of one whose source is unusable.
+const BUSY_SOURCE_RETRY: Duration = Duration::from_millis(500);
+const SOURCE_RETRY: Duration = Duration::from_secs(5);
 
 /// The controller. A key with a namespace is a claim's, one without is a volume's.
 pub struct Controller {
@@ -62,9 +70,14 @@ impl Controller {
             let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
             vec![Key::new(namespace.unwrap_or_default(), name.unwrap_or_default())]
         });
+        listen::related::<PersistentVolume>(caches, &queue, |_, old, _| {
+            Vec::from_iter(old.and_then(plan::needed_source).map(|name| Key::new("", name)))
+        });
         listen::related::<StorageClass>(caches, &queue, |caches, _, _| all_keys(caches));
         listen::related::<Node>(caches, &queue, |caches, old, new| {
-            let [before, after] = [old, new].map(|node| node.map(|node| node.annotations().get(VOLUME_DIR)));
+            let [before, after] = [old, new].map(|node| {
+                node.map(|node| [VOLUME_DIR, NODE_VERSION].map(|key| node.annotations().get(key)))
+            });
             if before == after {
                 Vec::new()
             } else {
@@ -85,7 +98,7 @@ impl Controller {
                     .event(&**volume, EventType::Warning, "VolumeRetained", message);
             }
             return match volume {
-                Some(volume) if plan::is_ours(&volume) => self.reclaim(&volume).await,
+                Some(volume) if record::is_ours(&volume) => self.reclaim(&volume).await,
                 _ => Ok(None),
             };
         }
@@ -104,8 +117,10 @@ impl Controller {
         if !plan::is_requested(claim, &class) || caches.volumes.get("", &plan::volume_name(claim)).is_some() {
             return Ok(None);
         }
-        let selected = claim.annotations().get(SELECTED_NODE);
-        let node = selected.and_then(|name| caches.nodes.get("", name));
+        let volume = plan::source(claim, caches).and_then(|source| {
+            let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
+            plan::volume(claim, &class, source.as_deref(), node.as_deref())
+        });
         let failed = |why: String| {
             let message = format!(
                 "failed to provision volume with StorageClass {:?}: {why}",
@@ -113,7 +128,7 @@ impl Controller {
             );
             client.event(claim, EventType::Warning, "ProvisioningFailed", message);
         };
-        match plan::volume(claim, &class, node.as_deref()) {
+        match volume {
             Ok(volume) => match client.create(&volume).await {
                 Ok(_) => {
                     let message = format!("Successfully provisioned volume {}", volume.name());
@@ -125,7 +140,11 @@ impl Controller {
                     return Err(error);
                 }
             },
-            Err(Refusal::NoNodeYet) => {}
+            Err(Refusal::NoNodeYet) => return Ok(plan::source_name(claim).map(|_| BUSY_SOURCE_RETRY)),
+            Err(refusal @ Refusal::Source(..)) => {
+                failed(refusal.to_string());
+                return Ok(Some(SOURCE_RETRY));
+            }
             Err(refusal) => {
                 failed(refusal.to_string());
                 if matches!(refusal, Refusal::NodeGone(_)) {
@@ -162,8 +181,17 @@ impl Controller {
         let client = &self.client;
         let node = volume.labels().get(NODE_LABEL);
         let has_node = node.is_some_and(|name| client.caches.nodes.get("", name).is_some());
+        let is_source = || {
+            client
+                .caches
+                .volumes
+                .all()
+                .iter()
+                .any(|clone| plan::needed_source(clone).as_deref() == Some(volume.name()))
+        };
         match plan::reclaim(volume, has_node) {
             Reclaim::Wait => {}
+            _ if is_source() => {}
             Reclaim::Delete => {
                 // Refused if the policy or the binding has changed since.
                 let options = DeleteOptions {
@@ -175,7 +203,7 @@ impl Controller {
             Reclaim::KeepData => {
                 let mut new = volume.clone();
                 let finalizers = new.metadata.finalizers.get_or_insert_default();
-                finalizers.retain(|finalizer| finalizer != FINALIZER);
+                finalizers.retain(|finalizer| finalizer != FINALIZER && finalizer != COPIES_FINALIZER);
                 client.patch(volume, &new, "").await?;
             }
         }

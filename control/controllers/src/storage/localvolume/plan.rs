@@ -1,33 +1,47 @@
 //! The provisioner's decisions, as pure functions.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::{
-    core::v1::{
-        LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
-        PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
-    },
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec},
     storage::v1::StorageClass,
 };
-use skiff_names::local_volume::{FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
-
-use crate::{
-    machinery::Object,
-    storage::volume::matching::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER},
+use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
+use skiff_volume_protocol::{
+    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, InvalidSetting, NODE_VERSION, Origin, RESTORE_FROM,
+    SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, Status,
 };
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
+use crate::{
+    machinery::{Caches, Object},
+    storage::{
+        record::{self, Notes, is_ours},
+        volume::matching::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER},
+    },
+};
 
 /// Why a claim gets no volume.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Not a failure: the claim waits for its first pod.
+    /// Not a failure: the claim waits for its first pod, or for its source to arrive.
     #[error("no node is selected yet")]
     NoNodeYet,
     #[error("{PROVISIONER} does not support {0}")]
     Unsupported(&'static str),
     #[error("the selected node {0:?} does not exist")]
     NodeGone(String),
-    #[error("node {0:?} has no annotation {VOLUME_DIR}; upgrade its agent")]
-    NoVolumeDir(String),
+    #[error("node {0:?} has no annotation {1}; upgrade its agent")]
+    OldAgent(String, &'static str),
+    #[error("the source claim {0:?} {1}")]
+    Source(String, &'static str),
+    #[error("{RESTORE_FROM} must be CLAIM or CLAIM@ID, on a claim without a dataSource")]
+    InvalidRestore,
+    #[error("{RESTORE_FROM} needs {BACKUP_REPOSITORY} on the claim or its class")]
+    NoRepository,
+    #[error("{PROVISIONER} does not support {0:?} among the parameters")]
+    Parameter(String),
+    #[error(transparent)]
+    Setting(#[from] InvalidSetting),
 }
 
 /// The next step for a provisioned volume.
@@ -37,21 +51,66 @@ pub enum Reclaim {
     Wait,
     /// Delete the object, which tells its node to delete the data.
     Delete,
-    /// Remove the finalizer: the object goes and the data stays.
+    /// Remove the finalizers: the object goes and the data stays.
     KeepData,
 }
 
-/// Whether this provisioner created the volume.
-pub fn is_ours(volume: &PersistentVolume) -> bool {
-    let provisioner = volume.annotations().get(PROVISIONED_BY);
-    provisioner.is_some_and(|name| name == PROVISIONER)
+fn is_snapshot(claim: &PersistentVolumeClaim) -> bool {
+    claim
+        .annotations()
+        .get(SNAPSHOT)
+        .is_some_and(|value| value == "true")
+        && source_name(claim).is_some()
 }
 
-/// Whether the binder has handed the claim to this provisioner.
+/// Returns the name in a claim's data source, if that is a claim.
+pub fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let source = claim.spec.as_ref()?.data_source.as_ref()?;
+    (source.kind == "PersistentVolumeClaim" && source.api_group.as_deref().is_none_or(str::is_empty))
+        .then_some(&source.name)
+}
+
+/// Returns the volume that a clone or snapshot starts from.
+pub fn source(
+    claim: &PersistentVolumeClaim,
+    caches: &Caches,
+) -> Result<Option<Arc<PersistentVolume>>, Refusal> {
+    let Some(name) = source_name(claim) else {
+        return Ok(None);
+    };
+    let refuse = |why| Refusal::Source(name.into(), why);
+    let source = caches
+        .claims
+        .get(claim.namespace(), name)
+        .ok_or_else(|| refuse("does not exist"))?;
+    // Anybody can write a `volumeName`; only the volume's own reference shows whose data it is.
+    let volume = caches.volumes.get("", matching::volume_name(&source));
+    match volume
+        .filter(|volume| matching::claim_ref(volume).is_some_and(|bound| bound.uid == source.metadata.uid))
+    {
+        None => Err(refuse("is not bound")),
+        Some(volume) if source.is_terminating() || volume.is_terminating() => Err(refuse("is being deleted")),
+        Some(volume) if !is_ours(&volume) => Err(refuse("has a volume of another provisioner")),
+        Some(volume) if matching::requested(claim) < matching::capacity(&volume) => {
+            Err(refuse("is larger than this claim"))
+        }
+        Some(volume) if !record::admits_pods(&volume) => Err(Refusal::NoNodeYet),
+        volume => Ok(volume),
+    }
+}
+
+/// Returns the volume that this one still needs for its fill.
+pub fn needed_source(volume: &PersistentVolume) -> Option<String> {
+    record::fill_source(&record::placement(volume)?)
+        .filter(|_| !matching::is_released(volume))
+        .map(String::from)
+}
+
+/// Whether the binder has handed the claim to this provisioner. A snapshot does not wait for that.
 pub fn is_requested(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
     let provisioner = claim.annotations().get(STORAGE_PROVISIONER);
     class.provisioner == PROVISIONER
-        && provisioner.is_some_and(|name| name == PROVISIONER)
+        && (is_snapshot(claim) || provisioner.is_some_and(|name| name == PROVISIONER))
         && !claim.is_terminating()
 }
 
@@ -60,30 +119,34 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
 
-/// Builds the volume for a claim. `node` is the selected node, if it exists.
+/// Builds the volume for a claim. `node` is that of [`node_name`], if it exists.
 pub fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
+    source: Option<&PersistentVolume>,
     node: Option<&Node>,
 ) -> Result<PersistentVolume, Refusal> {
     if let Some(feature) = unsupported(claim, class) {
         return Err(Refusal::Unsupported(feature));
     }
-    let selected = claim.annotations().get(SELECTED_NODE).ok_or(Refusal::NoNodeYet)?;
-    let node = node.ok_or_else(|| Refusal::NodeGone(selected.clone()))?;
-    let dir = node.annotations().get(VOLUME_DIR);
-    let dir = dir.ok_or_else(|| Refusal::NoVolumeDir(selected.clone()))?;
-    let name = volume_name(claim);
+    if let Some((key, _)) = class
+        .parameters
+        .iter()
+        .flatten()
+        .find(|(key, _)| !SETTING_KEYS.contains(&key.as_str()))
+    {
+        return Err(Refusal::Parameter(key.clone()));
+    }
+    let selected = node_name(claim, source).ok_or(Refusal::NoNodeYet)?;
+    let node = node.ok_or_else(|| match source_name(claim) {
+        Some(name) => Refusal::Source(name.into(), "is on a node that does not exist"),
+        None => Refusal::NodeGone(selected.into()),
+    })?;
     let wanted = claim.spec.clone().unwrap_or_default();
     let mut volume = PersistentVolume {
         spec: Some(PersistentVolumeSpec {
             access_modes: wanted.access_modes,
             capacity: wanted.resources.and_then(|resources| resources.requests),
-            local: Some(LocalVolumeSource {
-                path: format!("{dir}/{name}/data"),
-                fs_type: None,
-            }),
-            node_affinity: Some(affinity(node.labels().get(HOSTNAME).unwrap_or(selected))),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone().or(Some("Delete".into())),
             storage_class_name: Some(class.name().into()),
             volume_mode: Some("Filesystem".into()),
@@ -92,11 +155,78 @@ pub fn volume(
         ..PersistentVolume::default()
     };
     volume = matching::reserve(&volume, claim);
-    volume.metadata.name = Some(name);
-    volume.metadata.labels = Some([(NODE_LABEL.into(), selected.clone())].into());
-    volume.metadata.annotations = Some([(PROVISIONED_BY.into(), PROVISIONER.into())].into());
+    volume.metadata.name = Some(volume_name(claim));
+    record::pin(&mut volume, node).ok_or_else(|| Refusal::OldAgent(selected.into(), VOLUME_DIR))?;
+    // The volume keeps the parameters, so that its backups do not end with its class.
+    let mut annotations = class.parameters.clone().unwrap_or_default();
+    annotations.retain(|key, _| {
+        !is_snapshot(claim) || ![STANDBY, STANDBY_NODE, BACKUP_SCHEDULE].contains(&key.as_str())
+    });
+    annotations.insert(PROVISIONED_BY.into(), PROVISIONER.into());
+    volume.metadata.annotations = Some(annotations);
     volume.metadata.finalizers = Some(vec![FINALIZER.into()]);
+    place(&mut volume, claim, source, node)?;
     Ok(volume)
+}
+
+/// Returns the node on which a claim's volume is created.
+pub fn node_name<'a>(
+    claim: &'a PersistentVolumeClaim,
+    source: Option<&'a PersistentVolume>,
+) -> Option<&'a str> {
+    source
+        .map(record::owner)
+        .or(claim.annotations().get(SELECTED_NODE).map(String::as_str))
+}
+
+/// Gives a new volume its placement, so that no pod ever sees it without its content.
+fn place(
+    volume: &mut PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    source: Option<&PersistentVolume>,
+    node: &Node,
+) -> Result<(), Refusal> {
+    let restore = claim.annotations().get(RESTORE_FROM);
+    let origin = match restore {
+        Some(text) => Some(
+            backup_origin(text)
+                .filter(|_| source.is_none())
+                .ok_or(Refusal::InvalidRestore)?,
+        ),
+        None => source.map(|source| Origin::Volume(source.name().into())),
+    };
+    // An earlier agent would give the pod an empty directory.
+    if origin.is_some() && !node.annotations().contains_key(NODE_VERSION) {
+        return Err(Refusal::OldAgent(node.name().into(), NODE_VERSION));
+    }
+    let mut status = Status {
+        owner: node.name().into(),
+        ..Status::default()
+    };
+    let placement = &mut status.placement;
+    placement.fill = origin.map(|origin| Fill {
+        id: record::new_id(),
+        origin,
+    });
+    placement.is_snapshot = is_snapshot(claim);
+    placement.settings = record::settings(claim, volume, placement)?;
+    if restore.is_some() && placement.settings.backup_repository.is_none() {
+        return Err(Refusal::NoRepository);
+    }
+    let destination = claim
+        .annotations()
+        .get(SELECTED_NODE)
+        .filter(|selected| *selected != node.name())
+        .cloned();
+    record::store(
+        volume,
+        &status,
+        &Notes {
+            destination,
+            ..Notes::default()
+        },
+    );
+    Ok(())
 }
 
 /// Names the first thing that the claim or its class asks for and a directory cannot give.
@@ -107,7 +237,6 @@ fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'
             !matching::waits_for_consumer(class),
             "volumeBindingMode Immediate; use WaitForFirstConsumer",
         ),
-        (class.parameters.iter().flatten().next().is_some(), "parameters"),
         (
             class.mount_options.iter().flatten().next().is_some(),
             "mountOptions",
@@ -115,29 +244,13 @@ fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'
         (spec.volume_mode.as_deref() == Some("Block"), "volumeMode Block"),
         (spec.selector.is_some(), "claims with a selector"),
         (
-            spec.data_source.is_some() || spec.data_source_ref.is_some(),
-            "claims with a dataSource",
+            (spec.data_source.is_some() || spec.data_source_ref.is_some()) && source_name(claim).is_none(),
+            "a dataSource other than a claim; `skiff volume snapshot` makes a snapshot that is one",
         ),
     ];
     features
         .into_iter()
         .find_map(|(is_used, name)| is_used.then_some(name))
-}
-
-fn affinity(hostname: &str) -> VolumeNodeAffinity {
-    let term = NodeSelectorTerm {
-        match_expressions: Some(vec![NodeSelectorRequirement {
-            key: HOSTNAME.into(),
-            operator: "In".into(),
-            values: Some(vec![hostname.into()]),
-        }]),
-        match_fields: None,
-    };
-    VolumeNodeAffinity {
-        required: Some(NodeSelector {
-            node_selector_terms: vec![term],
-        }),
-    }
 }
 
 /// Returns the volume and the claim after expansion, if the claim requests more than its status shows.
@@ -183,12 +296,7 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
 
 /// Decides on a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
-    let spec = volume.spec.as_ref();
-    let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    let phase = matching::volume_phase(volume);
-    // The phase lags when an administrator clears `claimRef` or reserves the volume for another claim.
-    let had_claim = matching::claim_ref(volume).is_some_and(|claim| claim.uid.is_some());
-    let is_due = phase == "Released" && had_claim && policy == Some("Delete");
+    let (phase, is_due) = (matching::volume_phase(volume), record::is_due(volume));
     if !volume.is_terminating() {
         return if is_due { Reclaim::Delete } else { Reclaim::Wait };
     }

@@ -136,7 +136,7 @@ fn what_a_directory_cannot_give_is_refused() {
         ("claim.spec.selector", json!({}), "selector"),
         (
             "claim.spec.dataSource",
-            json!({"kind": "PersistentVolumeClaim", "name": "a"}),
+            json!({"kind": "VolumeSnapshot", "name": "a"}),
             "dataSource",
         ),
         (
@@ -153,7 +153,9 @@ fn what_a_directory_cannot_give_is_refused() {
         set(&mut all, path, value);
         let (claim, class, node) =
             serde_json::from_value(json!([all["claim"], all["class"], all["node"]])).unwrap();
-        let refusal = plan::volume(&claim, &class, Some(&node)).unwrap_err().to_string();
+        let refusal = plan::volume(&claim, &class, None, Some(&node))
+            .unwrap_err()
+            .to_string();
         assert!(refusal.contains(expected), "{path}: {refusal}");
     }
 }

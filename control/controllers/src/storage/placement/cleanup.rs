@@ -1,0 +1,54 @@
+//! Retires the copies of a deleted volume, and bounds the list of retired copies.
+
+use skiff_names::local_volume::FINALIZER;
+use skiff_volume_plan::controller;
+use skiff_volume_protocol::{Cause, Id, Retired};
+
+use super::{nodes::LONG_GONE, pass::Pass, volume::has_finalizer};
+use crate::{
+    machinery::Object,
+    storage::record::{self, COPIES_FINALIZER},
+};
+
+/// The most former owners that are remembered in case they return. One that is forgotten keeps its data, and still cannot mount it.
+const MAX_FORMER_OWNERS: usize = 8;
+
+impl Pass<'_> {
+    pub fn clean_up(&mut self, index: usize) {
+        let volume = &mut self.volumes[index];
+        let has_node = |retired: &Retired| self.caches.nodes.get("", &retired.node).is_some();
+        let retired = &mut volume.status.placement.retired;
+        retired.retain(|retired| retired.cause != Cause::Unneeded || has_node(retired));
+        let may_linger = |retired: &Retired| retired.cause == Cause::Fenced || !has_node(retired);
+        let excess = retired
+            .iter()
+            .filter(|retired| may_linger(retired))
+            .count()
+            .saturating_sub(MAX_FORMER_OWNERS);
+        retired
+            .extract_if(.., |retired| may_linger(retired))
+            .take(excess)
+            .for_each(drop);
+
+        let stored = volume.stored.clone();
+        if !stored.is_terminating() {
+            return;
+        }
+        if record::is_due(&stored) && volume.status.placement.fill.take().is_some() {
+            volume.is_created = true;
+        }
+        // The provisioner removes both finalizers at once when data is to stay. So this state proves that the owner has deleted its own.
+        if has_finalizer(&*stored, FINALIZER) || !has_finalizer(&*stored, COPIES_FINALIZER) {
+            return;
+        }
+        if !record::is_due(&stored) {
+            volume.awaits_copies = false;
+            return;
+        }
+        volume.cancel(self.now, "it was deleted");
+        controller::set_standby(&mut volume.status, None, Id::default());
+        let mut waiting = volume.status.placement.retired.clone();
+        waiting.retain(|retired| retired.cause != Cause::Fenced && !self.is_gone(&retired.node, LONG_GONE));
+        self.volumes[index].awaits_copies = !waiting.is_empty();
+    }
+}

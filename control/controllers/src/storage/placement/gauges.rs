@@ -1,0 +1,93 @@
+//! The metrics of standby copies and backups, computed at each scrape of the leader.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
+use skiff_volume_protocol::Task;
+
+use super::{namespace_of, volume::Volume};
+use crate::{machinery::Client, storage::record};
+
+type Reading = fn(&Volume, Timestamp) -> Option<i64>;
+
+const GAUGES: [(&str, &str, Reading); 5] = [
+    (
+        "skiff_volume_standby_complete",
+        "Whether a volume that is to have a standby copy has a complete one",
+        |volume, _| {
+            volume.status.placement.settings.standby_millis?;
+            Some(volume.status.newest_standby().is_some().into())
+        },
+    ),
+    (
+        "skiff_volume_standby_age_seconds",
+        "Age of the data in the standby copy",
+        |volume, now| {
+            Some(
+                now.duration_since(volume.status.newest_standby()?.1.time)
+                    .as_secs()
+                    .max(0),
+            )
+        },
+    ),
+    (
+        "skiff_volume_backup_last_success_timestamp_seconds",
+        "Time of the data in the latest backup",
+        |volume, _| Some(volume.notes.backed_up.as_ref()?.time.as_second()),
+    ),
+    (
+        "skiff_volume_backup_failed",
+        "Whether the latest attempt at a backup failed",
+        |volume, _| {
+            Some(
+                volume
+                    .failure(Task::Backup, volume.status.placement.backup.as_ref()?.id)
+                    .is_some()
+                    .into(),
+            )
+        },
+    ),
+    (
+        "skiff_volume_backup_late",
+        "Whether a scheduled backup has missed its deadline",
+        |volume, now| Some((volume.status.placement.backup_deadline? <= now).into()),
+    ),
+];
+
+/// The collector.
+pub struct Gauges(pub Client);
+
+impl fmt::Debug for Gauges {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Gauges")
+    }
+}
+
+impl Collector for Gauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (caches, now) = (&self.0.caches, self.0.now());
+        let placed = caches
+            .volumes
+            .all()
+            .into_iter()
+            .filter(|volume| record::is_placed(volume));
+        let volumes: Vec<_> = placed
+            .filter_map(|volume| Volume::read(volume, caches).ok())
+            .filter(|volume| volume.claim.is_some())
+            .collect();
+        for (name, help, read) in GAUGES.into_iter().filter(|_| !volumes.is_empty()) {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for volume in &volumes {
+                if let Some(value) = read(volume, now) {
+                    let labels = [
+                        ("namespace", namespace_of(&volume.stored)),
+                        ("persistentvolumeclaim", volume.claim_name()),
+                    ];
+                    family.encode_family(&labels)?.encode_gauge(&value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,273 @@
+//! Keeps the placement of provisioned volumes: moves, standby copies, failover, recovery and backup orders.
+//!
+//! A key is a namespace, because pods and clones tie its volumes together. [`Pass::plan`] decides; this file writes. Each volume gets
+//! at most one write in a pass, conditional on the version that was read, and its pods are stopped only after that.
+
+mod backups;
+mod cleanup;
+mod follow;
+mod gauges;
+mod moves;
+mod nodes;
+mod obstacle;
+mod pass;
+mod requests;
+mod standby;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod users;
+mod volume;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use k8s_openapi::api::{
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    policy::v1::PodDisruptionBudget,
+};
+use parking_lot::Mutex;
+use skiff_resources::local_volume::DRAIN_FINALIZER;
+use skiff_volume_protocol::{REQUEST, SETTING_KEYS, STATUS, encode};
+
+use self::{
+    pass::Pass,
+    timers::Timers,
+    users::Removal,
+    volume::{Event, Volume, has_finalizer, set_finalizer},
+};
+use super::{record, volume::matching};
+use crate::{
+    DeleteOptions,
+    machinery::{
+        self, Caches, Client, Error, Key, Metrics, Object, Outcome, Queue, Worker, client::api_error, listen,
+        pods, resource_of,
+    },
+};
+
+/// The pause after an eviction that a budget has refused.
+const EVICTION_RETRY: Duration = Duration::from_secs(1);
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+    timers: Mutex<HashMap<Key, Timers>>,
+    metrics: Metrics,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let _exported = self.metrics.export(Arc::new(gauges::Gauges(self.client.clone())));
+        worker
+            .process(
+                &self.queue,
+                8,
+                || all_keys(&self.client.caches),
+                |key| self.reconcile(key),
+            )
+            .await;
+    }
+}
+
+/// Returns the namespace of a volume's claim; empty if it has none.
+fn namespace_of(volume: &PersistentVolume) -> &str {
+    matching::claim_ref(volume)
+        .and_then(|claim| claim.namespace.as_deref())
+        .unwrap_or_default()
+}
+
+fn volume_key(volume: &PersistentVolume) -> Option<Key> {
+    record::is_placed(volume).then(|| Key::new("", namespace_of(volume)))
+}
+
+fn claim_key(claim: &PersistentVolumeClaim) -> Option<Key> {
+    let is_concerned = SETTING_KEYS
+        .iter()
+        .chain(&[REQUEST, STATUS])
+        .any(|key| claim.annotations().contains_key(*key));
+    is_concerned.then(|| Key::new("", claim.namespace()))
+}
+
+fn pod_key(caches: &Caches, pod: &Pod) -> Option<Key> {
+    let by_claim = matching::claim_keys(pod)
+        .iter()
+        .find_map(|key| claim_key(&*caches.claims.get_key(key)?));
+    by_claim.or_else(|| has_finalizer(pod, DRAIN_FINALIZER).then(|| Key::new("", pod.namespace())))
+}
+
+fn all_keys(caches: &Caches) -> Vec<Key> {
+    let placed = caches.volumes.labelled("", |labels| {
+        labels
+            .keys()
+            .any(|key| key.starts_with(skiff_volume_protocol::MEMBER_PREFIX))
+    });
+    placed.iter().filter_map(|volume| volume_key(volume)).collect()
+}
+
+impl Controller {
+    /// Registers its listeners. They queue nothing for volumes that use none of the features.
+    pub fn new(client: Client, metrics: Metrics) -> Self {
+        let (queue, caches) = (Arc::new(Queue::default()), &client.caches);
+        listen::related::<PersistentVolume>(caches, &queue, |_, old, new| {
+            old.into_iter().chain(new).filter_map(volume_key).collect()
+        });
+        listen::related::<PersistentVolumeClaim>(caches, &queue, |_, old, new| {
+            old.into_iter().chain(new).filter_map(claim_key).collect()
+        });
+        listen::related::<Pod>(caches, &queue, |caches, old, new| {
+            Vec::from_iter(new.or(old).and_then(|pod| pod_key(caches, pod)))
+        });
+        listen::related::<Node>(caches, &queue, |caches, old, new| match old.zip(new) {
+            Some((old, new)) if !nodes::differs(old, new) => Vec::new(),
+            _ => all_keys(caches),
+        });
+        listen::related::<PodDisruptionBudget>(caches, &queue, |caches, old, new| {
+            let claims = caches
+                .claims
+                .in_namespace(new.or(old).map_or("", Object::namespace));
+            Vec::from_iter(claims.iter().find_map(|claim| claim_key(claim)))
+        });
+        Self {
+            client,
+            queue,
+            timers: Mutex::default(),
+            metrics,
+        }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let caches = &self.client.caches;
+        let pods = caches.pods.in_namespace(&key.name);
+        let timers = self.timers.lock().remove(&key).unwrap_or_default();
+        let mut pass = Pass::new(caches, &key.name, &pods, timers, self.client.now());
+        self.queue.pace(&key, pods.len() + pass.volumes.len());
+        pass.plan();
+        let mut wake = pass.timers.wake;
+        if !pass.timers.is_empty() {
+            self.timers
+                .lock()
+                .insert(key.clone(), std::mem::take(&mut pass.timers));
+        }
+
+        // A write that fails must not hold up the other volumes.
+        let mut results = join_all(pass.volumes.iter().map(|volume| self.write(volume))).await;
+        let (written, failed): (Vec<_>, Vec<_>) =
+            (0..results.len()).partition(|&index| results[index].is_ok());
+        let (drained, undecided) = (pass.drained_pods(), pass.pods_of(&failed));
+        for pod in pods
+            .iter()
+            .filter(|pod| undecided.iter().all(|other| other.uid() != pod.uid()))
+        {
+            results.push(self.hold(pod, drained.contains(pod.uid())).await);
+        }
+        let removals: BTreeMap<_, _> = written
+            .iter()
+            .flat_map(|&index| pass.removals(index))
+            .map(|removal| (removal.0.key(), removal))
+            .collect();
+        for (pod, removal) in removals.values() {
+            match self.remove(pod, *removal).await {
+                Err(error) if error.api().is_some_and(|error| error.code == 429) => {
+                    wake = Some(EVICTION_RETRY)
+                }
+                result => results.push(result),
+            }
+        }
+        results.extend(join_all(written.iter().map(|&index| self.show(&pass.volumes[index]))).await);
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|error| !error.is_not_found())
+            .map_or(Ok(wake), Err)
+    }
+
+    async fn write(&self, volume: &Volume) -> Result<(), Error> {
+        self.record(volume, &volume.warnings);
+        let new = volume
+            .updated(&self.client.caches)
+            .ok_or(Error::Wait("the volume's next node is gone"))?;
+        if new != *volume.stored {
+            self.client.patch(&*volume.stored, &new, "").await?;
+        }
+        self.record(volume, &volume.events);
+        Ok(())
+    }
+
+    fn record(&self, volume: &Volume, events: &[Event]) {
+        for (kind, reason, message) in events.iter().cloned() {
+            match &volume.claim {
+                Some(claim) => self.client.event(&**claim, kind, reason, message),
+                None => self.client.event(&*volume.stored, kind, reason, message),
+            }
+        }
+    }
+
+    /// Copies the status to the claim, or removes one that came with a copied manifest.
+    async fn show(&self, volume: &Volume) -> Result<(), Error> {
+        let is_placed = record::is_placed(&volume.stored) || volume.status.placement != Default::default();
+        let status = is_placed.then(|| encode(&volume.status));
+        if let Some(claim) = volume
+            .claim
+            .as_deref()
+            .filter(|claim| claim.annotations().get(STATUS) != status.as_ref())
+        {
+            let mut new = claim.clone();
+            let annotations = new.metadata.annotations.get_or_insert_default();
+            annotations.remove(STATUS);
+            annotations.extend(status.map(|status| (STATUS.into(), status)));
+            self.client.patch(claim, &new, "").await?;
+        }
+        Ok(())
+    }
+
+    async fn hold(&self, pod: &Pod, is_held: bool) -> Result<(), Error> {
+        if has_finalizer(pod, DRAIN_FINALIZER) != is_held && !(is_held && pod.is_terminating()) {
+            let mut new = pod.clone();
+            set_finalizer(&mut new, DRAIN_FINALIZER, is_held);
+            self.client.patch(pod, &new, "").await?;
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, pod: &Pod, removal: Removal) -> Result<(), Error> {
+        let (client, namespace, name) = (&self.client, pod.namespace(), pod.name());
+        if removal == Removal::Evict {
+            client
+                .api
+                .evict(namespace, name, pod.uid())
+                .await
+                .map_err(api_error("evict", resource_of::<Pod>(), namespace, name))?;
+            client.caches.pods.mark_deleting(pod.uid());
+            return Ok(());
+        }
+        let mut new = pod.clone();
+        if !pod.is_terminating() {
+            pods::set_disruption_target(
+                &mut new,
+                "VolumeMoved",
+                "A volume of the pod is on another node now",
+                client.time(),
+            );
+        } else if !pods::is_terminal(pod) {
+            // Its node will not report the end, which a Job waits for.
+            new.status.get_or_insert_default().phase = Some("Failed".into());
+        }
+        client.patch(pod, &new, "status").await?;
+        // In two passes, so that a crash leaves no failed pod that is not being deleted.
+        let grace_seconds = (removal == Removal::Force && pod.is_terminating()).then_some(0);
+        client
+            .delete(
+                pod,
+                DeleteOptions {
+                    grace_seconds,
+                    ..DeleteOptions::default()
+                },
+            )
+            .await
+    }
+}

@@ -1,0 +1,303 @@
+//! Starts, advances and cancels moves.
+//!
+//! The volumes of a group are written one by one, so a pass may find only some of them started or cancelled. It completes either:
+//! until the pods stop, peers join; and a member that has ended elsewhere than on the target cancels the rest.
+
+use std::time::Duration;
+
+use skiff_volume_plan::controller::{self, Step, reachable_step};
+use skiff_volume_protocol::{Fill, Handover, Id, Origin, Phase, Task};
+
+use super::{obstacle::Obstacle, pass::Pass, volume::Volume};
+use crate::{
+    machinery::Object,
+    scheduler::trial::Trial,
+    storage::record::{self, new_id},
+};
+
+/// How long pods or a drain wait for a target that is not ready, or for a copy that fails without progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How long an eviction is retried. Other pods of the volume may be down meanwhile.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Pass<'_> {
+    /// Prepares to check where the pods of these volumes could run.
+    pub fn trial(&self, group: &[usize]) -> Trial<'_> {
+        let claims: Vec<_> = group
+            .iter()
+            .map(|&index| self.volumes[index].claim_name())
+            .collect();
+        Trial::new(self.caches, &self.pods_of(group), &claims)
+    }
+
+    /// Checks that the pods of these volumes can stop, and run again on node `to`.
+    pub fn check_pods(&self, group: &[usize], to: &str) -> Result<(), Obstacle> {
+        self.check_stoppable(group)?;
+        Ok(self.trial(group).check(&*self.in_service(to)?)?)
+    }
+
+    /// Returns those of the volumes that have yet to start moving to node `to`, if all can.
+    pub fn check_start(&self, group: &[usize], to: &str) -> Result<Vec<usize>, Obstacle> {
+        let mut starting = Vec::new();
+        for &index in group {
+            let volume = &self.volumes[index];
+            if volume
+                .handover()
+                .map_or(index != group[0] && volume.status.owner == to, |handover| {
+                    handover.to == to
+                })
+            {
+                continue;
+            }
+            self.check_volume(index, to).map_err(|obstacle| {
+                if index == group[0] {
+                    obstacle
+                } else {
+                    Obstacle::Peer(volume.claim_name().into(), obstacle.into())
+                }
+            })?;
+            starting.push(index);
+        }
+        Ok(starting)
+    }
+
+    fn check_volume(&self, index: usize, to: &str) -> Result<(), Obstacle> {
+        let volume = &self.volumes[index];
+        controller::start_move(&mut volume.status.clone(), Id::default(), to, None, None)?;
+        if !volume.is_claimed() || volume.stored.is_terminating() {
+            return Err(Obstacle::Deleted);
+        }
+        self.working(&volume.status.owner)?;
+        self.target(index, to)?;
+        self.is_source(index).map(drop)
+    }
+
+    /// Whether a clone or snapshot is being filled from the volume. One that fails would make a move wait for ever.
+    fn is_source(&self, index: usize) -> Result<bool, Obstacle> {
+        let name = Some(self.volumes[index].stored.name());
+        let mut clones = self
+            .volumes
+            .iter()
+            .filter(|clone| clone.claim.is_some() && record::fill_source(&clone.status.placement) == name);
+        clones.try_fold(false, |_, clone| {
+            match clone
+                .status
+                .placement
+                .fill
+                .as_ref()
+                .and_then(|fill| clone.failure(Task::Fill, fill.id))
+            {
+                Some(_) => Err(Obstacle::Source(clone.claim_name().into())),
+                None => Ok(true),
+            }
+        })
+    }
+
+    /// Moves all of these volumes to node `to`, or none. They join one that is on its way already.
+    pub fn start_moves(&mut self, group: &[usize], to: &str) -> Result<(), Obstacle> {
+        let id = group
+            .iter()
+            .find_map(|&index| self.volumes[index].moving()?.group)
+            .unwrap_or_else(new_id);
+        for index in self.check_start(group, to)? {
+            let volume = &mut self.volumes[index];
+            controller::start_move(&mut volume.status, new_id(), to, None, Some(id))?;
+            volume.notes.group = Some(id);
+            volume.announce(
+                "VolumeMoving",
+                format!("Moving the volume from node {} to {to}", volume.status.owner),
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the volumes that are moving together with this one, including itself.
+    pub fn group_of(&self, index: usize) -> Vec<usize> {
+        let id = |index: usize| self.volumes[index].moving()?.group;
+        (0..self.volumes.len())
+            .filter(|&other| other == index || (id(index).is_some() && id(other) == id(index)))
+            .collect()
+    }
+
+    /// Returns the step that all of these volumes can reach.
+    pub fn common_step(&self, group: &[usize]) -> Step {
+        group
+            .iter()
+            .filter_map(|&index| reachable_step(&self.volumes[index].status))
+            .min()
+            .unwrap_or(Step::Copy)
+    }
+
+    /// Whether the target has all the data, and the owner may never return. Cancelling would then discard the last copy.
+    pub fn depends_on_target(&self, volume: &Volume) -> bool {
+        volume.moving().is_some()
+            && reachable_step(&volume.status) >= Some(Step::Install)
+            && !self.is_ready(&volume.status.owner)
+    }
+
+    pub fn drive_handover(&mut self, index: usize) {
+        let Some(handover) = self.volumes[index].handover().cloned() else {
+            return;
+        };
+        let now = self.now;
+        if handover.standby.is_some() || self.depends_on_target(&self.volumes[index]) {
+            return match self.working(&handover.to) {
+                Ok(_) => self.volumes[index].transit(now, |status| controller::advance(status, Step::Switch)),
+                Err(obstacle) => self.warn(index, "VolumeMoveWaiting", obstacle.to_string()),
+            };
+        }
+        // One step for each write, so that every member is checked in every phase.
+        if record::placement(&self.volumes[index].stored)
+            .and_then(|stored| stored.handover)
+            .is_none_or(|stored| stored.phase != handover.phase)
+        {
+            return;
+        }
+        let step = self.next_step(index, &handover);
+        for member in self.group_of(index) {
+            match &step {
+                Ok(step) => self.volumes[member].transit(now, |status| controller::advance(status, *step)),
+                Err(_) if self.depends_on_target(&self.volumes[member]) => {}
+                Err(obstacle) => self.volumes[member].cancel(now, &obstacle.to_string()),
+            }
+        }
+    }
+
+    /// Returns how far the group of a move may go now, or why it must end.
+    fn next_step(&mut self, index: usize, handover: &Handover) -> Result<Step, Obstacle> {
+        let to = &handover.to;
+        let is_cancelled = |peer: &&Volume| {
+            peer.notes.group.is_some()
+                && peer.notes.group == handover.group
+                && peer.moving().is_none()
+                && peer.status.owner != *to
+        };
+        if let Some(peer) = self.volumes.iter().find(is_cancelled) {
+            return Err(Obstacle::PeerCancelled(peer.claim_name().into()));
+        }
+        let group = self.group_of(index);
+        let is_requested = group.iter().any(|&member| {
+            self.volumes[member]
+                .moving()
+                .is_some_and(|moving| moving.request.is_some())
+        });
+        for &member in &group {
+            self.check_progress(member, to, handover.phase != Phase::Copy || !is_requested)?;
+        }
+        // The old copy is deleted after the switch, so that too needs a live target.
+        if let Err(obstacle) = self
+            .working(to)
+            .and(self.working(&self.volumes[index].status.owner))
+        {
+            self.warn(index, "VolumeMoveWaiting", obstacle.to_string());
+            return Ok(Step::Copy);
+        }
+        if handover.phase == Phase::Copy {
+            return Ok(if self.may_stop(index, to, is_requested)? {
+                Step::Stop
+            } else {
+                Step::Copy
+            });
+        }
+        let step = self.common_step(&group);
+        for pod in self.running_pods(&group).iter().filter(|_| step == Step::Stop) {
+            self.check_replaceable(pod)?;
+            if self
+                .timers
+                .has_lasted(format!("{} is not evicted", pod.uid()), EVICTION_TIMEOUT)
+            {
+                return Err(Obstacle::NotEvicted(pod.name().into()));
+            }
+        }
+        Ok(step)
+    }
+
+    /// Checks that a move can still end, and soon enough if pods or a drain wait for it.
+    fn check_progress(&mut self, index: usize, to: &str, is_urgent: bool) -> Result<(), Obstacle> {
+        self.in_service(to)?;
+        if is_urgent && self.is_gone(to, STALL_TIMEOUT) {
+            return Err(Obstacle::NotReady(to.into()));
+        }
+        let volume = &self.volumes[index];
+        self.in_service(&volume.status.owner)?;
+        if !volume.is_claimed() {
+            return Err(Obstacle::Deleted);
+        }
+        for report in volume.status.reports.values().filter(|_| is_urgent) {
+            if let Some(failure) = report.failures.get(&Task::Handover)
+                && volume.moving().is_some_and(|moving| moving.id == failure.id)
+                && self.timers.has_lasted(
+                    format!("{} fails at {:?}", failure.id, report.progress),
+                    STALL_TIMEOUT,
+                )
+            {
+                return Err(Obstacle::Stalled(failure.message.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the pods may stop now. The checks of the start are repeated, because a copy can take hours.
+    fn may_stop(&mut self, index: usize, to: &str, is_requested: bool) -> Result<bool, Obstacle> {
+        self.target(index, to)?;
+        // A new clone travels alone: the scheduler has chosen the node, and holds the pod back.
+        if self.volumes[index].notes.destination.is_some() {
+            return Ok(!self.is_source(index)?);
+        }
+        let peers = self.with_peers(index);
+        self.start_moves(&peers, to)?;
+        let group = self.group_of(index);
+        let mut must_wait =
+            self.common_step(&group) == Step::Copy || (!is_requested && self.awaits_eviction(&group));
+        for &member in &group {
+            must_wait |= self.is_source(member)?;
+        }
+        if must_wait {
+            return Ok(false);
+        }
+        self.check_stoppable(&group)?;
+        if let Some(budget) = self.exhausted_budget(&group) {
+            self.warn(
+                index,
+                "VolumeMoveWaiting",
+                format!("The PodDisruptionBudget {budget} does not let the pods stop yet"),
+            );
+            return Ok(false);
+        }
+        self.check_pods(&[group, peers].concat(), to).map(|()| true)
+    }
+
+    /// Keeps a clone with its source until it is filled, and then sends it to the node of its first pod.
+    pub fn place_clone(&mut self, index: usize) {
+        let volume = &self.volumes[index];
+        if let Some(name) = record::fill_source(&volume.status.placement) {
+            // The source has failed over, or the clone was created just as it moved.
+            let source = self.volumes.iter().find(|source| source.stored.name() == name);
+            let node = source.map(|source| record::owner(&source.stored).to_owned());
+            if let Some(node) = node.filter(|node| {
+                *node != volume.status.owner && volume.is_claimed() && self.working(node).is_ok()
+            }) {
+                let fill = Fill {
+                    id: new_id(),
+                    origin: Origin::Volume(name.into()),
+                };
+                self.volumes[index].transit(self.now, |status| {
+                    controller::start_recovery(status, &node, fill).ok()
+                });
+            }
+        } else if let Some(to) = volume
+            .notes
+            .destination
+            .clone()
+            .filter(|_| volume.handover().is_none())
+            && let Err(obstacle) = self.start_moves(&[index], &to)
+        {
+            self.volumes[index].notes.destination = None;
+            self.warn(
+                index,
+                "VolumeNotMoved",
+                format!("The clone stays on the node of its source: {obstacle}"),
+            );
+        }
+    }
+}

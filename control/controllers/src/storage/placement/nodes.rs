@@ -1,0 +1,149 @@
+//! Judges nodes as places for a volume.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::Node;
+use sha2::{Digest as _, Sha256};
+use skiff_names::local_volume::VOLUME_DIR;
+use skiff_volume_protocol::{NODE_VERSION, VERSION};
+
+use super::{obstacle::Obstacle, pass::Pass};
+use crate::{
+    lifecycle::{
+        node::plan::{NOT_READY, UNREACHABLE, condition, ready},
+        podgc::plan::is_out_of_service,
+    },
+    machinery::Object,
+    scheduler::{
+        filter::{matches_node, untolerated},
+        volumes::can_provision,
+    },
+    storage::volume::matching,
+};
+
+/// A node that is not ready for this long is not just restarting: its standby copies are replaced, and deletions do not wait for it.
+pub const LONG_GONE: Duration = Duration::from_secs(10 * 60);
+
+/// Whether a change of a node may change a plan. Heartbeats do not.
+pub fn differs(old: &Node, new: &Node) -> bool {
+    old.spec != new.spec
+        || old.labels() != new.labels()
+        || old.annotations() != new.annotations()
+        || ready(old) != ready(new)
+}
+
+impl Pass<'_> {
+    pub fn is_ready(&self, name: &str) -> bool {
+        self.caches
+            .nodes
+            .get("", name)
+            .is_some_and(|node| ready(&node) == Some("True"))
+    }
+
+    pub fn is_cordoned(&self, name: &str) -> bool {
+        self.caches
+            .nodes
+            .get("", name)
+            .and_then(|node| node.spec.as_ref()?.unschedulable)
+            == Some(true)
+    }
+
+    /// Returns a node, unless an administrator has given it up.
+    pub fn in_service(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
+        match self.caches.nodes.get("", name) {
+            None => Err(Obstacle::NoNode(name.into())),
+            Some(node) if is_out_of_service(&node) => Err(Obstacle::OutOfService(name.into())),
+            Some(node) => Ok(node),
+        }
+    }
+
+    /// Whether a node is given up, or has not been ready for `limit`.
+    pub fn is_gone(&mut self, name: &str, limit: Duration) -> bool {
+        self.in_service(name).is_err()
+            || (!self.is_ready(name) && self.timers.has_lasted(format!("{name} is down"), limit))
+    }
+
+    /// Returns a node whose agent can work on volumes now.
+    pub fn working(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
+        let node = self.in_service(name)?;
+        // These outlast the condition by a moment, in which no pod would fit.
+        let is_tainted = node
+            .spec
+            .iter()
+            .flat_map(|spec| spec.taints.iter().flatten())
+            .any(|taint| taint.key == NOT_READY || taint.key == UNREACHABLE);
+        if is_tainted || ready(&node) != Some("True") {
+            return Err(Obstacle::NotReady(name.into()));
+        }
+        let annotations = node.annotations();
+        if annotations
+            .get(NODE_VERSION)
+            .is_none_or(|version| version != VERSION)
+            || !annotations.contains_key(VOLUME_DIR)
+        {
+            return Err(Obstacle::OldAgent(name.into()));
+        }
+        Ok(node)
+    }
+
+    /// Returns a node that may get a new copy of the volume.
+    pub fn target(&self, index: usize, name: &str) -> Result<Arc<Node>, Obstacle> {
+        let node = self.working(name)?;
+        let class = self
+            .caches
+            .storage_classes
+            .get("", matching::volume_class(&self.volumes[index].stored));
+        if self.is_cordoned(name) {
+            Err(Obstacle::Cordoned(name.into()))
+        } else if node
+            .status
+            .as_ref()
+            .and_then(|status| condition(status, "DiskPressure"))
+            == Some("True")
+        {
+            Err(Obstacle::DiskPressure(name.into()))
+        } else if class.is_some_and(|class| !can_provision(&class, &node)) {
+            Err(Obstacle::Topology(name.into()))
+        } else {
+            Ok(node)
+        }
+    }
+
+    /// Lists the targets for all of these volumes, except the first one's owner. The best come first; equals are spread by a hash.
+    pub fn candidates(&self, group: &[usize]) -> Vec<Arc<Node>> {
+        let (first, pods) = (&self.volumes[group[0]], self.live_pods(group));
+        let mut nodes = self.caches.nodes.all();
+        nodes.retain(|node| {
+            node.name() != first.status.owner
+                && group.iter().all(|&index| self.target(index, node.name()).is_ok())
+        });
+        nodes.sort_by_cached_key(|node| {
+            let suits_pods = pods.iter().filter_map(|pod| pod.spec.as_ref()).all(|spec| {
+                matches_node(spec, node)
+                    && untolerated(node, spec.tolerations.as_deref().unwrap_or_default()).is_none()
+            });
+            let volumes = || group.iter().map(|&index| &self.volumes[index]);
+            let has_failed = volumes()
+                .flat_map(|volume| &volume.notes.setback)
+                .any(|setback| setback.node == node.name());
+            let has_copy = volumes().any(|volume| {
+                volume.status.owner == node.name()
+                    || volume
+                        .status
+                        .placement
+                        .standbys
+                        .iter()
+                        .any(|standby| standby.node == node.name())
+            });
+            let hash = Sha256::digest([first.stored.name(), node.name()].concat()).to_vec();
+            (
+                !suits_pods,
+                has_failed,
+                !has_copy,
+                untolerated(node, &[]).is_some(),
+                hash,
+            )
+        });
+        nodes
+    }
+}

@@ -1,0 +1,203 @@
+//! The plan for the volumes of one namespace. It reads the caches, and changes only its own copies.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use skiff_error_chain::chain;
+use skiff_volume_plan::controller::{self, Step};
+use skiff_volume_protocol::{NODE_VERSION, Settings, Task};
+
+use super::{namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
+use crate::{
+    machinery::{Caches, EventType, Object, pods},
+    storage::{record, volume::matching},
+};
+
+/// A lasting problem is reported again before its event expires.
+const WARNING_PERIOD: Duration = Duration::from_secs(30 * 60);
+
+/// One pass. Its methods name volumes by their index.
+pub struct Pass<'a> {
+    pub caches: &'a Caches,
+    pub namespace: &'a str,
+    pub now: Timestamp,
+    pub timers: Timers,
+    pub volumes: Vec<Volume>,
+    /// Claim name → volume.
+    by_claim: HashMap<String, usize>,
+}
+
+impl<'a> Pass<'a> {
+    /// Reads the volumes of a namespace, whose pods are `pods`.
+    pub fn new(
+        caches: &'a Caches,
+        namespace: &'a str,
+        pods: &[Arc<Pod>],
+        timers: Timers,
+        now: Timestamp,
+    ) -> Self {
+        let (mut volumes, mut by_claim) = (Vec::new(), HashMap::new());
+        for stored in caches
+            .volumes
+            .all()
+            .iter()
+            .filter(|volume| record::is_ours(volume) && namespace_of(volume) == namespace)
+        {
+            match Volume::read(stored.clone(), caches) {
+                Ok(volume) => {
+                    by_claim.insert(volume.claim_name().to_owned(), volumes.len());
+                    volumes.push(volume);
+                }
+                Err(error) => tracing::warn!(
+                    volume = stored.name(),
+                    error = chain(&error),
+                    "volume is left alone"
+                ),
+            }
+        }
+        for pod in pods {
+            for &index in matching::pod_claims(pod).filter_map(|claim| by_claim.get(&*claim.name)) {
+                volumes[index].pods.push(pod.clone());
+            }
+        }
+        Self {
+            caches,
+            namespace,
+            now,
+            timers: timers.next(now),
+            volumes,
+            by_claim,
+        }
+    }
+
+    /// Takes each step for all volumes before the next, because volumes that share a pod depend on each other.
+    pub fn plan(&mut self) {
+        let steps = [
+            Self::read_settings,
+            Self::read_reports,
+            Self::handle_request,
+            Self::fail_over_if_out_of_service,
+            Self::drive_handover,
+            Self::place_clone,
+            Self::follow_pod,
+            Self::keep_standby,
+            Self::order_backup,
+            Self::clean_up,
+        ];
+        for step in steps {
+            (0..self.volumes.len()).for_each(|index| step(self, index));
+        }
+    }
+
+    fn read_settings(&mut self, index: usize) {
+        let volume = &mut self.volumes[index];
+        let Some(claim) = &volume.claim else { return };
+        let settings = match record::settings(claim, &volume.stored, &volume.status.placement) {
+            Ok(settings) => settings,
+            Err(error) => {
+                return self.warn(
+                    index,
+                    "InvalidVolumeSetting",
+                    format!("{error}; the previous settings stay"),
+                );
+            }
+        };
+        if settings.backup_schedule != volume.status.placement.settings.backup_schedule {
+            volume.notes.scheduled = None;
+        }
+        let needs_agent = settings != Settings::default();
+        volume.status.placement.settings = settings;
+        if let Some(node) = self.caches.nodes.get("", &volume.status.owner)
+            && needs_agent
+            && !node.annotations().contains_key(NODE_VERSION)
+        {
+            self.warn(
+                index,
+                "VolumeSettingsIgnored",
+                Obstacle::OldAgent(node.name().into()).to_string(),
+            );
+        }
+    }
+
+    fn read_reports(&mut self, index: usize) {
+        self.note_backup(index);
+        let volume = &mut self.volumes[index];
+        volume.transit(self.now, |status| controller::advance(status, Step::Copy));
+        for (node, report) in volume.status.reports.clone() {
+            for (task, failure) in report.failures {
+                let reason = match task {
+                    Task::Handover => "VolumeTransferFailed",
+                    Task::Fill => "VolumeFillFailed",
+                    Task::Standby => "StandbyFailed",
+                    Task::Backup => "BackupFailed",
+                    Task::Cleanup => "VolumeCleanupFailed",
+                };
+                self.warn(index, reason, format!("On node {node}: {}", failure.message));
+            }
+        }
+    }
+
+    /// Reports a problem when it begins, and now and then while it lasts.
+    pub fn warn(&mut self, index: usize, reason: &'static str, message: String) {
+        let volume = &mut self.volumes[index];
+        if self.timers.every(
+            format!("{} {reason} {message}", volume.stored.name()),
+            WARNING_PERIOD,
+        ) {
+            volume.warnings.push((EventType::Warning, reason, message));
+        }
+    }
+
+    /// Returns a volume, and then all that pods tie to it, directly or through others.
+    pub fn with_peers(&self, index: usize) -> Vec<usize> {
+        let (mut found, mut next) = (vec![index], 0);
+        while let Some(&index) = found.get(next) {
+            let users = self.volumes[index]
+                .pods
+                .iter()
+                .filter(|pod| !pods::is_terminal(pod));
+            for peer in users
+                .flat_map(|pod| matching::pod_claims(pod))
+                .filter_map(|claim| self.by_claim.get(&*claim.name))
+            {
+                if !found.contains(peer) && !self.volumes[*peer].is_ephemeral() {
+                    found.push(*peer);
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// Returns the pods of these volumes, each once.
+    pub fn pods_of(&self, group: &[usize]) -> Vec<Arc<Pod>> {
+        let all = group.iter().flat_map(|&index| &self.volumes[index].pods);
+        all.map(|pod| (pod.name(), pod.clone()))
+            .collect::<BTreeMap<_, _>>()
+            .into_values()
+            .collect()
+    }
+
+    /// Like [`Self::pods_of`], without those that have ended or are being deleted.
+    pub fn live_pods(&self, group: &[usize]) -> Vec<Arc<Pod>> {
+        let mut found = self.pods_of(group);
+        found.retain(|pod| !pods::is_terminal(pod) && !self.caches.pods.is_deleting(pod));
+        found
+    }
+
+    /// Like [`Self::live_pods`], but only those on the node of one of the volumes.
+    pub fn running_pods(&self, group: &[usize]) -> Vec<Arc<Pod>> {
+        let mut found = self.live_pods(group);
+        found.retain(|pod| {
+            group
+                .iter()
+                .any(|&index| self.volumes[index].status.owner == pods::node_name(pod))
+        });
+        found
+    }
+}

@@ -1,0 +1,181 @@
+//! Places standby copies, and fails over to them.
+
+use std::time::Duration;
+
+use skiff_volume_plan::controller::{self, Refusal};
+use skiff_volume_protocol::Id;
+
+use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
+use crate::{
+    machinery::{EventType, Object},
+    storage::record::new_id,
+};
+
+/// A copy is stale after three intervals, but not before this age.
+const MIN_STALE_AGE: Duration = Duration::from_secs(60);
+/// The pause after a failover that did not succeed.
+const FAILOVER_RETRY: Duration = Duration::from_secs(30);
+
+impl Pass<'_> {
+    pub fn keep_standby(&mut self, index: usize) {
+        let volume = &self.volumes[index];
+        let placement = &volume.status.placement;
+        if volume.claim.is_none() || !volume.is_created || placement.fill.is_some() {
+            return;
+        }
+        // Without the owner no new copy can be made, and the existing one may be the last.
+        let may_change = self.working(&volume.status.owner).is_ok() && placement.handover.is_none();
+        let Some(interval) = placement.settings.standby_millis.map(Duration::from_millis) else {
+            if may_change {
+                controller::set_standby(&mut self.volumes[index].status, None, Id::default());
+            }
+            return;
+        };
+        if let Some((standby, seal)) = volume.status.newest_standby()
+            && self.timers.has_passed(seal.time, MIN_STALE_AGE.max(interval * 3))
+        {
+            self.warn(
+                index,
+                "StandbyStale",
+                format!(
+                    "The standby copy on node {} has the data of {:.0}",
+                    standby.node, seal.time
+                ),
+            );
+        }
+        if !may_change {
+            return;
+        }
+        match self.standby_node(index) {
+            Ok(node) => {
+                let (volume, id) = (&mut self.volumes[index], new_id());
+                controller::set_standby(&mut volume.status, Some(&node), id);
+                match volume.status.placement.standbys.last() {
+                    Some(last) if last.id == id => volume.announce(
+                        "StandbyAssigned",
+                        format!("Keeping a standby copy on node {node}"),
+                    ),
+                    Some(last) if last.node == node => {}
+                    _ => self.warn(index, "StandbyUnavailable", Refusal::TooManyRetired.to_string()),
+                }
+            }
+            Err(obstacle) => self.warn(
+                index,
+                "StandbyUnavailable",
+                format!("Cannot place the standby copy: {obstacle}"),
+            ),
+        }
+    }
+
+    /// Chooses the node that the settings name, or else the same for all volumes that share a pod, and keeps to it.
+    fn standby_node(&mut self, index: usize) -> Result<String, Obstacle> {
+        let owner = self.volumes[index].status.owner.clone();
+        let mut group = self.with_peers(index);
+        group.retain(|&peer| {
+            self.volumes[peer].status.owner == owner
+                && self.volumes[peer]
+                    .status
+                    .placement
+                    .settings
+                    .standby_millis
+                    .is_some()
+        });
+        group.sort_unstable();
+        let placement = |peer: &usize| &self.volumes[*peer].status.placement;
+        let current = |peer: &usize| Some(placement(peer).standbys.last()?.node.clone());
+        let (own, all): (_, Vec<_>) = (current(&index), group.iter().filter_map(current).collect());
+        let named = [index].iter().chain(&group).find_map(|peer| {
+            placement(peer)
+                .settings
+                .standby_node
+                .clone()
+                .filter(|node| *node != owner)
+        });
+        if let Some(node) = named {
+            if own.as_ref() != Some(&node) {
+                self.target(index, &node)?;
+            }
+            return Ok(node);
+        }
+        for node in all {
+            let is_usable = if own.as_ref() == Some(&node) {
+                !self.is_gone(&node, LONG_GONE)
+            } else {
+                self.target(index, &node).is_ok()
+            };
+            if is_usable {
+                return Ok(node);
+            }
+        }
+        Ok(self
+            .candidates(&group)
+            .first()
+            .ok_or(Obstacle::NoCandidate)?
+            .name()
+            .into())
+    }
+
+    /// Starts the failover of one volume. It loses writes, so the volumes that share its pod need a request each.
+    pub fn fail_over(&mut self, index: usize, request: Option<Id>) -> Result<(), Obstacle> {
+        let (standby, seal) = self.volumes[index]
+            .status
+            .newest_standby()
+            .ok_or(Refusal::NoStandby)?;
+        let to = self.working(&standby.node)?;
+        let mut message = format!(
+            "Failing over to the standby copy on node {}, which is {} old",
+            to.name(),
+            age(seal.time, self.now)
+        );
+        for peer in self.with_peers(index)[1..]
+            .iter()
+            .map(|&peer| &self.volumes[peer])
+            .filter(|peer| peer.status.owner != to.name())
+        {
+            message += &format!("; the pod also needs claim {} there", peer.claim_name());
+        }
+        let volume = &mut self.volumes[index];
+        volume.transit(self.now, |status| {
+            controller::start_failover(status, new_id(), request)
+        })?;
+        volume
+            .events
+            .push((EventType::Warning, "VolumeFailingOver", message));
+        Ok(())
+    }
+
+    pub fn fail_over_if_out_of_service(&mut self, index: usize) {
+        let volume = &self.volumes[index];
+        if !matches!(
+            self.in_service(&volume.status.owner),
+            Err(Obstacle::OutOfService(_))
+        ) {
+            self.volumes[index].notes.is_taint_stale = false;
+            return;
+        }
+        let is_leaving = volume
+            .handover()
+            .is_some_and(|handover| handover.standby.is_some())
+            || self.depends_on_target(volume);
+        if is_leaving || !volume.is_claimed() || volume.status.placement.settings.standby_millis.is_none() {
+            return;
+        }
+        if volume.notes.is_taint_stale {
+            let message = "The out-of-service taint dates from before a restore; set it anew, or run `skiff volume failover`";
+            return self.warn(index, "VolumeNotFailedOver", message.into());
+        }
+        if volume
+            .notes
+            .setback
+            .as_ref()
+            .is_none_or(|setback| self.timers.has_passed(setback.time, FAILOVER_RETRY))
+            && let Err(obstacle) = self.fail_over(index, None)
+        {
+            self.warn(
+                index,
+                "VolumeNotFailedOver",
+                format!("The volume's node is out of service, but {obstacle}"),
+            );
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Measures how long conditions have held, and when the next pass is due. A new leader starts again from zero, which only delays.
+
+use std::{collections::HashMap, time::Duration};
+
+use jiff::Timestamp;
+
+/// The start of each condition, by a text that names it. A condition that a pass does not ask about has ended.
+#[derive(Default)]
+pub struct Timers {
+    now: Timestamp,
+    previous: HashMap<String, Timestamp>,
+    current: HashMap<String, Timestamp>,
+    /// The delay until a question of this pass gets another answer.
+    pub wake: Option<Duration>,
+}
+
+impl Timers {
+    /// Returns the timers for the next pass.
+    pub fn next(self, now: Timestamp) -> Self {
+        Self {
+            now,
+            previous: self.current,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.current.is_empty()
+    }
+
+    /// Whether `limit` has passed since `since`.
+    pub fn has_passed(&mut self, since: Timestamp, limit: Duration) -> bool {
+        let end = since.checked_add(limit).unwrap_or(Timestamp::MAX);
+        if self.now < end {
+            let left = end.duration_since(self.now).unsigned_abs();
+            self.wake = Some(left.min(self.wake.unwrap_or(Duration::from_secs(3600))));
+        }
+        self.now >= end
+    }
+
+    /// Whether a condition has held for `limit`.
+    pub fn has_lasted(&mut self, condition: String, limit: Duration) -> bool {
+        let since = self.previous.get(&condition).copied().unwrap_or(self.now);
+        let since = *self.current.entry(condition).or_insert(since);
+        self.has_passed(since, limit)
+    }
+
+    /// Returns true when a condition begins, and then once in each period.
+    pub fn every(&mut self, condition: String, period: Duration) -> bool {
+        let is_due = !self.previous.contains_key(&condition) || self.has_lasted(condition.clone(), period);
+        if is_due {
+            self.current.insert(condition, self.now);
+            self.has_passed(self.now, period);
+        }
+        is_due
+    }
+}

@@ -1,0 +1,164 @@
+//! Decides which pods of a volume may be stopped, and which must be.
+
+use std::sync::Arc;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::{
+    core::v1::{Pod, PodTemplateSpec},
+    policy::v1::PodDisruptionBudget,
+};
+use skiff_volume_protocol::Phase;
+
+use super::{obstacle::Obstacle, pass::Pass};
+use crate::machinery::{Object, pods, selector};
+
+/// Allows for the clocks of the servers that date a pod and a switch.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(2);
+
+/// A way to stop a pod.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Removal {
+    /// Subject to its disruption budget.
+    Evict,
+    /// Its node no longer has the volume.
+    Delete,
+    /// Nor can that node confirm the deletion.
+    Force,
+}
+
+impl Pass<'_> {
+    /// Checks that a controller would replace the pod with one that the scheduler places.
+    pub fn check_replaceable(&self, pod: &Pod) -> Result<(), Obstacle> {
+        let refuse = |why| Err(Obstacle::Irreplaceable(pod.name().into(), why));
+        let Some(owner) = pod.controller() else {
+            return refuse("it has no controller");
+        };
+        let (caches, namespace, name) = (self.caches, self.namespace, &owner.name);
+        let pins = |template: &PodTemplateSpec| Some(!template.spec.as_ref()?.node_name.as_ref()?.is_empty());
+        let is_pinned = match owner.kind.as_str() {
+            "DaemonSet" => return refuse("it belongs to a DaemonSet"),
+            "StatefulSet" => caches
+                .stateful_sets
+                .get(namespace, name)
+                .and_then(|set| pins(&set.spec.template)),
+            "ReplicaSet" => caches
+                .replica_sets
+                .get(namespace, name)
+                .and_then(|set| pins(set.spec.template.as_ref()?)),
+            "ReplicationController" => caches
+                .replication_controllers
+                .get(namespace, name)
+                .and_then(|set| pins(set.spec.as_ref()?.template.as_ref()?)),
+            "Job" => {
+                let job = caches.jobs.get(namespace, name).unwrap_or_default();
+                let failed = job.status.as_ref().and_then(|status| status.failed).unwrap_or(0);
+                if job
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.backoff_limit)
+                    .is_some_and(|limit| limit <= failed)
+                {
+                    return refuse("its Job has no retry left");
+                }
+                job.spec.as_ref().and_then(|spec| pins(&spec.template))
+            }
+            _ => None,
+        };
+        if is_pinned == Some(true) {
+            refuse("its template sets nodeName")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that the running pods of these volumes would come back, and that their budgets can let all of them be down.
+    pub fn check_stoppable(&self, group: &[usize]) -> Result<(), Obstacle> {
+        let running = self.running_pods(group);
+        running.iter().try_for_each(|pod| self.check_replaceable(pod))?;
+        for budget in self.caches.disruption_budgets.in_namespace(self.namespace) {
+            let most = budget.status.as_ref().map_or(0, |status| {
+                status.expected_pods.unwrap_or(0) - status.desired_healthy.unwrap_or(0)
+            });
+            if cost(&budget, &running) > most.max(0) {
+                return Err(Obstacle::Budget(budget.name().into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Names a budget that does not cover all running pods of these volumes now. Evicting only some would prolong their outage.
+    pub fn exhausted_budget(&self, group: &[usize]) -> Option<String> {
+        // A budget's status may not show the evictions of other moves yet.
+        let stopping: Vec<_> = (0..self.volumes.len())
+            .filter(|index| self.is_stopping(*index) && !group.contains(index))
+            .collect();
+        let (running, others) = (self.running_pods(group), self.pods_of(&stopping));
+        let budgets = self.caches.disruption_budgets.in_namespace(self.namespace);
+        let exhausted = budgets.iter().find(|budget| {
+            let allowed = budget
+                .status
+                .as_ref()
+                .and_then(|status| status.disruptions_allowed)
+                .unwrap_or(0);
+            cost(budget, &running) > (allowed - cost(budget, &others)).max(0)
+        });
+        exhausted.map(|budget| budget.name().into())
+    }
+
+    fn is_stopping(&self, index: usize) -> bool {
+        self.volumes[index]
+            .moving()
+            .is_some_and(|moving| moving.phase == Phase::Stop)
+    }
+
+    /// Lists the pods to stop once the volume is written.
+    pub fn removals(&self, index: usize) -> Vec<(Arc<Pod>, Removal)> {
+        let volume = &self.volumes[index];
+        let removal = |pod: &Pod| {
+            let (node, is_deleting) = (pods::node_name(pod), self.caches.pods.is_deleting(pod));
+            if node.is_empty() || (pods::is_terminal(pod) && !is_deleting) {
+                return None;
+            }
+            if node == volume.status.owner {
+                return (self.is_stopping(index) && !is_deleting && self.check_replaceable(pod).is_ok())
+                    .then_some(Removal::Evict);
+            }
+            // A later pod has named the wrong node itself, and so would its replacement.
+            if pod
+                .metadata
+                .creation_timestamp
+                .as_ref()?
+                .0
+                .duration_since(volume.notes.switched?)
+                > CLOCK_SKEW
+            {
+                return None;
+            }
+            if !is_deleting && pods::phase(pod) != "Running" && self.check_replaceable(pod).is_err() {
+                None
+            } else if self.is_ready(node) {
+                (!is_deleting).then_some(Removal::Delete)
+            } else {
+                (pod.metadata.deletion_grace_period_seconds != Some(0)).then_some(Removal::Force)
+            }
+        };
+        volume
+            .pods
+            .iter()
+            .filter_map(|pod| Some((pod.clone(), removal(pod)?)))
+            .collect()
+    }
+}
+
+/// Counts the disruptions that evicting these pods takes from a budget.
+fn cost(budget: &PodDisruptionBudget, evicted: &[Arc<Pod>]) -> i32 {
+    let wanted = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    evicted
+        .iter()
+        .map(|pod| {
+            i32::from(
+                pods::is_ready(pod) && wanted.is_some_and(|wanted| selector::matches(wanted, pod.labels())),
+            )
+        })
+        .sum()
+}

@@ -1,0 +1,234 @@
+//! One volume during a pass: as it was read, and as it is to be written.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use skiff_resources::local_volume::{CREATED, DRAIN};
+use skiff_volume_plan::controller;
+use skiff_volume_protocol::{Failure, Handover, Id, InvalidRecord, Status, Task};
+
+use crate::{
+    machinery::{Caches, EventType, Object},
+    storage::{
+        record::{self, COPIES_FINALIZER, Notes, Setback},
+        volume::matching,
+    },
+};
+
+/// The type, reason and message of an event.
+pub type Event = (EventType, &'static str, String);
+
+/// A provisioned volume.
+pub struct Volume {
+    pub stored: Arc<PersistentVolume>,
+    pub claim: Option<Arc<PersistentVolumeClaim>>,
+    /// The pods that name the claim, in any state.
+    pub pods: Vec<Arc<Pod>>,
+    pub status: Status,
+    pub notes: Notes,
+    /// The value of [`DRAIN`].
+    pub drain: Option<String>,
+    /// Whether it has [`CREATED`], so that no node creates it empty.
+    pub is_created: bool,
+    /// Whether it keeps [`COPIES_FINALIZER`].
+    pub awaits_copies: bool,
+    /// To be recorded once the volume is written.
+    pub events: Vec<Event>,
+    /// To be recorded in any case.
+    pub warnings: Vec<Event>,
+}
+
+impl Volume {
+    /// Reads a volume and finds its claim, but not its pods.
+    pub fn read(stored: Arc<PersistentVolume>, caches: &Caches) -> Result<Self, InvalidRecord> {
+        let claim = matching::claim_ref(&stored).and_then(|reference| {
+            let claim = caches
+                .claims
+                .get(reference.namespace.as_ref()?, reference.name.as_ref()?)?;
+            (claim.metadata.uid == reference.uid
+                && ["", stored.name()].contains(&matching::volume_name(&claim)))
+            .then_some(claim)
+        });
+        let annotations = stored.annotations();
+        Ok(Self {
+            claim,
+            pods: Vec::new(),
+            status: Status::of_volume(record::owner(&stored), annotations)?,
+            notes: record::notes(annotations),
+            drain: annotations.get(DRAIN).cloned(),
+            is_created: annotations.contains_key(CREATED),
+            awaits_copies: true,
+            events: Vec::new(),
+            warnings: Vec::new(),
+            stored,
+        })
+    }
+
+    /// Returns the object to write. `None` if its new owner has just been deleted.
+    pub fn updated(&self, caches: &Caches) -> Option<PersistentVolume> {
+        let mut new = (*self.stored).clone();
+        let is_switch = self.status.owner != record::owner(&new);
+        if is_switch {
+            record::pin(&mut new, &*caches.nodes.get("", &self.status.owner)?)?;
+        }
+        record::store(&mut new, &self.status, &self.notes);
+        let annotations = new.metadata.annotations.get_or_insert_default();
+        if self.is_created || is_switch {
+            // An existing value is the agent's serial number.
+            annotations.entry(CREATED.into()).or_insert_with(|| "true".into());
+        }
+        annotations.remove(DRAIN);
+        annotations.extend(self.drain.clone().map(|value| (DRAIN.into(), value)));
+        if !self.awaits_copies || (record::is_placed(&new) && !new.is_terminating()) {
+            set_finalizer(&mut new, COPIES_FINALIZER, self.awaits_copies);
+        }
+        Some(new)
+    }
+
+    pub fn claim_name(&self) -> &str {
+        self.claim.as_ref().map_or("", |claim| claim.name())
+    }
+
+    /// Whether it has a claim that is not being deleted.
+    pub fn is_claimed(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| !claim.is_terminating())
+    }
+
+    /// Whether the claim goes with its pod, as that of a generic ephemeral volume does.
+    pub fn is_ephemeral(&self) -> bool {
+        self.claim
+            .as_ref()
+            .and_then(|claim| claim.controller())
+            .is_some_and(|owner| owner.kind == "Pod")
+    }
+
+    pub fn handover(&self) -> Option<&Handover> {
+        self.status.placement.handover.as_ref()
+    }
+
+    /// Returns the handover, unless it is a failover.
+    pub fn moving(&self) -> Option<&Handover> {
+        self.handover().filter(|handover| handover.standby.is_none())
+    }
+
+    /// Returns the owner's failure at this task and ID.
+    pub fn failure(&self, task: Task, id: Id) -> Option<&Failure> {
+        self.status
+            .reports
+            .get(&self.status.owner)?
+            .failures
+            .get(&task)
+            .filter(|failure| failure.id == id)
+    }
+
+    pub fn announce(&mut self, reason: &'static str, message: String) {
+        self.events.push((EventType::Normal, reason, message));
+    }
+
+    /// Abandons the handover, if there is one.
+    pub fn cancel(&mut self, now: Timestamp, reason: &str) {
+        self.transit(now, |status| controller::cancel(status, reason).ok());
+    }
+
+    /// Runs a transition, and takes note of the handover or fill that it ends.
+    pub fn transit<T>(&mut self, now: Timestamp, transition: impl FnOnce(&mut Status) -> T) -> T {
+        let before = self.status.placement.clone();
+        let result = transition(&mut self.status);
+        if before.epoch != self.status.placement.epoch {
+            (self.notes.switched, self.notes.setback, self.drain) = (Some(now), None, None);
+        }
+        if before.fill.is_some() && self.status.placement.fill.is_none() {
+            self.is_created = true;
+            self.note_fill(record::fill_source(&before).is_some());
+        }
+        if let Some(ended) = before
+            .handover
+            .filter(|ended| self.handover().is_none_or(|current| current.id != ended.id))
+        {
+            self.note_outcome(ended, now);
+        }
+        result
+    }
+
+    fn note_fill(&mut self, is_clone: bool) {
+        let report = self
+            .status
+            .reports
+            .get(&self.status.owner)
+            .cloned()
+            .unwrap_or_default();
+        let time = report
+            .installed
+            .map(|installed| installed.seal.time)
+            .unwrap_or_default();
+        let mut message = format!(
+            "The volume is ready on node {}, with the data of {time:.3}",
+            self.status.owner
+        );
+        if let Some(millis) = report.pause_millis.filter(|_| is_clone) {
+            message += &format!("; the source's pods were paused for {millis} ms");
+        }
+        let reason = if self.status.placement.is_snapshot {
+            "SnapshotTaken"
+        } else {
+            "VolumeFilled"
+        };
+        self.announce(reason, message);
+    }
+
+    fn note_outcome(&mut self, ended: Handover, now: Timestamp) {
+        self.notes.destination = None;
+        let Some(answer) = self.status.placement.answer.clone() else {
+            return;
+        };
+        let (kind, reason) = match (answer.is_success, ended.standby) {
+            (true, None) => (EventType::Normal, "VolumeMoved"),
+            (true, Some(_)) => (EventType::Warning, "VolumeFailedOver"),
+            (false, None) => (EventType::Warning, "VolumeMoveCancelled"),
+            (false, Some(_)) => (EventType::Warning, "VolumeFailoverCancelled"),
+        };
+        let age = answer
+            .data_time
+            .map(|time| format!(", which is {} old", age(time, now)));
+        self.events
+            .push((kind, reason, answer.message + &age.unwrap_or_default()));
+        if !answer.is_success {
+            let count = self
+                .notes
+                .setback
+                .as_ref()
+                .map_or(1, |setback| setback.count.saturating_add(1));
+            self.notes.setback = Some(Setback {
+                count,
+                time: now,
+                node: ended.to,
+            });
+        }
+    }
+}
+
+/// Formats the time since `time`, rounded up to seconds.
+pub fn age(time: Timestamp, now: Timestamp) -> String {
+    format!(
+        "{:#}",
+        jiff::SignedDuration::from_secs(now.duration_since(time).as_secs().max(0) + 1)
+    )
+}
+
+pub fn has_finalizer(object: &impl Object, name: &str) -> bool {
+    object
+        .metadata()
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|finalizer| finalizer == name)
+}
+
+pub fn set_finalizer(object: &mut impl Object, name: &str, is_wanted: bool) {
+    if has_finalizer(object, name) != is_wanted {
+        let finalizers = object.metadata_mut().finalizers.get_or_insert_default();
+        finalizers.retain(|finalizer| finalizer != name);
+        finalizers.extend(is_wanted.then(|| name.into()));
+    }
+}

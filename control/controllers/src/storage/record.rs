@@ -1,0 +1,222 @@
+//! Reads and writes the records on a provisioned PersistentVolume, for the provisioner, the placement controller and the scheduler.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
+    PersistentVolumeClaim, VolumeNodeAffinity,
+};
+use serde::{Deserialize, Serialize};
+use skiff_names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
+use skiff_resources::local_volume::DRAIN;
+use skiff_volume_protocol::{
+    Answer, BackupOrder, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin, PLACEMENT, Phase, Placement,
+    QUIESCE, REPORT_PREFIX, REQUEST, Request, Settings, Status, decode, encode,
+};
+
+use super::volume::matching::{self, PROVISIONED_BY};
+use crate::machinery::Object;
+
+/// Annotation of a PersistentVolume: its [`Notes`].
+const NOTES: &str = "skiff.dev/placement-notes";
+/// Finalizer of a PersistentVolume of which other nodes than the owner may have copies.
+pub const COPIES_FINALIZER: &str = "skiff.dev/volume-copies";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+type Annotations = BTreeMap<String, String>;
+
+/// The facts that the next leader needs, and no node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Notes {
+    /// The node that a clone is to reach before its first pod starts.
+    pub destination: Option<String>,
+    /// The group of the latest move. It outlasts the move, so that the others see how that ended.
+    pub group: Option<Id>,
+    /// When the owner last changed.
+    pub switched: Option<Timestamp>,
+    pub setback: Option<Setback>,
+    /// The fill of the latest recovery.
+    pub recovery: Option<Id>,
+    /// When the backup schedule was set.
+    pub scheduled: Option<Timestamp>,
+    /// The latest order that succeeded, with the time of its data.
+    pub backed_up: Option<BackupOrder>,
+    /// The owner's `out-of-service` taint stems from a restored state.
+    pub is_taint_stale: bool,
+}
+
+/// The latest of a series of handovers that failed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Setback {
+    pub count: u32,
+    pub time: Timestamp,
+    pub node: String,
+}
+
+/// Whether the built-in provisioner created the volume.
+pub fn is_ours(volume: &PersistentVolume) -> bool {
+    volume
+        .annotations()
+        .get(PROVISIONED_BY)
+        .is_some_and(|name| name == PROVISIONER)
+}
+
+/// Whether the volume has a placement.
+pub fn is_placed(volume: &PersistentVolume) -> bool {
+    volume.annotations().contains_key(PLACEMENT)
+}
+
+/// Whether the volume's claim is gone, and its policy is `Delete`.
+pub fn is_due(volume: &PersistentVolume) -> bool {
+    let policy = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    // The phase lags when an administrator clears `claimRef` or reserves the volume for another claim.
+    let had_claim = matching::claim_ref(volume).is_some_and(|claim| claim.uid.is_some());
+    matching::volume_phase(volume) == "Released" && had_claim && policy == Some("Delete")
+}
+
+/// Returns the node that stores the volume.
+pub fn owner(volume: &PersistentVolume) -> &str {
+    volume.labels().get(NODE_LABEL).map_or("", String::as_str)
+}
+
+/// Returns the volume's placement, if it has a valid one.
+pub fn placement(volume: &PersistentVolume) -> Option<Placement> {
+    decode(volume.annotations(), PLACEMENT).ok()?
+}
+
+/// Reads the notes among a volume's annotations.
+pub fn notes(annotations: &Annotations) -> Notes {
+    decode(annotations, NOTES).ok().flatten().unwrap_or_default()
+}
+
+/// Whether pods may be scheduled with the volume.
+pub fn admits_pods(volume: &PersistentVolume) -> bool {
+    !is_placed(volume)
+        || (placement(volume).is_some_and(|placement| placement.admits_pods())
+            && notes(volume.annotations()).destination.is_none())
+}
+
+/// Returns the volume that a clone or snapshot is still to be filled from.
+pub fn fill_source(placement: &Placement) -> Option<&str> {
+    match &placement.fill.as_ref()?.origin {
+        Origin::Volume(name) => Some(name),
+        Origin::Backup { .. } => None,
+    }
+}
+
+/// Combines the claim's annotations with the class's parameters, which the provisioner has copied to the volume.
+pub fn settings(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    placement: &Placement,
+) -> Result<Settings, InvalidSetting> {
+    Settings::parse(&|key| {
+        // A clone's class must not override how the source's pods are paused.
+        let is_inherited = fill_source(placement).is_none() || ![QUIESCE, MAX_PAUSE].contains(&key);
+        let inherited = volume.annotations().get(key).filter(|_| is_inherited);
+        claim.annotations().get(key).or(inherited).map(String::as_str)
+    })
+}
+
+/// Returns an ID that no volume has had.
+pub fn new_id() -> Id {
+    Id(rand::random())
+}
+
+/// Sets the owner label, the path and the node affinity. `None` if the node has no volume directory.
+pub fn pin(volume: &mut PersistentVolume, node: &Node) -> Option<()> {
+    let path = format!("{}/{}/data", node.annotations().get(VOLUME_DIR)?, volume.name());
+    let hostname = node.labels().get(HOSTNAME).map_or(node.name(), String::as_str);
+    let term = NodeSelectorTerm {
+        match_expressions: Some(vec![NodeSelectorRequirement {
+            key: HOSTNAME.into(),
+            operator: "In".into(),
+            values: Some(vec![hostname.into()]),
+        }]),
+        match_fields: None,
+    };
+    let spec = volume.spec.get_or_insert_default();
+    spec.local = Some(LocalVolumeSource { path, fs_type: None });
+    spec.node_affinity = Some(VolumeNodeAffinity {
+        required: Some(NodeSelector {
+            node_selector_terms: vec![term],
+        }),
+    });
+    volume
+        .metadata
+        .labels
+        .get_or_insert_default()
+        .insert(NODE_LABEL.into(), node.name().into());
+    Some(())
+}
+
+/// Writes the records and member labels, and drops the reports of other nodes. A volume that has never needed any gets none.
+pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
+    if !is_placed(volume) && status.placement == Placement::default() {
+        return;
+    }
+    let nodes = status.nodes();
+    let labels = volume.metadata.labels.get_or_insert_default();
+    labels.retain(|key, _| !key.starts_with(MEMBER_PREFIX));
+    labels.extend(
+        nodes
+            .iter()
+            .map(|node| (format!("{MEMBER_PREFIX}{node}"), String::new())),
+    );
+    let annotations = volume.metadata.annotations.get_or_insert_default();
+    annotations.retain(|key, _| {
+        key.strip_prefix(REPORT_PREFIX)
+            .is_none_or(|node| nodes.contains(node))
+    });
+    annotations.insert(PLACEMENT.into(), encode(&status.placement));
+    annotations.insert(NOTES.into(), encode(notes));
+}
+
+/// Withdraws the orders that were pending for a volume in a restored state, given its and its claim's annotations. They may have been
+/// carried out or revoked since. No copy is retired, so no node deletes one.
+pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
+    let request = decode::<Request>(claim, REQUEST).ok().flatten();
+    let mut placement = match decode(volume, PLACEMENT) {
+        Ok(Some(placement)) => placement,
+        Ok(None)
+            if request.is_some() && volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER) =>
+        {
+            Placement::default()
+        }
+        _ => return,
+    };
+    let withdrawn = |request| Answer {
+        request,
+        is_success: false,
+        message: "Withdrawn, because the control plane was restored".into(),
+        data_time: None,
+    };
+    if let Some(handover) = placement
+        .handover
+        .take_if(|handover| handover.phase < Phase::Install)
+    {
+        placement.answer = Some(withdrawn(handover.request));
+    }
+    // This one has most likely been completed. It goes on if its target confirms that anew.
+    if let Some(handover) = &placement.handover {
+        volume.remove(&format!("{REPORT_PREFIX}{}", handover.to));
+    }
+    if let Some(request) = request.filter(|request| placement.handled != Some(request.id)) {
+        placement.handled = Some(request.id);
+        placement.answer = Some(withdrawn(placement.handled));
+    }
+    let notes = Notes {
+        destination: None,
+        group: None,
+        is_taint_stale: true,
+        ..notes(volume)
+    };
+    volume.remove(DRAIN);
+    volume.insert(PLACEMENT.into(), encode(&placement));
+    volume.insert(NOTES.into(), encode(&notes));
+}
