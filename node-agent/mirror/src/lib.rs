@@ -1,1 +1,105 @@
-//! Keeps an exact copy of a directory tree, locally or over a stream.
+//! Keeps an exact copy of a directory tree, locally or over a stream. Every call blocks.
+//!
+//! ```text
+//! source ── listing ──► plan ── hashes ──► diff ── blocks ──► fill ──► apply ──► verify ──► label
+//! ```
+//!
+//! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `docs/internals/mirror.md` has the formats, and the argument that no
+//! change is missed.
+
+mod apply;
+mod blocks;
+mod disk;
+mod entry;
+mod error;
+mod fill;
+mod index;
+mod link;
+mod listing;
+mod local;
+mod node;
+mod plan;
+mod receive;
+mod record;
+mod replica;
+mod send;
+mod source;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod workspace;
+pub mod xattr;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+pub use self::{blocks::next_extent, error::Error, replica::Replica, send::send};
+
+/// The caller's promise about the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    /// It may change. The copy is not consistent, and only shortens the next pass.
+    Live,
+    /// It does not change. The copy is exact, or the pass fails with [`Error::Changed`].
+    Still,
+}
+
+/// Observes and cancels passes from another thread.
+#[derive(Debug, Default)]
+pub struct Control {
+    is_cancelled: AtomicBool,
+    bytes: AtomicU64,
+    total_bytes: AtomicU64,
+}
+
+impl Control {
+    /// Fails this pass and all later ones. It does not interrupt a stream that blocks, or an update that is committed.
+    pub fn cancel(&self) {
+        self.is_cancelled.store(true, Relaxed);
+    }
+
+    /// Returns the bytes that the current pass has copied or found unchanged.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed).min(self.total_bytes())
+    }
+
+    /// Returns the size of the source without holes; 0 until the current pass has listed it.
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Relaxed)
+    }
+
+    fn start(&self, total_bytes: u64) {
+        self.set_bytes(0);
+        self.total_bytes.store(total_bytes, Relaxed);
+    }
+
+    fn set_bytes(&self, bytes: u64) {
+        self.bytes.store(bytes, Relaxed);
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        crash_point();
+        match self.is_cancelled.load(Relaxed) {
+            true => Err(Error::Cancelled),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The outcome of a pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The size of the source without holes.
+    pub total_bytes: u64,
+    /// The content that was transferred or cloned.
+    pub changed_bytes: u64,
+    /// The entries that were created, changed or removed.
+    pub changed_entries: u64,
+    /// Warnings about the first sockets and mount points, which are left out. Empty at a receiver.
+    pub skipped: Vec<String>,
+}
+
+/// Marks a place at which tests kill the pass or cut the power.
+fn crash_point() {
+    #[cfg(test)]
+    tests::crash_point();
+}

@@ -1,0 +1,107 @@
+//! The sweeps through a plan that need no source. Each can be interrupted anywhere and repeated, also after a later one has begun.
+
+use rustix::fs::{OFlags, renameat};
+
+use crate::{
+    Control, Error,
+    blocks::{BLOCK, Blocks},
+    crash_point,
+    disk::Flusher,
+    entry::{Entry, Kind},
+    error::{Context as _, Result},
+    node::Node,
+    record::{Reader, Record},
+    workspace::{BALLAST, JOURNAL, PLAN, Workspace},
+};
+
+/// Removes the paths that the source lacks.
+pub fn remove_extra(work: &Workspace, control: &Control) -> Result<()> {
+    let (mut plan, mut cursor) = (work.reader(PLAN)?, work.tree.cursor());
+    loop {
+        match plan.read()? {
+            Record::Remove(path) => control.check().and_then(|()| cursor.node(&path)?.remove())?,
+            Record::End => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+/// Makes the hard links, and then sets the attributes of directories, whose times all other work changes.
+pub fn finish_tree(work: &Workspace, control: &Control) -> Result<()> {
+    for is_linking in [true, false] {
+        let (mut plan, mut cursor, mut other) = (work.reader(PLAN)?, work.tree.cursor(), work.tree.cursor());
+        while let Some(step) = plan.step()? {
+            control.check()?;
+            let entry = &step.entry;
+            match &entry.kind {
+                Kind::Link(first) if is_linking => cursor.node(&entry.path)?.link_to(other.node(first)?)?,
+                Kind::Dir if !is_linking => cursor.node(&entry.path)?.set_attributes(entry)?,
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Carries out a committed update.
+pub fn redo(work: &Workspace) -> Result<()> {
+    let control = Control::default();
+    remove_extra(work, &control)?;
+    work.remove(&[BALLAST])?;
+    let (mut plan, mut journal) = (work.reader(PLAN)?, work.reader(JOURNAL)?);
+    let (mut cursor, mut name, mut flusher) =
+        (work.tree.cursor(), String::new(), Flusher::new(Some(&work.stage)));
+    while let Some(step) = plan.step()? {
+        let entry = &step.entry;
+        if matches!(entry.kind, Kind::Link(_)) {
+            continue;
+        }
+        let (node, staged) = (cursor.node(&entry.path)?, work.staged(entry, &mut name));
+        // An inode that has left the stage is in place.
+        if step.is_new && staged.stat()?.is_some() {
+            node.remove()?;
+            crash_point();
+            renameat(staged.dir, staged.name, node.dir, node.name).at("install", &entry.path)?;
+        }
+        if entry.kind == Kind::File {
+            patch(entry, node, staged, &mut journal, &mut flusher)?;
+        }
+        if !step.is_new && entry.kind != Kind::Dir {
+            node.set_attributes(entry)?;
+        }
+    }
+    finish_tree(work, &control)
+}
+
+fn patch(
+    entry: &Entry,
+    node: Node<'_>,
+    staged: Node<'_>,
+    journal: &mut Reader,
+    flusher: &mut Flusher<'_>,
+) -> Result<()> {
+    let (path, size) = (&entry.path, entry.attributes.size);
+    let (file, mut changes, mut buffer) = (Blocks::new(node.open(OFlags::WRONLY)?, size), None, Vec::new());
+    file.resize().at("resize", path)?;
+    loop {
+        crash_point();
+        match journal.read()? {
+            Record::Hole(block) => file.clear(block).at("write", path)?,
+            Record::Staged(block) => {
+                let changes = match &mut changes {
+                    Some(open) => open,
+                    None => changes.insert(Blocks::new(staged.open(OFlags::RDONLY)?, size)),
+                };
+                let bytes = changes.read(block, 1, &mut buffer).at("read", path)?;
+                file.write(block, bytes, entry.is_sparse()).at("write", path)?;
+                flusher
+                    .wrote(&file.file, block * BLOCK, bytes.len() as u64)
+                    .at("write", path)?;
+            }
+            Record::Filled(filled, _) if filled == *path => {
+                return flusher.end_file(&file.file).at("write", path);
+            }
+            _ => return Err(Error::Malformed),
+        }
+    }
+}

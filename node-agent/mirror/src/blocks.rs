@@ -1,0 +1,145 @@
+//! Reads, hashes and writes files in blocks, at a cost that does not depend on the size of their holes.
+
+use std::{fs::File, io, ops::Range, os::unix::fs::FileExt as _};
+
+use rustix::{
+    fs::{FallocateFlags, SeekFrom, fallocate, seek},
+    io::Errno,
+};
+
+use crate::entry::Seed;
+
+/// The unit of comparison, in bytes.
+pub const BLOCK: u64 = 16 << 10;
+/// The most blocks in one read or write.
+pub const RUN: usize = 16;
+/// The smallest hole, in bytes.
+pub const PAGE: u64 = 4096;
+/// Files of up to this many blocks are cheaper to read again than to clone, or to keep hashes for.
+pub const SMALL_FILE_BLOCKS: u64 = 64;
+
+/// Returns the first stretch of a file within `range` that is not a hole. Moves the file's offset.
+pub fn next_extent(file: &File, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
+    if range.is_empty() {
+        return Ok(None);
+    }
+    let found = seek(file, SeekFrom::Data(range.start))
+        .and_then(|start| Ok((start, seek(file, SeekFrom::Hole(start))?)));
+    match found {
+        // A hole may have been punched between the two calls.
+        Ok((start, end)) => Ok((start < range.end).then(|| start..end.clamp(start + 1, range.end))),
+        Err(Errno::NXIO) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// The first `size` bytes of a file.
+pub struct Blocks {
+    pub file: File,
+    pub size: u64,
+    /// The block numbers that are left of the current extent.
+    extent: Range<u64>,
+}
+
+impl Blocks {
+    /// `size` is at most `i64::MAX`.
+    pub fn new(file: File, size: u64) -> Self {
+        Self {
+            file,
+            size,
+            extent: 0..0,
+        }
+    }
+
+    /// Takes the number of the next block that has data, if it is before `end`.
+    pub fn next_before(&mut self, end: u64) -> io::Result<Option<u64>> {
+        if self.extent.is_empty()
+            && let Some(bytes) = next_extent(&self.file, self.extent.end * BLOCK..self.size)?
+        {
+            self.extent = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
+        }
+        Ok(if self.extent.start < end {
+            self.extent.next()
+        } else {
+            None
+        })
+    }
+
+    /// Takes the next block that has data, and hashes it.
+    pub fn next_hash(&mut self, seed: Seed, buffer: &mut Vec<u8>) -> io::Result<Option<(u64, u128)>> {
+        let block = self.next_before(u64::MAX)?;
+        block
+            .map(|block| Ok((block, seed.hash(self.read(block, 1, buffer)?))))
+            .transpose()
+    }
+
+    /// Returns the bytes in `count` blocks from `first` on.
+    pub fn length(&self, first: u64, count: u64) -> u64 {
+        self.size
+            .saturating_sub(first.saturating_mul(BLOCK))
+            .min(count * BLOCK)
+    }
+
+    /// Reads blocks. Zeros stand in for the end of a file that has shrunk.
+    pub fn read<'a>(&self, first: u64, count: usize, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
+        let (length, mut done) = (self.length(first, count as u64) as usize, 0);
+        buffer.resize(length.max(buffer.len()), 0);
+        while done < length {
+            match self
+                .file
+                .read_at(&mut buffer[done..length], first * BLOCK + done as u64)
+            {
+                Ok(0) => break,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => done += read?,
+            }
+        }
+        buffer[done..length].fill(0);
+        Ok(&buffer[..length])
+    }
+
+    /// Gives the file its size.
+    pub fn resize(&self) -> io::Result<()> {
+        match self.file.metadata()?.len() == self.size {
+            true => Ok(()),
+            false => self.file.set_len(self.size),
+        }
+    }
+
+    /// Writes blocks. In a sparse file, pages of zeros become holes.
+    pub fn write(&self, first: u64, mut bytes: &[u8], is_sparse: bool) -> io::Result<()> {
+        let is_hole = |page: &[u8]| is_sparse && page == &[0; PAGE as usize][..page.len()];
+        let mut offset = first * BLOCK;
+        while let Some(hole) = bytes.chunks(PAGE as usize).next().map(is_hole) {
+            let pages = bytes
+                .chunks(PAGE as usize)
+                .take_while(|page| is_hole(page) == hole);
+            let (run, rest) = bytes.split_at(pages.map(<[u8]>::len).sum());
+            if !hole || self.punch(offset, run.len() as u64).is_err() {
+                self.file.write_all_at(run, offset)?;
+            }
+            (bytes, offset) = (rest, offset + run.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Makes a block a hole, or zeros where the filesystem has none.
+    pub fn clear(&self, block: u64) -> io::Result<()> {
+        self.write(
+            block,
+            &[0; BLOCK as usize][..self.length(block, 1) as usize],
+            true,
+        )
+    }
+
+    /// Punches a hole that ends at a page or at the end of the file.
+    pub fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(
+            &self.file,
+            flags,
+            offset,
+            length.next_multiple_of(PAGE),
+        )?)
+    }
+}

@@ -1,0 +1,143 @@
+//! A pass from a tree on the same machine.
+
+use std::{fs::File, io::ErrorKind, os::fd::AsFd as _, path::Path};
+
+use rustix::fs::fstat;
+use skiff_sys::range::{reflink, write_back};
+
+use crate::{
+    Control, Error, Pass, Replica, Summary, apply,
+    blocks::{BLOCK, next_extent},
+    disk::{self, BTRFS, Meter, XFS},
+    entry::Kind,
+    error::{Context as _, Result},
+    fill::{Filler, Patch},
+    index, plan,
+    record::{BlockHash, Content, Reader, Record},
+    source::{Source, Target, WINDOW},
+    workspace::{LISTING, PLAN, SCRATCH, Workspace},
+};
+
+impl Replica {
+    /// Updates the tree in place from `source`, with reflinks where the filesystem has them. It syncs nothing but the removal of the
+    /// label. A live pass just before a still one takes that and most other work out of the pause.
+    pub fn copy_from(&mut self, source: &Path, pass: Pass, control: &Control) -> Result<Summary, Error> {
+        control.start(0);
+        let summary = self.pass(false, |replica, work| {
+            let mut source = Source::open(source, work.seed, pass, control)?;
+            let (mut listing, mut meter) = (work.writer(LISTING)?, Meter::new(&work.stage));
+            let (digest, listed) = source.list(&mut |page| {
+                meter.spend(page.len() as u64)?;
+                listing.write(&Record::Page(page))
+            })?;
+            listing.finish()?;
+            let can_clone = can_clone(&source, work)?;
+            let plan = plan::make(work, digest, can_clone, control)?;
+            replica.save(None, false)?;
+            let mut hashes = work.reader(PLAN)?;
+            let (summary, _) = Filler::new(work, &plan, pass == Pass::Live, control)?.run(&mut |patch| {
+                while hashes.step()?.is_some_and(|step| step.entry.kind != Kind::File) {}
+                let entry = &patch.step.entry;
+                if can_clone
+                    && plan::is_worth_cloning(entry)
+                    && let Some(content) = clone(&source, patch, pass, control)?
+                {
+                    return Ok(content);
+                }
+                if patch.step.is_unhashed {
+                    patch
+                        .file
+                        .file
+                        .set_len(0)
+                        .and_then(|()| patch.file.resize())
+                        .at("resize", &entry.path)?;
+                    patch.overwritten(0)?;
+                }
+                source.diff(&entry.path, entry.attributes.size, &mut (&mut hashes, patch))
+            })?;
+            if plan.has_work {
+                apply::finish_tree(work, control)?;
+                index::rebuild(work, control)?;
+            }
+            source.check_still()?;
+            work.remove(&[LISTING])?;
+            Ok(Summary {
+                skipped: listed.skipped,
+                ..summary
+            })
+        })?;
+        self.can_seal = pass == Pass::Still;
+        Ok(summary)
+    }
+}
+
+impl Target for (&mut Reader, &mut Patch<'_, '_>) {
+    fn hash_before(&mut self, end: u64) -> Result<Option<BlockHash>> {
+        self.0.hash_before(end)
+    }
+
+    fn change(&mut self, record: &Record, payload: &[u8]) -> Result<()> {
+        self.1.change(record, payload)
+    }
+}
+
+/// Whether both trees are on one filesystem that has reflinks.
+fn can_clone(source: &Source<'_>, work: &Workspace) -> Result<bool> {
+    let [from, to] = [&source.tree, &work.tree].map(|tree| fstat(&tree.root).map(|stat| stat.st_dev));
+    if from != to || ![XFS, BTRFS].contains(&disk::filesystem(&work.stage)) {
+        return Ok(false);
+    }
+    let path = work.path(SCRATCH);
+    let to = File::create(&path).on("create", &path)?;
+    Ok(reflink(File::open(&path).on("open", &path)?.as_fd(), to.as_fd(), 0, 0).is_ok())
+}
+
+/// Clones a file, window by window. `None`: it cannot be cloned, as with `chattr +C` on Btrfs, and the copy is untouched.
+fn clone(
+    source: &Source<'_>,
+    patch: &mut Patch<'_, '_>,
+    pass: Pass,
+    control: &Control,
+) -> Result<Option<Content>> {
+    let (entry, to, window) = (&patch.step.entry, &patch.file, WINDOW * BLOCK);
+    let (path, size) = (&entry.path, to.size);
+    let Some((from, mut stamp)) = source.file(path, size)? else {
+        return Ok(None);
+    };
+    let (mut done, mut extent) = (0, next_extent(&from.file, 0..size).at("read", path)?);
+    while let Some(data) = extent {
+        control.check()?;
+        let start = data.start / window * window;
+        // Only a range that reaches the end of the file may be unaligned, and that end may have moved.
+        let length = if start + window < size { window } else { 0 };
+        write_back(from.file.as_fd(), start, length).at("flush", path)?;
+        match reflink(from.file.as_fd(), to.file.as_fd(), start, length) {
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::CrossesDevices) => {
+                match (done, pass) {
+                    (0, _) => return Ok(None),
+                    (_, Pass::Still) => return Err(Error::Changed),
+                    (_, Pass::Live) => stamp = 0,
+                }
+            }
+            cloned => cloned.at("clone", path)?,
+        }
+        if done < start {
+            to.punch(done, start - done).at("write", path)?;
+        }
+        done = start + window;
+        extent = if done < data.end {
+            Some(done..data.end)
+        } else {
+            next_extent(&from.file, done..size).at("read", path)?
+        };
+    }
+    if done < size {
+        to.punch(done, size - done).at("write", path)?;
+    }
+    to.resize().at("resize", path)?;
+    patch.overwritten(entry.bytes)?;
+    Ok(Some(Content {
+        source: stamp,
+        digest: 0,
+    }))
+}

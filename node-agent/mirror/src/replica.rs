@@ -1,0 +1,241 @@
+//! A replica's durable state.
+//!
+//! ```text
+//! unlabelled ── update in place, sync ──► labelled ── stage, sync ──► committed ── redo, sync ──► labelled
+//! ```
+
+use std::{
+    fs::{self, File, TryLockError},
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FallocateFlags, fallocate, syncfs},
+    io::Errno,
+};
+use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
+
+use crate::{
+    Control, Error, apply, crash_point, disk,
+    entry::Seed,
+    error::{Context as _, Result},
+    index,
+    record::VERSION,
+    workspace::{BALLAST, DATA, INDEX, JOURNAL, LISTING, MIRROR, PLAN, SCRATCH, STAGE, Workspace, make_dir},
+};
+
+const STATE: &str = "mirror/state.json";
+/// Room for the state file and the filesystem's own records.
+const MIN_BALLAST_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct State {
+    version: u64,
+    seed: u64,
+    label: Option<String>,
+    /// The label describes the tree only after the journal is redone.
+    is_committed: bool,
+}
+
+impl State {
+    fn load(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(STATE);
+        let state: Self = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => serde_json::from_slice(&read.on("read", &path)?).on("parse", &path)?,
+        };
+        if state.version == VERSION {
+            Ok(Some(state))
+        } else {
+            Err(Error::Version(state.version))
+        }
+    }
+}
+
+/// A copy of a tree in `DIR/data`, with its own state in `DIR/mirror`. Nothing else may write to either. Moving `data` away voids the
+/// label.
+pub struct Replica {
+    dir: PathBuf,
+    /// Opened before any write, so that a sync through it reports every failed writeback.
+    lock: File,
+    state: State,
+    /// The latest pass was a still [`Self::copy_from`] that succeeded.
+    pub(crate) can_seal: bool,
+}
+
+impl Replica {
+    /// Locks the replica in `dir`, which must exist, and finishes an update that was committed.
+    pub fn open(dir: &Path) -> Result<Self, Error> {
+        let mirror = dir.join(MIRROR);
+        make_dir(&mirror)?;
+        let lock = File::open(&mirror).on("open", &mirror)?;
+        match lock.try_lock() {
+            Err(TryLockError::WouldBlock) => return Err(Error::Busy),
+            locked => locked.on("lock", &mirror)?,
+        }
+        let mut replica = Self {
+            dir: dir.into(),
+            lock,
+            state: State::default(),
+            can_seal: false,
+        };
+        // A killed process may have renamed the state file without syncing it.
+        replica.lock.sync_all().on("sync", &mirror)?;
+        replica.recover()?;
+        Ok(replica)
+    }
+
+    /// Returns the label that [`Self::open`] would end up with. Takes no lock.
+    pub fn label_of(dir: &Path) -> Result<Option<String>, Error> {
+        let label = State::load(dir)?.and_then(|state| state.label);
+        Ok(if has_data(dir)? { label } else { None })
+    }
+
+    /// Returns the label of the still pass of which `data` is an exact and durable copy.
+    pub fn label(&self) -> Option<&str> {
+        self.state.label.as_deref().filter(|_| !self.state.is_committed)
+    }
+
+    /// Syncs and labels the result of a still [`Self::copy_from`] on this value.
+    pub fn seal(&mut self, label: &str) -> Result<(), Error> {
+        if !std::mem::take(&mut self.can_seal) {
+            return Err(Error::NotStill);
+        }
+        self.sync()?;
+        self.save(Some(label), false)
+    }
+
+    /// Loads the state, and makes the tree agree with it.
+    fn recover(&mut self) -> Result<()> {
+        self.state = State::load(&self.dir)?.unwrap_or_else(|| State {
+            seed: rand::random(),
+            ..State::default()
+        });
+        if self.state.version != VERSION || !has_data(&self.dir)? {
+            self.save(None, false)?;
+        }
+        if self.state.is_committed {
+            self.lock.sync_all().on("sync", &self.dir)?;
+            let work = Workspace::open(&self.dir, Seed(self.state.seed), true)?;
+            // The blocks may have been on disk over a reboot, so this indexes nothing.
+            self.redo(&work, || index::verify(&work, &mut |_, _| Ok(())))?;
+            clean(&work, None)?;
+        }
+        Ok(())
+    }
+
+    /// Runs one pass, which is atomic if there is a label to keep.
+    pub(crate) fn pass<T>(
+        &mut self,
+        keeps_label: bool,
+        run: impl FnOnce(&mut Self, &Workspace) -> Result<T>,
+    ) -> Result<T> {
+        self.can_seal = false;
+        self.recover()?;
+        let work = Workspace::open(
+            &self.dir,
+            Seed(self.state.seed),
+            keeps_label && self.label().is_some(),
+        )?;
+        work.remove(&[BALLAST])?;
+        index::await_tick(&work)?;
+        let result = run(self, &work);
+        // A write of the state that failed may still have taken effect. If this fails, the next pass or open repeats it.
+        let is_settled = result.is_ok() || (work.remove(&[SCRATCH]).is_ok() && self.recover().is_ok());
+        if is_settled {
+            let _ = clean(&work, result.as_ref().err());
+        }
+        result
+    }
+
+    /// Commits and applies the staged update, for which it first sets `growth` bytes aside.
+    pub(crate) fn commit(
+        &mut self,
+        work: &Workspace,
+        label: Option<&str>,
+        growth: u64,
+        control: &Control,
+    ) -> Result<()> {
+        let (path, bytes) = (work.path(BALLAST), growth + MIN_BALLAST_BYTES);
+        disk::check_space(&self.lock, bytes, 1)?;
+        match fallocate(
+            File::create(&path).on("create", &path)?,
+            FallocateFlags::empty(),
+            0,
+            bytes,
+        ) {
+            Err(Errno::OPNOTSUPP) => {}
+            allocated => allocated.on("allocate", &path)?,
+        }
+        self.sync()?;
+        control.check()?;
+        self.save(label, true)?;
+        self.redo(work, || index::rebuild(work, &Control::default()))
+    }
+
+    fn redo(&mut self, work: &Workspace, verify: impl FnOnce() -> Result<()>) -> Result<()> {
+        let applied = apply::redo(work).and_then(|()| verify());
+        if let Err(Error::Mismatch(_) | Error::Malformed) = applied {
+            // The tree or the journal is damaged. No repetition helps, but the next pass repairs an unlabelled replica.
+            self.save(None, false)?;
+        }
+        applied?;
+        self.sync()?;
+        self.save(self.state.label.clone().as_deref(), false)
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        crash_point();
+        // The fsync flushes the disk's cache after the last write of `syncfs`, which ext4 without a journal does not.
+        let synced = syncfs(&self.lock).and_then(|()| rustix::fs::fsync(&self.lock));
+        if synced.is_err() {
+            let _ = fs::remove_file(self.dir.join(MIRROR).join(INDEX));
+        }
+        synced.on("sync", &self.dir)
+    }
+
+    pub(crate) fn save(&mut self, label: Option<&str>, is_committed: bool) -> Result<()> {
+        let state = State {
+            version: VERSION,
+            seed: self.state.seed,
+            label: label.map(Into::into),
+            is_committed,
+        };
+        if state != self.state {
+            let path = self.dir.join(STATE);
+            crash_point();
+            AtomicFile::new(&path)
+                .write(serde_json::json!(state).to_string())
+                .on("write", &path)?;
+            crash_point();
+            self.state = state;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        // Closing is not enough while a forked child has the descriptor.
+        let _ = self.lock.unlock();
+    }
+}
+
+fn has_data(dir: &Path) -> Result<bool> {
+    dir.join(DATA).try_exists().on("inspect", dir)
+}
+
+/// Removes the files of a pass that is not committed, or no longer. The stage stays for a retry.
+fn clean(work: &Workspace, error: Option<&Error>) -> Result<()> {
+    work.remove(&[BALLAST, SCRATCH, PLAN, JOURNAL])?;
+    if error.is_none_or(Error::is_permanent) {
+        work.prune(STAGE, |_| false)?;
+    } else if let Some(Error::Mismatch(_) | Error::Malformed | Error::Io { .. }) = error {
+        // A cache may be the cause.
+        work.remove(&[INDEX, LISTING])?;
+    }
+    Ok(())
+}
