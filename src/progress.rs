@@ -1,6 +1,7 @@
 //! The progress bar of the commands that copy images and volumes.
 
 use std::{
+    collections::HashSet,
     io::{IsTerminal as _, Write as _, stderr},
     time::{Duration, Instant},
 };
@@ -34,7 +35,7 @@ pub async fn show<T>(verb: &str, progress: &Progress, work: impl Future<Output =
 #[derive(Default)]
 pub struct Steps {
     printed: Option<(String, Instant)>,
-    warning: Option<String>,
+    warnings: HashSet<String>,
 }
 
 impl Steps {
@@ -57,12 +58,11 @@ impl Steps {
         self.printed = Some((step, Instant::now()));
     }
 
-    /// Prints a failure that will be retried, unless it repeats the previous one.
+    /// Prints a failure that will be retried, unless it has been printed.
     pub fn warn(&mut self, failure: &str) {
-        if self.warning.as_deref() != Some(failure) {
+        if self.warnings.insert(failure.into()) {
             erase();
             let _ = writeln!(stderr(), "skiff: warning: {} (retrying)", printable(failure));
-            self.warning = Some(failure.into());
         }
     }
 }

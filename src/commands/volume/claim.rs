@@ -7,13 +7,14 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_names::local_volume::PROVISIONER;
 use skiff_volume_protocol::{Action, Answer, Id, REQUEST, Request, Status, encode};
 
 use super::connection::{Connection, code};
 
-/// How long the controller may take to react, which covers an election. One of an earlier release never does.
+/// How long the controller may take to react, which covers an election. A leader of an earlier release never does.
 pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A longer wait for the claim's next version was an outage, in which the controller could not react either.
 const MAX_COUNTED_WAIT: Duration = Duration::from_secs(3);
@@ -152,6 +153,27 @@ impl Claim {
             None => self.reload(api).await?,
         }
         Ok(started.elapsed().min(MAX_COUNTED_WAIT))
+    }
+
+    /// Returns the message of the latest event with this reason, if the user may read events.
+    pub async fn event(&self, api: &Connection, reason: &str, since: Timestamp) -> Option<String> {
+        let fields = format!("reason%3D{reason},involvedObject.uid%3D{}", self.uid());
+        let events = api
+            .get(&format!(
+                "/api/v1/namespaces/{}/events?fieldSelector={fields}",
+                self.namespace()
+            ))
+            .await
+            .ok()?;
+        let events = events["items"].as_array()?.iter();
+        let dated = events.filter_map(|event| {
+            Some((
+                event["lastTimestamp"].as_str()?.parse::<Timestamp>().ok()?,
+                event["message"].as_str()?,
+            ))
+        });
+        let (time, message) = dated.max()?;
+        (time.as_second() >= since.as_second()).then(|| message.into())
     }
 
     /// Sends a request, and waits until the controller has accepted it. A refusal is the error.

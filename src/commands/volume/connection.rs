@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::{Method, Request, header::CONTENT_TYPE};
 use kube::{Client, Config, config::Kubeconfig};
@@ -39,7 +39,7 @@ pub fn code(error: &anyhow::Error) -> Option<u16> {
 }
 
 impl Connection {
-    /// Finds the cluster as `skiff image` does.
+    /// Finds the cluster as `skiff image` does, and checks its release.
     pub async fn open(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<Self> {
         let chosen = remote::choose(paths, access.kubeconfig.as_deref(), has_data_dir).await;
         let chosen = chosen.context("find the cluster (--kubeconfig names one)")?;
@@ -50,7 +50,7 @@ impl Connection {
         };
         let others = other_servers(&file?, &chosen).await;
         let server = |config: Config| Ok((config.cluster_url.clone(), config.try_into()?));
-        Ok(Self {
+        let api = Self {
             servers: [chosen]
                 .into_iter()
                 .chain(others)
@@ -59,7 +59,21 @@ impl Connection {
             failures: Cell::new(0),
             has_answered: Cell::new(false),
             given_namespace: access.namespace.clone(),
-        })
+        };
+        let version = api.get("/version").await.context("connect to the cluster")?;
+        match version["gitVersion"]
+            .as_str()
+            .and_then(|text| text.split_once("+skiff"))
+        {
+            None => bail!("{} is not a skiff server", api.server().0),
+            Some((_, old)) if old.starts_with("0.1.") || old.starts_with("0.2.") => {
+                bail!(
+                    "{} runs skiff {old}, which cannot move or copy volumes; upgrade all servers",
+                    api.server().0
+                )
+            }
+            Some(_) => Ok(api),
+        }
     }
 
     fn server(&self) -> &(http::Uri, Client) {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
-use skiff_volume_protocol::{MAX_PAUSE, QUIESCE, SNAPSHOT, Settings};
+use skiff_volume_protocol::{MAX_PAUSE, QUIESCE, Quiesce, SNAPSHOT, Settings};
 use skiff_volume_summary::{Activity, SELECTED_NODE};
 
 use super::{claim::Claim, connection::Connection, fill};
@@ -38,6 +38,12 @@ pub async fn run(api: &Connection, args: &CopyArgs, is_snapshot: bool) -> Result
     if let Some(activity) = Activity::of(&source.status) {
         bail!("{source} is {activity}; wait until that has ended");
     }
+    // The node cannot tell the default method from none, and would use the source's.
+    ensure!(
+        args.quiesce.as_deref() != Some("freeze")
+            || source.status.placement.settings.quiesce == Quiesce::Freeze,
+        "--quiesce freeze cannot override the {QUIESCE} of {source}; change that setting"
+    );
     if is_snapshot {
         annotations[SNAPSHOT] = json!("true");
     } else if !source.status.owner.is_empty() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_volume_protocol::{Id, STATUS, Task};
 use skiff_volume_summary::{Activity, failures};
@@ -82,7 +83,7 @@ pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
 pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>> {
     let (mut steps, mut waited) = (Steps::default(), Duration::ZERO);
     while claim.annotation(STATUS).is_none() {
-        let refusal = provisioning_failure(api, claim).await;
+        let refusal = claim.event(api, "ProvisioningFailed", Timestamp::MIN).await;
         if waited > CONTROLLER_TIMEOUT {
             ensure!(
                 !claim.is_bound(),
@@ -108,14 +109,4 @@ pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>>
         claim.advance(api).await?;
     }
     Ok(None)
-}
-
-/// Returns the provisioner's objection, if it has one and the user may read events.
-async fn provisioning_failure(api: &Connection, claim: &Claim) -> Option<String> {
-    let (namespace, uid) = (claim.namespace(), claim.uid());
-    let path = format!(
-        "/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3DProvisioningFailed,involvedObject.uid%3D{uid}"
-    );
-    let events = api.get(&path).await.ok()?;
-    Some(events["items"].as_array()?.last()?["message"].as_str()?.into())
 }

@@ -123,6 +123,7 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
 /// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.
 async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>> {
     let (mut steps, mut stopped, mut followed) = (Steps::default(), None, None);
+    let started = Timestamp::now();
     while let Some(handover) = &claim.status.placement.handover
         && *followed.get_or_insert(handover.id) == handover.id
         && let Some(activity) = Activity::of(&claim.status)
@@ -134,7 +135,13 @@ async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>>
             steps.warn(&failure.message);
         }
         steps.show(&activity.to_string(), (activity.bytes, activity.total_bytes));
+        let version = claim.version().to_owned();
         claim.advance(api).await?;
+        if claim.version() == version
+            && let Some(obstacle) = claim.event(api, "VolumeMoveWaiting", started).await
+        {
+            steps.warn(&obstacle);
+        }
     }
     Ok(stopped.map(|since| since.elapsed()))
 }
