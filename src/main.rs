@@ -44,6 +44,7 @@ fn main() -> ExitCode {
         return exit_code(skiff_runtime::cli::main(&args));
     }
     skiff_sys::names::disable_nss_modules();
+    skiff_volume_backup::serve_if_launched();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
     let invocation = match config::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,

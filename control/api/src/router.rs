@@ -7,7 +7,9 @@ use tracing::Instrument as _;
 
 use crate::{
     app::App,
-    handlers::{gateway_config, health, join, members, resource, secret_changes, snapshot, stream},
+    handlers::{
+        gateway_config, health, join, members, resource, secret_changes, snapshot, stream, volume_backups,
+    },
     images,
     request::{Call, RequestInfo, accept},
     response::{self, Answer, Body},
@@ -69,6 +71,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     }
     if stream::peer_stream(&call.info).is_some() {
         return stream::carry_peer_stream(app, call).await;
+    }
+    if volume_backups::is_ours(&call.info) {
+        return volume_backups::answer(app, call).await;
     }
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(match path.as_str() {

@@ -1,1 +1,240 @@
 //! Backs volumes up to restic repositories, and restores them.
+//!
+//! ```text
+//! server ◄── grant, permits ──► agent ◄── lines of JSON ──► worker process (rustic_core) ◄──► directory or S3
+//! ```
+//!
+//! [`back_up`] and [`restore`] are the agent's side. Dropping their futures kills the worker.
+
+mod engine;
+mod worker;
+
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation};
+use skiff_node_client::NodeContext;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    process::{Child, ChildStdin, ChildStdout},
+    time::{Instant, sleep, timeout},
+};
+
+pub use self::worker::serve_if_launched;
+use self::worker::{Job, Message, Task};
+
+/// Longer than one request to S3 may take.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// A job outlasts an outage of the servers up to this length.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A backup that is complete and verified.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Saved {
+    /// The ID of the restic snapshot.
+    pub snapshot: String,
+    /// The bytes that it added to the repository.
+    pub added_bytes: u64,
+}
+
+/// A backup or restore failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Error {
+    #[error("ask a server for access to the backup repository")]
+    Access(#[source] Box<kube::Error>),
+    #[error("run the backup process")]
+    Process(#[from] io::Error),
+    #[error("the backup process ended with {0}; it may have run out of memory")]
+    Died(std::process::ExitStatus),
+    #[error("the backup process made no progress for {STALL_TIMEOUT:?}")]
+    Stalled,
+    #[error("{message}")]
+    Failed { message: String, is_permanent: bool },
+}
+
+impl Error {
+    /// Whether a retry cannot succeed until somebody acts.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self,
+            Self::Failed {
+                is_permanent: true,
+                ..
+            }
+        )
+    }
+}
+
+/// Saves `tree`, which must not change meanwhile, as the state of a PersistentVolume at `time`. Then expires that volume's backups
+/// beyond `keep`; a failure of that is only an event on the claim. `rate` is in bytes per second.
+pub async fn back_up(
+    node: &Arc<NodeContext>,
+    volume: &str,
+    tree: &Path,
+    time: Timestamp,
+    keep: &BTreeMap<String, u16>,
+    rate: Option<u64>,
+) -> Result<Saved, Error> {
+    let mut worker = Worker::start(
+        node,
+        volume,
+        Task::BackUp {
+            time,
+            keep: keep.clone(),
+        },
+        tree,
+        rate,
+    )
+    .await?;
+    let saved = worker.result().await?;
+    if let Err(error) = worker.result::<()>().await {
+        let Grant {
+            namespace,
+            claim,
+            claim_uid,
+            ..
+        } = worker.job.grant;
+        let about = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("PersistentVolumeClaim".into()),
+            namespace: Some(namespace),
+            name: Some(claim),
+            uid: Some(claim_uid),
+            ..Default::default()
+        };
+        let message = format!(
+            "The backup succeeded, but old data was not removed: {}",
+            skiff_error_chain::chain(&error)
+        );
+        node.events.record(about, true, "BackupPruneFailed", message);
+    }
+    Ok(saved)
+}
+
+/// Creates the directory `into` from the backup that a PersistentVolume's fill names, and returns the time of its data. The caller syncs
+/// the directory, or removes it after a failure.
+pub async fn restore(
+    node: &Arc<NodeContext>,
+    volume: &str,
+    backup: Option<&str>,
+    into: &Path,
+    rate: Option<u64>,
+) -> Result<Timestamp, Error> {
+    Worker::start(node, volume, Task::Restore(backup.map(String::from)), into, rate)
+        .await?
+        .result()
+        .await
+}
+
+struct Worker<'a> {
+    node: &'a NodeContext,
+    job: Job,
+    process: Child,
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl<'a> Worker<'a> {
+    async fn start(
+        node: &'a NodeContext,
+        volume: &str,
+        task: Task,
+        tree: &Path,
+        rate: Option<u64>,
+    ) -> Result<Self, Error> {
+        let grant = ask(node, volume, &task, None).await?;
+        let job = Job {
+            grant,
+            volume: volume.into(),
+            task,
+            tree: tree.into(),
+            rate,
+        };
+        let mut process = tokio::process::Command::from(worker::command())
+            .kill_on_drop(true)
+            .spawn()?;
+        let (mut input, output) = process
+            .stdin
+            .take()
+            .zip(process.stdout.take())
+            .expect("both are pipes");
+        input.write_all(&worker::line(&job)?).await?;
+        Ok(Self {
+            node,
+            job,
+            process,
+            input,
+            output: BufReader::new(output).lines(),
+        })
+    }
+
+    /// Fetches permits until the worker has finished its next step.
+    async fn result<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
+        while let Some(line) = timeout(STALL_TIMEOUT, self.output.next_line())
+            .await
+            .map_err(|_| Error::Stalled)??
+        {
+            match serde_json::from_str(&line).map_err(io::Error::from)? {
+                Message::Progress => {}
+                Message::Permit(operation) => {
+                    let Job {
+                        volume, task, grant, ..
+                    } = &self.job;
+                    let permit: String =
+                        ask(self.node, volume, task, Some((grant.scope.clone(), operation))).await?;
+                    // If the worker has ended, its next line or its status says why.
+                    self.input.write_all(&worker::line(&permit)?).await.ok();
+                }
+                Message::Done(result) => return Ok(serde_json::from_value(result).map_err(io::Error::from)?),
+                Message::Failed {
+                    message,
+                    is_permanent,
+                } => {
+                    return Err(Error::Failed {
+                        message,
+                        is_permanent,
+                    });
+                }
+            }
+        }
+        Err(Error::Died(self.process.wait().await?))
+    }
+}
+
+/// Returns the grant, or the permit for an operation.
+async fn ask<T: DeserializeOwned>(
+    node: &NodeContext,
+    volume: &str,
+    task: &Task,
+    operation: Option<(String, Operation)>,
+) -> Result<T, Error> {
+    let body = worker::line(&AccessRequest {
+        volume: volume.into(),
+        is_backup: matches!(task, Task::BackUp { .. }),
+        operation,
+    })?;
+    let start = Instant::now();
+    loop {
+        let request = http::Request::post(ACCESS_PATH)
+            .body(body.clone())
+            .map_err(io::Error::other)?;
+        // As text, because kube logs an answer that it cannot parse.
+        let answer = timeout(REQUEST_TIMEOUT, node.client.request_text(request)).await;
+        match answer.unwrap_or_else(|elapsed| Err(kube::Error::Service(elapsed.into()))) {
+            Ok(text) => return Ok(serde_json::from_str(&text).map_err(io::Error::from)?),
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409 | 422) => {
+                return Err(Error::Failed {
+                    message: status.message,
+                    is_permanent: status.code != 409,
+                });
+            }
+            Err(error) if start.elapsed() > OUTAGE_LIMIT => return Err(Error::Access(error.into())),
+            Err(_) => sleep(RETRY_DELAY).await,
+        }
+    }
+}

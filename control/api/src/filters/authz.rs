@@ -4,7 +4,7 @@ use skiff_auth::{Decision, User};
 
 use crate::{
     app::App,
-    handlers::{join, members, stream},
+    handlers::{join, members, stream, volume_backups},
     request::{RequestInfo, query::Query},
     status::Status,
     storage::authz,
@@ -62,6 +62,10 @@ pub(super) fn authorize(
                 "only nodes may relay packets and transfers",
             )),
         };
+    }
+    // The handler authorizes by the volume or the namespace.
+    if volume_backups::is_ours(info) {
+        return Ok(());
     }
     if join::is_renewal(info) && user.node().is_some() {
         return Ok(());

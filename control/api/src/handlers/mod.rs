@@ -9,4 +9,5 @@ mod review;
 pub(crate) mod secret_changes;
 pub(crate) mod snapshot;
 pub(crate) mod stream;
+pub(crate) mod volume_backups;
 mod websocket;

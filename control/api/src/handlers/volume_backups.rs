@@ -1,0 +1,253 @@
+//! Access to backup repositories. A node gets the key and permits for a volume that it owns, and a user a list of backups.
+
+use std::time::Duration;
+
+use http::Response;
+use serde_json::Value;
+use skiff_auth::{Attributes, Decision};
+use skiff_backup_repository::{
+    ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, SECRET_NAMESPACE, SECRET_PREFIX,
+    catalog::Listing, is_name,
+};
+use skiff_json_path::text;
+use skiff_names::local_volume::NODE_LABEL;
+use skiff_volume_protocol::{Origin, PLACEMENT, Placement, RESTORE_FROM};
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+use crate::{
+    app::App,
+    request::{Call, RequestInfo, body},
+    response::{self, Body},
+    status::Status,
+    storage::authz,
+};
+
+/// Bounds the memory of listings, and the threads that a hung filesystem can hold.
+static LISTINGS: Semaphore = Semaphore::const_new(4);
+const LIST_TIMEOUT: Duration = Duration::from_secs(55);
+
+pub(crate) fn is_ours(info: &RequestInfo) -> bool {
+    matches!(
+        (info.verb, &*info.path),
+        ("post", ACCESS_PATH) | ("get", LIST_PATH)
+    )
+}
+
+/// Authorizes and answers a request.
+pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
+    if call.info.path == LIST_PATH {
+        return list(app, call).await;
+    }
+    let node = call
+        .user
+        .node()
+        .ok_or_else(|| authz::refusal(&call.user, &call.info, "only nodes may use backup repositories"))?;
+    let request = serde_json::from_slice(&body::read(call.request.into_body()).await?);
+    access(
+        app,
+        node,
+        request.map_err(|error| Status::bad_request(error.to_string()))?,
+    )
+    .await
+}
+
+async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Response<Body>, Status> {
+    // A stale member would still serve a fenced owner.
+    app.registry.fresh(None).await?;
+    let volume = app
+        .registry
+        .try_peek("", "persistentvolumes", "", &request.volume)?
+        .unwrap_or_default();
+    let (namespace, own_name) = (
+        text(&volume, "spec.claimRef.namespace"),
+        text(&volume, "spec.claimRef.name"),
+    );
+    let own_claim = app
+        .registry
+        .try_peek("", "persistentvolumeclaims", namespace, own_name)?
+        .unwrap_or_default();
+    let (placement, claim) = assignment(&volume, &own_claim, node, request.is_backup).ok_or_else(|| {
+        forbidden(format!(
+            "node {node} has no order to back up or restore this volume"
+        ))
+    })?;
+    let name = placement.settings.backup_repository.unwrap_or_default();
+    let definition = definition(app, &name, namespace)?;
+    let dir = format!("{namespace}/{claim}");
+    let scope = format!(
+        "{} {} {}/{dir}",
+        placement.epoch,
+        definition.id.as_deref().unwrap_or_default(),
+        definition.location
+    );
+    if let Some((granted, operation)) = request.operation {
+        if granted != scope {
+            return Err(Status::new(
+                409,
+                "Conflict",
+                "the volume's owner or backup repository has changed",
+            ));
+        }
+        if !operation.is_within(&dir, request.is_backup) {
+            return Err(forbidden(format!(
+                "the operation is outside the node's access to {dir}"
+            )));
+        }
+        return response::json(&definition.permit(&operation).map_err(Status::internal)?);
+    }
+    let location = definition.location.clone();
+    let root = spawn_blocking(move || definition.root_key())
+        .await
+        .map_err(Status::internal)?;
+    let root = root.map_err(|error| unusable(&name, &error))?;
+    let restore_from = own_claim["metadata"]["annotations"][RESTORE_FROM]
+        .as_str()
+        .unwrap_or_default();
+    response::json(&Grant {
+        scope,
+        location,
+        marker: root.marker(),
+        key: root.claim_key(&dir),
+        namespace: namespace.into(),
+        is_recovery: claim == own_name && restore_from.trim() != claim,
+        claim,
+        claim_uid: text(&own_claim, "metadata.uid").into(),
+        capacity: text(&volume, "spec.capacity.storage").into(),
+    })
+}
+
+/// Returns the placement, and the claim whose backups `node` may use for a volume.
+fn assignment(volume: &Value, claim: &Value, node: &str, is_backup: bool) -> Option<(Placement, String)> {
+    let placement: Placement =
+        serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()?;
+    let name = match placement.fill.as_ref().map(|fill| &fill.origin) {
+        None if is_backup && placement.backup.is_some() => text(claim, "metadata.name").to_owned(),
+        Some(Origin::Backup { claim, .. }) if !is_backup => claim.clone(),
+        _ => return None,
+    };
+    // A released volume gives no access to the backups of a later claim of the same name.
+    let is_claimed = claim["metadata"]["uid"].as_str()? == text(volume, "spec.claimRef.uid");
+    (volume["metadata"]["labels"][NODE_LABEL] == node && is_claimed && is_name(&name))
+        .then_some((placement, name))
+}
+
+/// Returns a repository that admits `namespace`, unless that is empty.
+fn definition(app: &App, name: &str, namespace: &str) -> Result<Definition, Status> {
+    let secret = app
+        .registry
+        .try_peek("", "secrets", SECRET_NAMESPACE, &format!("{SECRET_PREFIX}{name}"))?;
+    let absent = || {
+        Status::new(
+            422,
+            "Invalid",
+            format!("there is no backup repository {name:?}; see `skiff volume repository`"),
+        )
+    };
+    let definition =
+        Definition::of_secret(&*secret.ok_or_else(absent)?).map_err(|error| unusable(name, &error))?;
+    match namespace.is_empty() || definition.admits(namespace) {
+        true => Ok(definition),
+        false => Err(forbidden(format!(
+            "namespace {namespace} may not use backup repository {name}"
+        ))),
+    }
+}
+
+async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
+    let [only, namespace, claim] =
+        ["repository", "namespace", "claim"].map(|key| call.query.get(key).unwrap_or_default().to_owned());
+    let wanted = Attributes {
+        verb: "list",
+        resource: "persistentvolumeclaims",
+        namespace: &namespace,
+        ..Default::default()
+    };
+    if !matches!(app.registry.authorize(&call.user, &wanted), Decision::Allow(_)) {
+        return Err(authz::refusal(
+            &call.user,
+            &call.info,
+            "listing backups needs permission to list their namespace's claims",
+        ));
+    }
+    app.registry.fresh(None).await?;
+    let (mut listing, mut definitions) = (Listing::default(), Vec::new());
+    if only.is_empty() {
+        let secrets = app
+            .registry
+            .any_version("", "secrets")
+            .ok_or_else(Status::no_such_path)?;
+        let secrets = app.registry.list_metadata(secrets, SECRET_NAMESPACE).await?;
+        for name in secrets
+            .iter()
+            .filter_map(|secret| text(secret, "metadata.name").strip_prefix(SECRET_PREFIX))
+        {
+            match definition(app, name, &namespace) {
+                Ok(definition) => definitions.push((name.to_owned(), definition)),
+                Err(status) if status.code == 403 => {}
+                Err(_) => listing
+                    .problems
+                    .push((name.into(), "its Secret is invalid".into())),
+            }
+        }
+    } else {
+        definitions.push((only.clone(), definition(app, &only, &namespace)?));
+    }
+    let busy = |_| Status::new(429, "TooManyRequests", "too many backups are being listed").retry_after(1);
+    let permit = LISTINGS.try_acquire().map_err(busy)?;
+    let listed = spawn_blocking(move || {
+        let _permit = permit;
+        for (name, definition) in definitions {
+            listing.add(&name, &definition, &namespace, &claim);
+        }
+        listing
+    });
+    let late = |_| {
+        Status::new(
+            408,
+            "Timeout",
+            "the backup repositories did not answer in time; name one, and a claim",
+        )
+    };
+    response::json(
+        &tokio::time::timeout(LIST_TIMEOUT, listed)
+            .await
+            .map_err(late)?
+            .map_err(Status::internal)?,
+    )
+}
+
+fn forbidden(message: String) -> Status {
+    Status::new(403, "Forbidden", message)
+}
+
+fn unusable(name: &str, error: &Error) -> Status {
+    Status::new(422, "Invalid", format!("backup repository {name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_owner_of_a_claimed_volume_gets_access_and_only_for_its_order() {
+        let granted = |placement: &Value, uid: &str, node, is_backup| {
+            let metadata =
+                json!({"labels": {NODE_LABEL: "a"}, "annotations": {PLACEMENT: placement.to_string()}});
+            let volume = json!({"metadata": metadata, "spec": {"claimRef": {"uid": "1"}}});
+            let claim = json!({"metadata": {"name": "own", "uid": uid}});
+            assignment(&volume, &claim, node, is_backup).map(|(_, claim)| claim)
+        };
+        let backup = json!({"backup": {"id": "1", "time": "2026-01-01T00:00:00Z"}});
+        let fill = |claim: &str| json!({"backup": backup["backup"], "fill": {"id": "1", "origin": {"backup": {"claim": claim}}}});
+        assert_eq!(granted(&backup, "1", "a", true).unwrap(), "own");
+        assert_eq!(granted(&fill("old"), "1", "a", false).unwrap(), "old");
+        assert_eq!(granted(&backup, "1", "b", true), None);
+        assert_eq!(granted(&backup, "2", "a", true), None);
+        assert_eq!(granted(&backup, "1", "a", false), None);
+        assert_eq!(granted(&json!({}), "1", "a", true), None);
+        assert_eq!(granted(&fill("old"), "1", "a", true), None);
+        assert_eq!(granted(&fill("../other/old"), "1", "a", false), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! The requests that servers answer, and the limits of a node's access.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ClaimKey, Location, MARKER, Marker};
+
+/// A node posts an [`AccessRequest`] here. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty string
+/// for a directory.
+pub const ACCESS_PATH: &str = "/skiff/v1/volume-backups/access";
+/// Serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim` narrow it.
+pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
+
+/// A request of a volume's owner.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AccessRequest {
+    /// The name of the PersistentVolume.
+    pub volume: String,
+    /// For the volume's backup order; otherwise for its fill.
+    pub is_backup: bool,
+    /// [`Grant::scope`], and the operation to permit.
+    pub operation: Option<(String, Operation)>,
+}
+
+/// Access to the restic repository of one claim.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Grant {
+    /// Changes with the owner and the location, so that no job goes on in another repository.
+    pub scope: String,
+    /// The base.
+    pub location: Location,
+    /// The marker that the base must have.
+    pub marker: Marker,
+    /// The namespace of the claim.
+    pub namespace: String,
+    /// The claim whose backups these are.
+    pub claim: String,
+    /// Its key.
+    pub key: ClaimKey,
+    /// The UID of the volume's own claim.
+    pub claim_uid: String,
+    /// The volume's capacity.
+    pub capacity: String,
+    /// The fill replaces lost data, so only a backup of this very volume will do.
+    pub is_recovery: bool,
+}
+
+/// A request to the storage. Paths are relative to the base.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Operation {
+    /// Reads a file.
+    Read(String),
+    /// Creates or replaces a file.
+    Write(String),
+    /// Deletes a file.
+    Delete(String),
+    /// Returns one page of a directory.
+    List {
+        /// Empty for the base.
+        dir: String,
+        /// Includes the files of subdirectories, in place of their names.
+        deep: bool,
+        /// S3's continuation token.
+        token: Option<String>,
+    },
+}
+
+impl Operation {
+    /// Whether it stays within the directory of a claim, or reads the marker.
+    pub fn is_within(&self, claim_dir: &str, may_write: bool) -> bool {
+        let path = match self {
+            Self::Read(path) if path == MARKER => return true,
+            Self::Read(path) | Self::List { dir: path, .. } => path,
+            Self::Write(path) | Self::Delete(path) if may_write => path,
+            _ => return false,
+        };
+        let rest = path
+            .strip_prefix(claim_dir)
+            .and_then(|rest| rest.strip_prefix('/'));
+        rest.is_some_and(|rest| rest.split('/').count() <= 3) && path.split('/').all(is_name)
+    }
+}
+
+/// Whether `text` is safe as one segment of a path or URL. The names of namespaces, claims and restic's files are.
+pub fn is_name(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    text.len() <= 253
+        && text.starts_with(is_plain)
+        && text.chars().all(|c| is_plain(c) || c == '-' || c == '.')
+}

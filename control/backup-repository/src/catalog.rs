@@ -1,0 +1,229 @@
+//! Lists the backups in a repository, and chooses the one to restore.
+
+use std::time::{Duration, Instant};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{ClaimKey, Definition, Error, MAX_RECORD_BYTES, Store, is_name};
+
+/// Starts the tag of a snapshot that has [`Backup::volume`].
+pub const VOLUME_TAG: &str = "volume=";
+/// Starts the tag that has [`Backup::capacity`].
+pub const CAPACITY_TAG: &str = "capacity=";
+/// Starts the tag that has [`Backup::bytes`].
+pub const BYTES_TAG: &str = "bytes=";
+
+const PARALLEL_READS: usize = 16;
+const MAX_LISTED: usize = 20_000;
+const MAX_PROBLEMS: usize = 20;
+/// A listing starts on no further claim after this time.
+const LIST_TIME: Duration = Duration::from_secs(40);
+/// restic refreshes its locks, and calls an older one stale.
+const LOCK_LIFETIME: SignedDuration = SignedDuration::from_mins(30);
+
+/// A restic snapshot.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Backup {
+    /// The name of the repository, in a [`Listing`].
+    pub repository: String,
+    /// `NAMESPACE/CLAIM`.
+    pub claim: String,
+    /// 64 hexadecimal digits.
+    pub id: String,
+    /// It has every write before this time.
+    pub time: Timestamp,
+    /// The PersistentVolume, which tells apart the claims that had the same name.
+    pub volume: String,
+    /// The volume's capacity.
+    pub capacity: String,
+    /// The size of its files without their holes.
+    pub bytes: u64,
+}
+
+/// The backups that could be read.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Listing {
+    /// By repository and claim, oldest first.
+    pub backups: Vec<Backup>,
+    /// The name of a repository, and the reason why some of its backups are left out.
+    pub problems: Vec<(String, String)>,
+}
+
+impl Listing {
+    /// Adds the backups of a repository. An empty `namespace` or `claim` means all.
+    pub fn add(&mut self, repository: &str, definition: &Definition, namespace: &str, claim: &str) {
+        if let Err(error) = self.try_add(repository, definition, namespace, claim) {
+            self.note(repository, &error);
+        }
+    }
+
+    /// Records a problem.
+    pub fn note(&mut self, repository: &str, error: &Error) {
+        if self.problems.len() < MAX_PROBLEMS {
+            self.problems
+                .push((repository.into(), skiff_error_chain::chain(error)));
+        }
+    }
+
+    fn try_add(
+        &mut self,
+        repository: &str,
+        definition: &Definition,
+        namespace: &str,
+        claim: &str,
+    ) -> Result<(), Error> {
+        let (root, store, start) = (definition.root_key()?, definition.store()?, Instant::now());
+        store.check_marker(&root.marker())?;
+        let names = |dir: &str, only: &str| {
+            let mut found = if only.is_empty() {
+                store.list(dir, false)?
+            } else {
+                vec![(only.into(), 0)]
+            };
+            found.sort();
+            Ok::<_, Error>(
+                found
+                    .into_iter()
+                    .map(|(name, _)| name)
+                    .filter(|name| is_name(name)),
+            )
+        };
+        for namespace in names("", namespace)?.filter(|name| name != crate::MARKER && definition.admits(name))
+        {
+            for claim in names(&namespace, claim)? {
+                if self.backups.len() > MAX_LISTED || start.elapsed() > LIST_TIME {
+                    return Err(Error::TooMany);
+                }
+                let dir = format!("{namespace}/{claim}");
+                let (backups, corrupt) = backups(&store, &dir, &root.claim_key(&dir))?;
+                self.backups.extend(backups.into_iter().map(|backup| Backup {
+                    repository: repository.into(),
+                    ..backup
+                }));
+                corrupt.inspect(|error| self.note(repository, error));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the backups of a claim, oldest first, and the error of a corrupt one.
+pub fn backups(
+    store: &Store,
+    claim_dir: &str,
+    key: &ClaimKey,
+) -> Result<(Vec<Backup>, Option<Error>), Error> {
+    #[derive(Deserialize)]
+    struct Snapshot {
+        time: Timestamp,
+        tags: Option<Vec<String>>,
+    }
+    let mut backups = Vec::new();
+    let corrupt = read_records(
+        store,
+        &format!("{claim_dir}/snapshots"),
+        key,
+        |id, Snapshot { time, tags }| {
+            // Nodes write the tags, and terminals show them.
+            let tags = tags
+                .iter()
+                .flatten()
+                .filter(|tag| tag.len() < 300 && !tag.contains(char::is_control));
+            let tag = |start| {
+                tags.clone()
+                    .find_map(|tag| tag.strip_prefix(start))
+                    .unwrap_or_default()
+            };
+            backups.push(Backup {
+                repository: String::new(),
+                claim: claim_dir.into(),
+                id: id.into(),
+                time,
+                volume: tag(VOLUME_TAG).into(),
+                capacity: tag(CAPACITY_TAG).into(),
+                bytes: tag(BYTES_TAG).parse().unwrap_or(0),
+            });
+        },
+    )?;
+    backups.sort_by_key(|backup| backup.time);
+    Ok((backups, corrupt))
+}
+
+/// Whether restic has a claim's repository to itself, as during `restic prune`.
+pub fn is_locked(store: &Store, claim_dir: &str, key: &ClaimKey) -> Result<bool, Error> {
+    #[derive(Deserialize)]
+    struct Lock {
+        time: Timestamp,
+        exclusive: bool,
+    }
+    let mut is_locked = false;
+    read_records(store, &format!("{claim_dir}/locks"), key, |_, lock: Lock| {
+        is_locked |= lock.exclusive && Timestamp::now().duration_since(lock.time) < LOCK_LIFETIME;
+    })?;
+    Ok(is_locked)
+}
+
+/// Passes each file of a directory to `found`, and returns the error of a corrupt one.
+fn read_records<T: DeserializeOwned>(
+    store: &Store,
+    dir: &str,
+    key: &ClaimKey,
+    mut found: impl FnMut(&str, T),
+) -> Result<Option<Error>, Error> {
+    let mut files = store.list(dir, false)?;
+    files.retain(|(id, _)| id.len() == 64 && is_name(id));
+    let mut corrupt = None;
+    for batch in files.chunks(PARALLEL_READS) {
+        let contents = in_parallel(batch, |(id, size)| match size {
+            1..=MAX_RECORD_BYTES => store.read(&format!("{dir}/{id}"), MAX_RECORD_BYTES),
+            _ => Ok(Default::default()),
+        });
+        for ((id, _), content) in batch.iter().zip(contents) {
+            match content.map(|bytes| key.open(&bytes)) {
+                Ok(Some(record)) => found(id, record),
+                Ok(None) => corrupt = Some(Error::Corrupt(format!("{dir}/{id}"))),
+                // It expired after the list was made.
+                Err(Error::Missing(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(corrupt)
+}
+
+/// Maps a few items, each on a thread of its own, to overlap the latency of reads.
+pub fn in_parallel<T: Sync, U: Send>(items: &[T], map: impl Fn(&T) -> U + Sync) -> Vec<U> {
+    std::thread::scope(|scope| {
+        let others: Vec<_> = items
+            .iter()
+            .skip(1)
+            .map(|item| scope.spawn(|| map(item)))
+            .collect();
+        let others = others.into_iter().map(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+        items.first().map(&map).into_iter().chain(others).collect()
+    })
+}
+
+/// Returns the backup whose ID starts with `id`, or else the latest. There is no latest among the backups of several volumes, because
+/// the newer claim of that name may be an empty replacement.
+pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup, Error> {
+    let mut matching = backups
+        .iter()
+        .filter(|backup| id.is_none_or(|id| backup.id.starts_with(id)));
+    let latest = matching
+        .clone()
+        .max_by_key(|backup| backup.time)
+        .ok_or(Error::NoBackup)?;
+    match id {
+        Some(_) if matching.any(|other| other.id != latest.id) => Err(Error::Ambiguous("several backups")),
+        None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
+            "the backups of several claims that had this name",
+        )),
+        _ => Ok(latest),
+    }
+}

@@ -1,0 +1,111 @@
+//! The files below the base of a repository.
+
+mod directory;
+mod s3;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use self::{directory::Directory, s3::Bucket};
+use crate::{Error, Location, MARKER, MARKER_VERSION, MAX_RECORD_BYTES, Marker, Operation};
+
+/// Returns the permit for an operation.
+pub type Permits = Box<dyn Fn(&Operation) -> Result<String, Error> + Send + Sync>;
+
+/// A directory or bucket. It must not be used or dropped in an async task.
+pub struct Store {
+    name: String,
+    medium: Medium,
+    permits: Permits,
+}
+
+enum Medium {
+    Directory(Directory),
+    Bucket(Bucket),
+}
+
+/// Returns the most entries of a list. The deep one is that of a claim's packs.
+fn max_entries(deep: bool) -> usize {
+    if deep { 4 << 20 } else { 100_000 }
+}
+
+impl Store {
+    /// Opens the base, and never creates it. A directory needs no permits, but asks for one before each change, so that a fenced owner stops.
+    pub fn open(location: &Location, permits: Permits) -> Result<Self, Error> {
+        let medium = match location {
+            Location::Directory(path) => Medium::Directory(Directory::open(path)?),
+            Location::S3 { bucket, ca, .. } => Medium::Bucket(Bucket::open(bucket, ca.as_deref())?),
+        };
+        Ok(Self {
+            name: location.to_string(),
+            medium,
+            permits,
+        })
+    }
+
+    pub(crate) fn marker(&self) -> Result<Marker, Error> {
+        let text = match self.read(MARKER, MAX_RECORD_BYTES) {
+            Err(Error::Missing(_)) => return Err(Error::NoMarker(self.name.clone())),
+            text => text?,
+        };
+        let marker = serde_json::from_slice::<Marker>(&text).ok();
+        marker
+            .filter(|marker| marker.version == MARKER_VERSION)
+            .ok_or_else(|| Error::InvalidMarker(self.name.clone()))
+    }
+
+    /// Makes sure that this is the expected repository, with the expected password.
+    pub fn check_marker(&self, expected: &Marker) -> Result<(), Error> {
+        match self.marker()? {
+            found if found.id != expected.id => Err(Error::OtherRepository(self.name.clone())),
+            found if found.check != expected.check => Err(Error::WrongPassword(self.name.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a file of at most `limit` bytes.
+    pub fn read(&self, path: &str, limit: u64) -> Result<Bytes, Error> {
+        let bytes = self.read_range(path, 0..limit + 1)?;
+        (bytes.len() as u64 <= limit)
+            .then_some(bytes)
+            .ok_or_else(|| Error::TooLarge(path.into()))
+    }
+
+    /// Reads a range that is not empty, or less at the end of the file.
+    pub fn read_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let found = match &self.medium {
+            Medium::Directory(directory) => directory.read(path, range),
+            Medium::Bucket(bucket) => bucket.read(&self.permits, path, range),
+        };
+        found?.ok_or_else(|| Error::Missing(path.into()))
+    }
+
+    /// Writes a file atomically and durably.
+    pub fn write(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
+        let operation = Operation::Write(path.into());
+        match &self.medium {
+            Medium::Directory(directory) => {
+                (self.permits)(&operation).and_then(|_| directory.write(path, &bytes))
+            }
+            Medium::Bucket(bucket) => bucket.write(&self.permits, &operation, &bytes),
+        }
+    }
+
+    /// Deletes a file durably, if it exists.
+    pub fn delete(&self, path: &str) -> Result<(), Error> {
+        let operation = Operation::Delete(path.into());
+        match &self.medium {
+            Medium::Directory(directory) => (self.permits)(&operation).and_then(|_| directory.delete(path)),
+            Medium::Bucket(bucket) => bucket.delete(&self.permits, &operation),
+        }
+    }
+
+    /// Returns the names and sizes in a directory, which may be absent. With `deep`, subdirectories are replaced by their files.
+    pub fn list(&self, dir: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+        match &self.medium {
+            Medium::Directory(directory) => directory.list(dir, deep),
+            Medium::Bucket(bucket) => bucket.list(&self.permits, dir, deep),
+        }
+    }
+}

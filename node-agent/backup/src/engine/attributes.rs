@@ -1,0 +1,140 @@
+//! Converts between the attributes of files and restic's nodes.
+
+use std::{
+    ffi::OsStr,
+    fs, io,
+    os::unix::fs::{MetadataExt as _, lchown},
+    path::Path,
+};
+
+use jiff::Timestamp;
+use rustic_core::repofile::{Metadata, Node, NodeType};
+use rustix::{
+    fs::{AtFlags, CWD, FileType, Timespec, Timestamps, XattrFlags},
+    io::Errno,
+};
+
+use super::{At as _, Error};
+
+/// setuid, setgid and sticky, with their bits in Go's `FileMode`.
+const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
+const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+const NANOS: i128 = 1_000_000_000;
+
+/// Whether an extended attribute belongs to the data. Others, such as SELinux labels, belong to the host.
+fn is_portable(name: &[u8]) -> bool {
+    name.starts_with(b"user.")
+        || name == b"security.capability"
+        || ACLS.iter().any(|acl| acl.as_bytes() == name)
+}
+
+/// Returns the node of a file, without its content; `None` for a socket or device.
+pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result<Option<Node>> {
+    let (kind, type_bit) = match FileType::from_raw_mode(stat.mode()) {
+        FileType::RegularFile => (NodeType::File, 0),
+        FileType::Directory => (NodeType::Dir, 1 << 31),
+        FileType::Symlink => (NodeType::from_link(&fs::read_link(path)?), 1 << 27),
+        FileType::Fifo => (NodeType::Fifo, 1 << 25),
+        _ => return Ok(None),
+    };
+    let special: u32 = SPECIAL_BITS
+        .iter()
+        .filter(|(unix, _)| stat.mode() & unix != 0)
+        .map(|(_, go)| go)
+        .sum();
+    let time = |seconds, nanos| {
+        Timestamp::new(seconds, nanos as i32)
+            .map(Some)
+            .map_err(io::Error::other)
+    };
+    let mtime = time(stat.mtime(), stat.mtime_nsec())?;
+    let mut meta = Metadata {
+        mode: Some(type_bit | special | stat.mode() & 0o777),
+        mtime,
+        atime: mtime,
+        // That of a directory would only make its record new.
+        ctime: if stat.is_dir() {
+            mtime
+        } else {
+            time(stat.ctime(), stat.ctime_nsec())?
+        },
+        uid: Some(stat.uid()),
+        gid: Some(stat.gid()),
+        inode: stat.ino(),
+        size: if stat.is_file() { stat.len() } else { 0 },
+        links: if stat.is_dir() { 0 } else { stat.nlink() },
+        ..Metadata::default()
+    };
+    let names = match sized(|buffer| rustix::fs::llistxattr(path, buffer)) {
+        Err(Errno::NOTSUP) => Vec::new(),
+        names => names?,
+    };
+    for name in names.split(|&byte| byte == 0).filter(|name| is_portable(name)) {
+        let name = str::from_utf8(name)
+            .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
+        // rustic does not export the type.
+        let attribute = meta.extended_attributes.push_mut(serde_json::from_value(
+            serde_json::json!({"name": name, "value": null}),
+        )?);
+        attribute.value = Some(sized(|buffer| rustix::fs::lgetxattr(path, name, buffer))?);
+    }
+    meta.extended_attributes.sort();
+    Ok(Some(Node::new_node(name, kind, meta)))
+}
+
+fn sized(get: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
+    let mut buffer = vec![0; get(&mut [])?];
+    let length = if buffer.is_empty() { 0 } else { get(&mut buffer)? };
+    buffer.truncate(length);
+    Ok(buffer)
+}
+
+/// Removes the ACLs that a new directory has inherited, and would pass on.
+pub(super) fn clear_acls(dir: &Path) -> Result<(), Error> {
+    ACLS.into_iter()
+        .try_for_each(|name| match rustix::fs::lremovexattr(dir, name) {
+            Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+            removed => removed.at("remove the ACL of", dir),
+        })
+}
+
+/// Gives a complete file the attributes of its node. The owner is first, because a change of it clears setuid bits and capabilities.
+pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
+    let meta = &node.meta;
+    let (uid, gid) = (meta.uid.unwrap_or(0), meta.gid.unwrap_or(0));
+    let owned = lchown(path, Some(uid), Some(gid)).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => {
+            io::Error::other(format!("{uid}:{gid} is outside this node's ID ranges"))
+        }
+        _ => error,
+    });
+    owned.at("set the owner of", path)?;
+    for attribute in meta
+        .extended_attributes
+        .iter()
+        .filter(|attribute| is_portable(attribute.name.as_bytes()))
+    {
+        let value = attribute.value.as_deref().unwrap_or_default();
+        rustix::fs::lsetxattr(path, &attribute.name, value, XattrFlags::empty())
+            .at("set an extended attribute of", path)?;
+    }
+    if !node.is_symlink() {
+        let mode = meta.mode.unwrap_or(0);
+        let special: u32 = SPECIAL_BITS
+            .iter()
+            .filter(|(_, go)| mode & go != 0)
+            .map(|(unix, _)| unix)
+            .sum();
+        rustix::fs::chmod(path, (special | mode & 0o777).into()).at("set the mode of", path)?;
+    }
+    let nanos = meta.mtime.unwrap_or_default().as_nanosecond();
+    let time = Timespec {
+        tv_sec: nanos.div_euclid(NANOS) as _,
+        tv_nsec: nanos.rem_euclid(NANOS) as _,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).at("set the times of", path)
+}

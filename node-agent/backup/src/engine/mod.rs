@@ -1,0 +1,152 @@
+//! The work on one claim's restic repository. It blocks.
+//!
+//! rustic chunks, encrypts, indexes and prunes. It logs many errors and goes on, so files are read and restored here, and a snapshot is
+//! written only after its tree has been checked.
+
+mod attributes;
+mod backend;
+mod backup;
+mod restore;
+mod retention;
+mod source;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustic_core::{
+    Credentials, IndexedFullStatus, OpenStatus, Repository, RepositoryBackends, RepositoryOptions,
+    RusticError,
+};
+use skiff_backup_repository::{Error as StoreError, Grant, Permits, Store, catalog};
+
+use self::backend::{Backend, Progress};
+
+/// The volume's directory in a snapshot. The root of a snapshot has no owner or mode.
+const ROOT: &str = "data";
+
+type Indexed = Repository<IndexedFullStatus>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{action} {path:?}")]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("{}", .0.display_log())]
+    Rustic(Box<RusticError>),
+    #[error("restic has locked the repository; if it no longer runs, use `restic unlock`")]
+    Locked,
+    #[error("the backup lacks files or their content: run `restic check`")]
+    Incomplete,
+    #[error("the repository has lost data in pack {0}: run `restic check` and `restic rebuild-index`")]
+    Damaged(String),
+    #[error("the backup has an invalid entry at {0:?}")]
+    InvalidEntry(PathBuf),
+    #[error("the restore needs {} MiB, but the disk has {} MiB free", .needed >> 20, .free >> 20)]
+    NoSpace { needed: u64, free: u64 },
+    #[error("the repository has no backup of this volume; see `skiff volume backups`")]
+    NoOwnBackup,
+    #[error(
+        "a file's content equals restic's record of a directory, which only `restic prune` handles safely"
+    )]
+    SharedId,
+}
+
+impl From<Box<RusticError>> for Error {
+    fn from(error: Box<RusticError>) -> Self {
+        Self::Rustic(error)
+    }
+}
+
+impl Error {
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::Store(error) => error.is_permanent(),
+            other => !matches!(other, Self::Locked),
+        }
+    }
+}
+
+/// Adds the action and the path to an error of the filesystem.
+pub(crate) trait At<T> {
+    fn at(self, action: &'static str, path: &Path) -> Result<T, Error>;
+}
+
+impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
+    fn at(self, action: &'static str, path: &Path) -> Result<T, Error> {
+        self.map_err(|error| Error::File {
+            action,
+            path: path.into(),
+            source: error.into(),
+        })
+    }
+}
+
+pub(crate) struct Engine {
+    grant: Grant,
+    volume: String,
+    backend: Arc<Backend>,
+}
+
+impl Engine {
+    pub fn open(
+        grant: Grant,
+        volume: String,
+        rate: Option<u64>,
+        permits: Permits,
+        progress: Progress,
+    ) -> Result<Self, Error> {
+        let store = Store::open(&grant.location, permits)?;
+        store.check_marker(&grant.marker)?;
+        let backend = Arc::new(Backend::new(
+            store,
+            format!("{}/{}", grant.namespace, grant.claim),
+            rate,
+            progress,
+        ));
+        Ok(Self {
+            grant,
+            volume,
+            backend,
+        })
+    }
+
+    fn credentials(&self) -> Credentials {
+        Credentials::Masterkey(
+            serde_json::from_value(self.grant.key.master()).expect("restic's form of a key"),
+        )
+    }
+
+    fn unopened(&self) -> Result<Repository<()>, Error> {
+        let backends = RepositoryBackends::new(self.backend.clone(), None);
+        Ok(Repository::new(
+            &RepositoryOptions::default().no_cache(true),
+            &backends,
+        )?)
+    }
+
+    fn repository(&self) -> Result<Repository<OpenStatus>, Error> {
+        Ok(self.unopened()?.open(&self.credentials())?)
+    }
+
+    fn backups(&self) -> Result<(Vec<catalog::Backup>, Option<StoreError>), StoreError> {
+        catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)
+    }
+
+    fn check_unlocked(&self) -> Result<(), Error> {
+        match catalog::is_locked(&self.backend.store, &self.backend.dir, &self.grant.key)? {
+            true => Err(Error::Locked),
+            false => Ok(()),
+        }
+    }
+}

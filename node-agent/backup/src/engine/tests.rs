@@ -1,0 +1,396 @@
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs::{self, File},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileExt as _, MetadataExt as _, symlink},
+    },
+    sync::atomic::{AtomicUsize, Ordering},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use jiff::{Span, Timestamp};
+use rustic_core::{
+    ReadSource, ReadSourceEntry, RusticResult,
+    repofile::{Metadata, Node, NodeType},
+};
+use skiff_backup_repository::{Definition, MARKER, Operation, key};
+use tempfile::TempDir;
+
+use super::*;
+
+struct Fixture {
+    base: TempDir,
+    tree: TempDir,
+    grant: Grant,
+}
+
+fn hour(hour: i64) -> Timestamp {
+    Timestamp::from_second(hour * 3600).unwrap()
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (base, tree) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let data = [
+            (key::LOCATION, base.path().display().to_string()),
+            (key::PASSWORD, "secret".into()),
+            (key::ID, "0".repeat(64)),
+        ];
+        let definition = Definition::parse(data.into()).unwrap();
+        let root = definition.root_key().unwrap();
+        fs::write(
+            base.path().join(MARKER),
+            serde_json::to_vec(&root.marker()).unwrap(),
+        )
+        .unwrap();
+        let grant = Grant {
+            scope: String::new(),
+            location: definition.location,
+            marker: root.marker(),
+            namespace: "n".into(),
+            claim: "c".into(),
+            key: root.claim_key("n/c"),
+            claim_uid: String::new(),
+            capacity: "1Gi".into(),
+            is_recovery: false,
+        };
+        Self { base, tree, grant }
+    }
+
+    fn limited(&self, volume: &str, allows: impl Fn(&Operation) -> bool + Send + Sync + 'static) -> Engine {
+        let permits = move |operation: &Operation| {
+            assert!(operation.is_within("n/c", true));
+            allows(operation)
+                .then(String::new)
+                .ok_or(StoreError::Denied("this".into()))
+        };
+        Engine::open(
+            self.grant.clone(),
+            volume.into(),
+            None,
+            Box::new(permits),
+            Box::new(|| ()),
+        )
+        .unwrap()
+    }
+
+    fn engine(&self, volume: &str) -> Engine {
+        self.limited(volume, |_| true)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.tree.path().join(name)
+    }
+
+    /// Backs up a tree whose file `time` has the time of the backup, and keeps two.
+    fn save(&self, engine: &Engine, at: i64) -> Result<(), Error> {
+        fs::write(self.path("time"), hour(at).to_string()).unwrap();
+        File::open(self.path("time"))
+            .unwrap()
+            .set_modified(UNIX_EPOCH)
+            .unwrap();
+        let saved = engine.back_up(self.tree.path(), hour(at))?;
+        engine.expire(&saved.snapshot, hour(at), &[("last".into(), 2)].into())
+    }
+
+    fn restore(&self, volume: &str, id: Option<&str>) -> Result<TempDir, Error> {
+        let into = TempDir::new().unwrap();
+        self.limited(volume, |_| false)
+            .restore(id, into.path())
+            .map(|_| into)
+    }
+
+    /// Restores every backup of [`Self::save`], and returns their hours.
+    fn restorable(&self) -> Vec<i64> {
+        let check = |backup: catalog::Backup| {
+            let restored = self.restore("new", Some(&backup.id)).unwrap();
+            assert_eq!(
+                fs::read_to_string(restored.path().join("time")).unwrap(),
+                backup.time.to_string()
+            );
+            backup.time.as_second() / 3600
+        };
+        self.engine("new")
+            .backups()
+            .unwrap()
+            .0
+            .into_iter()
+            .map(check)
+            .collect()
+    }
+
+    /// The smallest first.
+    fn packs(&self) -> Vec<PathBuf> {
+        let mut packs = self.engine("new").backend.store.list("n/c/data", true).unwrap();
+        packs.sort_by_key(|(_, size)| *size);
+        packs
+            .iter()
+            .map(|(name, _)| self.base.path().join(format!("n/c/data/{}/{name}", &name[..2])))
+            .collect()
+    }
+}
+
+fn describe(path: &Path) -> String {
+    let stat = fs::symlink_metadata(path).unwrap();
+    let children = stat
+        .is_dir()
+        .then(|| fs::read_dir(path).unwrap().map(Result::unwrap));
+    let children: BTreeMap<_, _> = children
+        .into_iter()
+        .flatten()
+        .map(|entry| (entry.file_name(), describe(&entry.path())))
+        .collect();
+    let content = stat
+        .is_file()
+        .then(|| <sha2::Sha256 as sha2::Digest>::digest(fs::read(path).unwrap()));
+    let mut value = [0; 4];
+    let attribute = (rustix::fs::lgetxattr(path, "user.a", &mut value), value);
+    format!(
+        "{:?}",
+        (
+            stat.mode(),
+            stat.uid(),
+            stat.gid(),
+            stat.nlink(),
+            stat.modified(),
+            fs::read_link(path).ok(),
+            content,
+            attribute,
+            children
+        )
+    )
+}
+
+#[test]
+fn a_restore_has_every_attribute_and_an_unchanged_tree_adds_nothing() {
+    let f = Fixture::new();
+    let odd = OsStr::from_bytes(b"\xff\\\"\n");
+    fs::create_dir_all(f.path("a/empty")).unwrap();
+    fs::write(f.path("a").join(odd), "").unwrap();
+    let sparse = File::create(f.path("a.b")).unwrap();
+    sparse
+        .set_len(3 << 20)
+        .and_then(|()| sparse.write_all_at(b"middle", 1_000_001))
+        .unwrap();
+    sparse.set_modified(UNIX_EPOCH - Duration::new(5, 123)).unwrap();
+    fs::hard_link(f.path("a.b"), f.path("a/link")).unwrap();
+    symlink(odd, f.path("symlink")).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, f.path("fifo"), 0o640.into()).unwrap();
+    for (name, mode) in [("", 0o3770), ("a.b", 0o6751)] {
+        // These need root and a capable filesystem.
+        std::os::unix::fs::chown(f.path(name), Some(70), Some(71)).ok();
+        rustix::fs::setxattr(f.path(name), "user.a", b"\0\xff", rustix::fs::XattrFlags::empty()).ok();
+        rustix::fs::chmod(f.path(name), mode.into()).unwrap();
+    }
+    assert!(f.engine("v").back_up(f.tree.path(), hour(1)).unwrap().added_bytes > 0);
+    assert_eq!(
+        f.engine("v").back_up(f.tree.path(), hour(2)).unwrap().added_bytes,
+        0
+    );
+    let restored = f.restore("new", None).unwrap();
+    assert_eq!(describe(restored.path()), describe(f.tree.path()));
+    assert!(restored.path().join("a.b").metadata().unwrap().blocks() < 512);
+}
+
+#[test]
+fn a_new_claim_of_the_same_name_neither_expires_nor_shadows_the_earlier_backups() {
+    let mut f = Fixture::new();
+    for (volume, at) in [
+        ("old", 1),
+        ("empty", 99),
+        ("empty", 2),
+        ("empty", 3),
+        ("empty", 4),
+    ] {
+        f.save(&f.engine(volume), at).unwrap();
+    }
+    f.engine("empty").prune(Span::new()).unwrap();
+    assert_eq!(f.restorable(), [1, 3, 4, 99]);
+    assert!(matches!(
+        f.restore("new", None),
+        Err(Error::Store(StoreError::Ambiguous(_)))
+    ));
+    f.grant.is_recovery = true;
+    assert!(matches!(f.restore("new", None), Err(Error::NoOwnBackup)));
+    assert_eq!(
+        f.engine("old")
+            .restore(None, TempDir::new().unwrap().path())
+            .unwrap(),
+        hour(1)
+    );
+}
+
+#[test]
+fn a_job_that_ends_after_any_write_leaves_every_backup_whole() {
+    for allowed in 0.. {
+        let f = Fixture::new();
+        fs::write(f.path("constant"), "shares a pack with expired data").unwrap();
+        (1..=2).for_each(|at| f.save(&f.engine("v"), at).unwrap());
+        let writes = AtomicUsize::new(0);
+        let cut = f.limited("v", move |_| writes.fetch_add(1, Ordering::SeqCst) < allowed);
+        let result = f.save(&cut, 3).and_then(|()| cut.prune(Span::new()));
+        assert!(
+            matches!(f.restorable()[..], [1, 2] | [1, 2, 3] | [2, 3]),
+            "{allowed}"
+        );
+        f.save(&f.engine("v"), 4).unwrap();
+        let marked = f.packs().len();
+        f.engine("v").prune(Span::new()).unwrap();
+        assert!(
+            matches!(f.restorable()[..], [2 | 3, 4]) && f.packs().len() < marked,
+            "{allowed}"
+        );
+        if result.is_ok() {
+            return assert!(allowed > 8);
+        }
+    }
+}
+
+#[test]
+fn a_restore_in_progress_keeps_its_data_when_its_backup_expires() {
+    let f = Fixture::new();
+    f.save(&f.engine("v"), 1).unwrap();
+    let reader = f.engine("new");
+    let repository = reader.repository().unwrap().to_indexed().unwrap();
+    let tree = repository.get_all_snapshots().unwrap()[0].tree;
+    (2..=4).for_each(|at| f.save(&f.engine("v"), at).unwrap());
+    assert_eq!(reader.verify(&repository, tree).unwrap(), 2);
+}
+
+#[test]
+fn a_failed_write_leaves_no_packs() {
+    let (f, packs) = (Fixture::new(), AtomicUsize::new(0));
+    let is_pack =
+        |operation: &Operation| matches!(operation, Operation::Write(path) if path.contains("/data/"));
+    let full = f.limited("v", move |operation| {
+        !is_pack(operation) || packs.fetch_add(1, Ordering::SeqCst) == 0
+    });
+    assert!(matches!(
+        f.save(&full, 1),
+        Err(Error::Store(StoreError::Denied(_)))
+    ));
+    assert!(f.packs().is_empty() && f.restorable().is_empty());
+}
+
+#[test]
+fn an_unreadable_file_fails_the_backup() {
+    let f = Fixture::new();
+    fs::write(f.path("file"), "x").unwrap();
+    rustix::fs::chmod(f.path("file"), 0.into()).unwrap();
+    let without_capabilities = || {
+        let mut sets = rustix::thread::capabilities(None).unwrap();
+        sets.effective = rustix::thread::CapabilitySet::empty();
+        rustix::thread::set_capabilities(None, sets).unwrap();
+        f.save(&f.engine("v"), 1)
+    };
+    let result = std::thread::scope(|scope| scope.spawn(without_capabilities).join().unwrap());
+    assert!(matches!(result, Err(Error::File { path, .. }) if path == f.path("file")));
+    assert!(f.restorable().is_empty());
+}
+
+#[test]
+fn a_damaged_pack_fails_the_restore_and_a_lost_one_the_next_backup() {
+    let f = Fixture::new();
+    f.save(&f.engine("v"), 1).unwrap();
+    File::options()
+        .write(true)
+        .open(&f.packs()[0])
+        .unwrap()
+        .write_all_at(b"rotten", 20)
+        .unwrap();
+    assert!(f.restore("new", None).unwrap_err().is_permanent());
+    fs::remove_file(&f.packs()[0]).unwrap();
+    assert!(matches!(
+        f.engine("v").back_up(f.tree.path(), hour(2)),
+        Err(Error::Damaged(_))
+    ));
+}
+
+#[test]
+fn a_file_that_equals_the_record_of_a_directory_survives() {
+    let f = Fixture::new();
+    fs::create_dir(f.path("empty")).unwrap();
+    fs::write(f.path("graph.json"), "{\"nodes\":[]}\n").unwrap();
+    assert!(matches!(f.save(&f.engine("v"), 1), Err(Error::SharedId)));
+    assert_eq!(f.restorable(), [1]);
+}
+
+/// Entries by their path in the snapshot, with any name and type.
+struct Crafted(Vec<(&'static str, String, NodeType)>);
+
+impl ReadSource for Crafted {
+    type Open = io::Empty;
+    type Iter = std::vec::IntoIter<RusticResult<ReadSourceEntry<io::Empty>>>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Self::Iter {
+        let (uid, gid) = (
+            Some(rustix::process::getuid().as_raw()),
+            Some(rustix::process::getgid().as_raw()),
+        );
+        let entry = |(path, name, kind): &(&str, String, NodeType)| {
+            let node = Node::new_node(
+                name.as_ref(),
+                kind.clone(),
+                Metadata {
+                    uid,
+                    gid,
+                    ..Default::default()
+                },
+            );
+            Ok(ReadSourceEntry {
+                path: path.into(),
+                node,
+                open: Some(io::empty()),
+            })
+        };
+        Vec::from_iter(self.0.iter().map(entry)).into_iter()
+    }
+}
+
+#[test]
+fn a_crafted_backup_writes_nothing_outside_its_directory() {
+    let f = Fixture::new();
+    let engine = f.engine("v");
+    engine.initialize().unwrap();
+    let file = |path, name: &str| (path, name.to_owned(), NodeType::File);
+    let dir = |name: &str| ("data/d", name.to_owned(), NodeType::Dir);
+    let link = |target: &str| ("data/l", "l".to_owned(), NodeType::from_link(target.as_ref()));
+    for entries in [
+        vec![file("data/f", "../escaped")],
+        vec![file("data/f", f.path("escaped").to_str().unwrap())],
+        vec![dir(".."), file("data/d/f", "escaped")],
+        vec![link(".."), file("data/f", "l/escaped")],
+        vec![link(".."), dir("l"), file("data/d/f", "escaped")],
+        vec![link("../escaped"), file("data/f", "l")],
+        vec![("data/f", "null".into(), NodeType::Chardev { device: 259 })],
+    ] {
+        let repository = engine.repository().unwrap().to_indexed_ids().unwrap();
+        repository
+            .archive(
+                &Default::default(),
+                &Crafted(entries),
+                Default::default(),
+                &[ROOT.into()],
+            )
+            .unwrap();
+        let (path, content) = engine.backend.withheld.lock().take().unwrap();
+        engine.backend.store.write(&path, content).unwrap();
+        let result = f
+            .engine("new")
+            .restore(None, TempDir::new_in(&f.tree).unwrap().path());
+        assert!(
+            matches!(
+                result,
+                Err(Error::InvalidEntry(_) | Error::File { action: "create", .. })
+            ),
+            "{result:?}"
+        );
+        assert!(!f.path("escaped").exists());
+    }
+}

@@ -1,0 +1,96 @@
+//! `skiff volume backup` and `backups`.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use skiff_backup_repository::{Definition, LIST_PATH, Location, catalog::Listing};
+use skiff_volume_protocol::{Action, Task};
+use skiff_volume_summary::failures;
+
+use super::{
+    claim::{Claim, split},
+    connection::Connection,
+    interruptible, repository,
+};
+use crate::{
+    cli::{ClaimArgs, ListBackupsArgs},
+    output::{aligned, amount, printable, say},
+    progress::Steps,
+};
+
+/// Orders a backup and waits for it.
+pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
+    let mut claim = Claim::find_bound(api, &args.claim).await?;
+    let mut orders = BTreeSet::from([claim.request(api, Action::Backup).await?]);
+    if args.no_wait {
+        say!("ordered a backup of {claim}");
+        return Ok(());
+    }
+    interruptible(&format!("the backup goes on: see `skiff volume status {claim}`"), async {
+        let mut steps = Steps::default();
+        loop {
+            let (status, placement) = (&claim.status, &claim.status.placement);
+            // A later order replaces this one, and has its writes too.
+            orders.extend(placement.backup.as_ref().map(|order| order.id));
+            if let Some(backup) = status.last_backup().filter(|backup| orders.contains(&backup.order)) {
+                say!("saved {claim}@{:.8}, which added {}", printable(&backup.snapshot), amount(backup.added_bytes));
+                return Ok(());
+            }
+            ensure!(placement.settings.backup_repository.is_some(), "backups of {claim} were turned off");
+            match failures(status, Task::Backup).find(|failure| orders.contains(&failure.id)) {
+                Some(failure) if failure.is_permanent => bail!("back up {claim} on {}: {}", status.owner, failure.message),
+                Some(failure) => steps.warn(&failure.message),
+                None => steps.show(&format!("backing up on {}", printable(&status.owner)), (0, 0)),
+            }
+            claim.advance(api).await?;
+        }
+    })
+    .await
+}
+
+/// Asks a server for backups; an empty argument means all. An administrator reads a directory that the server lacks from this machine.
+pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &str) -> Result<Listing> {
+    // This selects a server that answers. The listing may take longer than `Connection` waits.
+    api.get("/version").await?;
+    let request = http::Request::get(format!("{LIST_PATH}?repository={repository}&namespace={namespace}&claim={claim}"));
+    let mut listing: Listing = api.client().request(request.body(Vec::new())?).await.context("list the backups")?;
+    for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
+        if let Ok(secret) = repository::secret(api, &name).await
+            && let Ok(definition) = Definition::of_secret(&secret)
+            && matches!(&definition.location, Location::Directory(path) if path.exists())
+        {
+            listing.problems.retain(|(other, _)| *other != name);
+            listing.backups.retain(|backup| backup.repository != name);
+            listing.add(&name, &definition, namespace, claim);
+        }
+    }
+    Ok(listing)
+}
+
+/// Fails if a listing may lack backups.
+pub fn ensure_complete(listing: &Listing) -> Result<()> {
+    let problems: Vec<_> = listing.problems.iter().map(|(name, problem)| format!("repository {name}: {problem}")).collect();
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
+    Ok(())
+}
+
+/// Prints the backups that can be read, and then fails if there may be others.
+pub async fn list(api: &Connection, args: &ListBackupsArgs) -> Result<()> {
+    let (namespace, claim) = match &args.claim {
+        Some(claim) => split(api, claim)?,
+        None if args.all_namespaces => ("", ""),
+        None => (api.namespace(), ""),
+    };
+    let listing = find(api, args.repository.as_deref().unwrap_or_default(), namespace, claim).await?;
+    if args.format.output.is_some() {
+        say!("{}", serde_json::to_string_pretty(&listing.backups)?);
+    } else {
+        let mut rows = vec![["BACKUP", "TIME", "SIZE", "REPOSITORY", "VOLUME"].map(String::from)];
+        for backup in listing.backups.iter().cloned() {
+            let (name, time) = (format!("{}@{:.8}", backup.claim, backup.id), format!("{:.0}", backup.time));
+            rows.push([name, time, amount(backup.bytes), backup.repository, printable(&backup.volume)]);
+        }
+        say!("{}", aligned(&rows).join("\n"));
+    }
+    ensure_complete(&listing)
+}
