@@ -15,6 +15,7 @@ mod pod_range;
 mod token;
 mod values;
 mod volume;
+mod volume_backup;
 
 use std::{
     ffi::OsString,
@@ -41,6 +42,10 @@ pub use self::{
     token::{TokenAction, TokenArgs, TokenKind},
     values::expand_home,
     volume::{AccessArgs, ClaimArgs, ClaimCommand, CopyArgs, LocalVolumeCommand, VolumeArgs, VolumeCommand},
+    volume_backup::{
+        AddRepositoryArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RepositoryCommand,
+        RestoreVolumeArgs,
+    },
 };
 
 /// Port that API servers listen on unless told otherwise.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::{
-    FormatArgs,
+    FormatArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RestoreVolumeArgs,
     values::{absolute, dns_label},
 };
 
@@ -107,6 +107,16 @@ pub enum ClaimCommand {
     Snapshot(CopyArgs),
     /// Create a writable claim with the files of a claim or snapshot
     Clone(CopyArgs),
+    /// Manage the repositories that hold the backups of volumes
+    Repository(RepositoryArgs),
+    /// Back a claim up now
+    Backup(ClaimArgs),
+    /// List the backups in the repositories
+    Backups(ListBackupsArgs),
+    /// Create a new claim from a backup
+    Restore(RestoreVolumeArgs),
+    /// Refill claims whose node or data is lost from their latest backups
+    Recover(RecoverVolumeArgs),
 }
 
 #[derive(Args, Clone)]

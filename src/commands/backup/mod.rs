@@ -25,6 +25,7 @@ use skiff_control::{
 
 pub use self::{
     ledger::{BackupStatus, FILE as LEDGER_FILE, is_scheduled_file},
+    s3::read_credentials as read_s3_credentials,
     schedule::Schedule,
 };
 use super::{reset, server, snapshot as snapshots};

@@ -5,7 +5,7 @@ use std::{
     io::{self, Read as _, Seek as _},
     net::IpAddr,
     os::unix::fs::MetadataExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -22,7 +22,7 @@ const MAX_CREDENTIALS_BYTES: u64 = 64 << 10;
 
 /// No variant quotes a URL or the credentials file, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum S3Error {
+pub enum S3Error {
     #[error(
         "--backup-s3-url must be https://HOST/BUCKET[/PREFIX] in plain ASCII, without a user or query; http is for loopback only"
     )]
@@ -76,31 +76,7 @@ impl Remote {
 
     /// Reads the file. Each request does, so that new credentials need no restart.
     pub fn credentials(&self) -> Result<Credentials, S3Error> {
-        let path = &self.credentials_file;
-        let unreadable = |source| S3Error::ReadCredentials {
-            path: path.clone(),
-            source,
-        };
-        if path.metadata().map_err(unreadable)?.mode() & 0o007 != 0 {
-            return Err(S3Error::ExposedCredentials(path.clone()));
-        }
-        let text = crate::text_file::read(path, MAX_CREDENTIALS_BYTES)
-            .map_err(io::Error::other)
-            .map_err(unreadable)?;
-        let [key, secret, token] =
-            ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(|wanted| {
-                let settings = text.split(['\r', '\n']).filter_map(|line| line.split_once('='));
-                let found = settings.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-                found
-                    .map(|(_, value)| ini_value(value))
-                    .filter(|value| !value.is_empty())
-                    .collect::<Vec<_>>()
-            });
-        match (&key[..], &secret[..], &token[..]) {
-            ([key], [secret], []) => Ok(Credentials::new(*key, *secret)),
-            ([key], [secret], [token]) => Ok(Credentials::new_with_token(*key, *secret, *token)),
-            _ => Err(S3Error::InvalidCredentials(path.clone())),
-        }
+        read_credentials(&self.credentials_file)
     }
 
     /// Uploads a whole file in one request, so that an interruption leaves nothing in the bucket.
@@ -168,6 +144,34 @@ impl Remote {
             .take(64)
             .collect();
         Err(S3Error::Refused { status, code })
+    }
+}
+
+/// Reads a private file in the format of `~/.aws/credentials`.
+pub fn read_credentials(path: &Path) -> Result<Credentials, S3Error> {
+    let unreadable = |source| S3Error::ReadCredentials {
+        path: path.into(),
+        source,
+    };
+    if path.metadata().map_err(unreadable)?.mode() & 0o007 != 0 {
+        return Err(S3Error::ExposedCredentials(path.into()));
+    }
+    let text = crate::text_file::read(path, MAX_CREDENTIALS_BYTES)
+        .map_err(io::Error::other)
+        .map_err(unreadable)?;
+    let [key, secret, token] =
+        ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(|wanted| {
+            let settings = text.split(['\r', '\n']).filter_map(|line| line.split_once('='));
+            let found = settings.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
+            found
+                .map(|(_, value)| ini_value(value))
+                .filter(|value| !value.is_empty())
+                .collect::<Vec<_>>()
+        });
+    match (&key[..], &secret[..], &token[..]) {
+        ([key], [secret], []) => Ok(Credentials::new(*key, *secret)),
+        ([key], [secret], [token]) => Ok(Credentials::new_with_token(*key, *secret, *token)),
+        _ => Err(S3Error::InvalidCredentials(path.into())),
     }
 }
 

@@ -26,25 +26,40 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
         say!("ordered a backup of {claim}");
         return Ok(());
     }
-    interruptible(&format!("the backup goes on: see `skiff volume status {claim}`"), async {
-        let mut steps = Steps::default();
-        loop {
-            let (status, placement) = (&claim.status, &claim.status.placement);
-            // A later order replaces this one, and has its writes too.
-            orders.extend(placement.backup.as_ref().map(|order| order.id));
-            if let Some(backup) = status.last_backup().filter(|backup| orders.contains(&backup.order)) {
-                say!("saved {claim}@{:.8}, which added {}", printable(&backup.snapshot), amount(backup.added_bytes));
-                return Ok(());
+    interruptible(
+        &format!("the backup goes on: see `skiff volume status {claim}`"),
+        async {
+            let mut steps = Steps::default();
+            loop {
+                let (status, placement) = (&claim.status, &claim.status.placement);
+                // A later order replaces this one, and has its writes too.
+                orders.extend(placement.backup.as_ref().map(|order| order.id));
+                if let Some(backup) = status
+                    .last_backup()
+                    .filter(|backup| orders.contains(&backup.order))
+                {
+                    say!(
+                        "saved {claim}@{:.8}, which added {}",
+                        printable(&backup.snapshot),
+                        amount(backup.added_bytes)
+                    );
+                    return Ok(());
+                }
+                ensure!(
+                    placement.settings.backup_repository.is_some(),
+                    "backups of {claim} were turned off"
+                );
+                match failures(status, Task::Backup).find(|failure| orders.contains(&failure.id)) {
+                    Some(failure) if failure.is_permanent => {
+                        bail!("back up {claim} on {}: {}", status.owner, failure.message)
+                    }
+                    Some(failure) => steps.warn(&failure.message),
+                    None => steps.show(&format!("backing up on {}", printable(&status.owner)), (0, 0)),
+                }
+                claim.advance(api).await?;
             }
-            ensure!(placement.settings.backup_repository.is_some(), "backups of {claim} were turned off");
-            match failures(status, Task::Backup).find(|failure| orders.contains(&failure.id)) {
-                Some(failure) if failure.is_permanent => bail!("back up {claim} on {}: {}", status.owner, failure.message),
-                Some(failure) => steps.warn(&failure.message),
-                None => steps.show(&format!("backing up on {}", printable(&status.owner)), (0, 0)),
-            }
-            claim.advance(api).await?;
-        }
-    })
+        },
+    )
     .await
 }
 
@@ -52,8 +67,14 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
 pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &str) -> Result<Listing> {
     // This selects a server that answers. The listing may take longer than `Connection` waits.
     api.get("/version").await?;
-    let request = http::Request::get(format!("{LIST_PATH}?repository={repository}&namespace={namespace}&claim={claim}"));
-    let mut listing: Listing = api.client().request(request.body(Vec::new())?).await.context("list the backups")?;
+    let request = http::Request::get(format!(
+        "{LIST_PATH}?repository={repository}&namespace={namespace}&claim={claim}"
+    ));
+    let mut listing: Listing = api
+        .client()
+        .request(request.body(Vec::new())?)
+        .await
+        .context("list the backups")?;
     for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
         if let Ok(secret) = repository::secret(api, &name).await
             && let Ok(definition) = Definition::of_secret(&secret)
@@ -69,7 +90,11 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
 
 /// Fails if a listing may lack backups.
 pub fn ensure_complete(listing: &Listing) -> Result<()> {
-    let problems: Vec<_> = listing.problems.iter().map(|(name, problem)| format!("repository {name}: {problem}")).collect();
+    let problems: Vec<_> = listing
+        .problems
+        .iter()
+        .map(|(name, problem)| format!("repository {name}: {problem}"))
+        .collect();
     ensure!(problems.is_empty(), "{}", problems.join("; "));
     Ok(())
 }
@@ -81,14 +106,29 @@ pub async fn list(api: &Connection, args: &ListBackupsArgs) -> Result<()> {
         None if args.all_namespaces => ("", ""),
         None => (api.namespace(), ""),
     };
-    let listing = find(api, args.repository.as_deref().unwrap_or_default(), namespace, claim).await?;
+    let listing = find(
+        api,
+        args.repository.as_deref().unwrap_or_default(),
+        namespace,
+        claim,
+    )
+    .await?;
     if args.format.output.is_some() {
         say!("{}", serde_json::to_string_pretty(&listing.backups)?);
     } else {
         let mut rows = vec![["BACKUP", "TIME", "SIZE", "REPOSITORY", "VOLUME"].map(String::from)];
         for backup in listing.backups.iter().cloned() {
-            let (name, time) = (format!("{}@{:.8}", backup.claim, backup.id), format!("{:.0}", backup.time));
-            rows.push([name, time, amount(backup.bytes), backup.repository, printable(&backup.volume)]);
+            let (name, time) = (
+                format!("{}@{:.8}", backup.claim, backup.id),
+                format!("{:.0}", backup.time),
+            );
+            rows.push([
+                name,
+                time,
+                amount(backup.bytes),
+                backup.repository,
+                printable(&backup.volume),
+            ]);
         }
         say!("{}", aligned(&rows).join("\n"));
     }

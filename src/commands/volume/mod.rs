@@ -1,11 +1,14 @@
 //! `skiff volume`: [`local`] works on this node's files, and the other commands on claims, through the API.
 
+mod backups;
 mod claim;
 mod connection;
 mod copy;
 mod fill;
 mod handover;
 mod local;
+mod repository;
+mod restore;
 mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};
@@ -66,6 +69,17 @@ async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool)
         }
         ClaimCommand::Snapshot(args) => copy::run(&connect(&args.source.access).await?, args, true).await,
         ClaimCommand::Clone(args) => copy::run(&connect(&args.source.access).await?, args, false).await,
+        ClaimCommand::Repository(args) => {
+            let access = AccessArgs {
+                namespace: None,
+                kubeconfig: args.kubeconfig.clone(),
+            };
+            repository::run(&connect(&access).await?, &args.command).await
+        }
+        ClaimCommand::Backup(args) => backups::take(&connect(&args.access).await?, args).await,
+        ClaimCommand::Backups(args) => backups::list(&connect(&args.access).await?, args).await,
+        ClaimCommand::Restore(args) => restore::restore(&connect(&args.source.access).await?, args).await,
+        ClaimCommand::Recover(args) => restore::recover(&connect(&args.access).await?, args).await,
     }
 }
 

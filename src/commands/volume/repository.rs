@@ -29,7 +29,9 @@ pub async fn run(api: &Connection, command: &RepositoryCommand) -> Result<()> {
         RepositoryCommand::List => list(api).await,
         RepositoryCommand::Remove { name, yes } => {
             secret(api, name).await?;
-            let question = format!("Backups in {name} cannot be read without its password. Remove that from the cluster?");
+            let question = format!(
+                "Backups in {name} cannot be read without its password. Remove that from the cluster?"
+            );
             ensure!(*yes || confirm(&question)?, "nothing was changed");
             api.send(Method::DELETE, &path(name), &Value::Null).await?;
             say!("removed repository {name}; its backups stay");
@@ -48,7 +50,9 @@ fn path(name: &str) -> String {
 
 /// Reads a repository's Secret.
 pub async fn secret(api: &Connection, name: &str) -> Result<Value> {
-    api.get(&path(name)).await.with_context(|| format!("read repository {name}"))
+    api.get(&path(name))
+        .await
+        .with_context(|| format!("read repository {name}"))
 }
 
 async fn add(api: &Connection, args: &AddRepositoryArgs) -> Result<()> {
@@ -56,18 +60,34 @@ async fn add(api: &Connection, args: &AddRepositoryArgs) -> Result<()> {
     ensure!(name != "off", "`off` turns backups off; choose another name");
     let read = |file: &Path| text_file::read(file, MAX_FILE_BYTES).with_context(|| format!("read {file:?}"));
     let password = read(&args.password_file)?.trim().to_owned();
-    ensure!(password.lines().count() == 1, "{:?} must have the password as its only line", args.password_file);
+    ensure!(
+        password.lines().count() == 1,
+        "{:?} must have the password as its only line",
+        args.password_file
+    );
     let mut data = BTreeMap::from([(key::LOCATION, args.location.clone()), (key::PASSWORD, password)]);
     match &args.s3_credentials_file {
         Some(file) => {
             let credentials = read_s3_credentials(file)?;
-            data.extend([(key::ACCESS_KEY, credentials.key().into()), (key::SECRET_KEY, credentials.secret().into())]);
+            data.extend([
+                (key::ACCESS_KEY, credentials.key().into()),
+                (key::SECRET_KEY, credentials.secret().into()),
+            ]);
             data.extend(credentials.token().map(|token| (key::TOKEN, token.into())));
         }
-        None => ensure!(!args.location.starts_with("s3:"), "a bucket needs --s3-credentials-file"),
+        None => ensure!(
+            !args.location.starts_with("s3:"),
+            "a bucket needs --s3-credentials-file"
+        ),
     }
     data.extend(args.s3_region.clone().map(|region| (key::REGION, region)));
-    data.extend(args.s3_ca_file.as_deref().map(read).transpose()?.map(|ca| (key::CA, ca)));
+    data.extend(
+        args.s3_ca_file
+            .as_deref()
+            .map(read)
+            .transpose()?
+            .map(|ca| (key::CA, ca)),
+    );
     data.extend((!args.namespaces.is_empty()).then(|| (key::NAMESPACES, args.namespaces.join(","))));
     let definition = Definition::parse(data.clone())?;
     match secret(api, name).await {
@@ -85,7 +105,11 @@ async fn add(api: &Connection, args: &AddRepositoryArgs) -> Result<()> {
 /// Opens or creates a repository from this machine, and returns its ID.
 async fn initialize(mut definition: Definition) -> Result<String> {
     let work = move || {
-        let verb = if definition.initialize()? { "created an empty" } else { "found a" };
+        let verb = if definition.initialize()? {
+            "created an empty"
+        } else {
+            "found a"
+        };
         say!("{verb} repository in {}", definition.location);
         Ok(definition.id.unwrap_or_default())
     };
@@ -94,11 +118,24 @@ async fn initialize(mut definition: Definition) -> Result<String> {
 
 async fn list(api: &Connection) -> Result<()> {
     let mut rows = vec![["NAME", "NAMESPACES", "LOCATION"].map(String::from)];
-    for secret in api.get(&secrets()).await?["items"].as_array().into_iter().flatten() {
-        if let Some(name) = secret["metadata"]["name"].as_str().and_then(|name| name.strip_prefix(SECRET_PREFIX)) {
+    for secret in api.get(&secrets()).await?["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
+        if let Some(name) = secret["metadata"]["name"]
+            .as_str()
+            .and_then(|name| name.strip_prefix(SECRET_PREFIX))
+        {
             let (namespaces, location) = match Definition::of_secret(secret) {
-                Ok(Definition { id: None, .. }) => ("-".into(), format!("unusable until `skiff volume repository init {name}`")),
-                Ok(found) => (found.namespaces.map_or("*".into(), |names| names.join(",")), found.location.to_string()),
+                Ok(Definition { id: None, .. }) => (
+                    "-".into(),
+                    format!("unusable until `skiff volume repository init {name}`"),
+                ),
+                Ok(found) => (
+                    found.namespaces.map_or("*".into(), |names| names.join(",")),
+                    found.location.to_string(),
+                ),
                 Err(error) => ("-".into(), format!("unusable: {error}")),
             };
             rows.push([name.into(), namespaces, printable(&location)]);

@@ -20,12 +20,20 @@ use crate::{
 
 pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     let given = args.source.claim.as_str();
-    let (source, id) = given.split_once('@').map_or((given, None), |(claim, id)| (claim, Some(id)));
+    let (source, id) = given
+        .split_once('@')
+        .map_or((given, None), |(claim, id)| (claim, Some(id)));
     ensure!(id != Some(""), "{given} lacks an ID after the @");
     let (namespace, source) = split(api, source)?;
     let name = args.to.strip_prefix(&format!("{namespace}/")).unwrap_or(&args.to);
     ensure!(is_name(name), "--to must name a claim in namespace {namespace}");
-    let listing = backups::find(api, args.repository.as_deref().unwrap_or_default(), namespace, source).await?;
+    let listing = backups::find(
+        api,
+        args.repository.as_deref().unwrap_or_default(),
+        namespace,
+        source,
+    )
+    .await?;
     let backup = choose(&listing.backups, id);
     if id.is_none() || backup.is_err() {
         backups::ensure_complete(&listing)?;
@@ -36,12 +44,15 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
         Err(error) if code(&error) == Some(404) => None,
         found => Some(found?),
     };
-    let mut spec = original.as_ref().map_or(json!({"accessModes": ["ReadWriteOnce"]}), fill::spec_like);
+    let mut spec = original
+        .as_ref()
+        .map_or(json!({"accessModes": ["ReadWriteOnce"]}), fill::spec_like);
     spec["resources"]["requests"]["storage"] = json!(backup.capacity);
     if let Some(class) = &args.storage_class {
         spec["storageClassName"] = json!(class);
     }
-    let mut annotations = json!({RESTORE_FROM: format!("{source}@{}", backup.id), BACKUP_REPOSITORY: backup.repository});
+    let mut annotations =
+        json!({RESTORE_FROM: format!("{source}@{}", backup.id), BACKUP_REPOSITORY: backup.repository});
     let node = choose_node(api, args.on.as_ref(), original.map(|claim| claim.status.owner)).await?;
     if let Some(node) = &node {
         annotations[SELECTED_NODE] = json!(node);
@@ -60,14 +71,24 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
 }
 
 /// Returns the node of a restored volume, or `None` to leave that to the scheduler.
-async fn choose_node(api: &Connection, wanted: Option<&String>, original: Option<String>) -> Result<Option<String>> {
+async fn choose_node(
+    api: &Connection,
+    wanted: Option<&String>,
+    original: Option<String>,
+) -> Result<Option<String>> {
     let nodes = match api.get("/api/v1/nodes").await {
         Err(error) if code(&error) == Some(403) => return Ok(wanted.cloned()),
         nodes => nodes?,
     };
-    let is_ready = |node: &&Value| items(&node["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True");
-    let usable = items(&nodes["items"]).filter(is_ready).filter(|node| node["spec"]["unschedulable"] != true);
-    let mut usable: Vec<_> = usable.filter_map(|node| node["metadata"]["name"].as_str().map(String::from)).collect();
+    let is_ready = |node: &&Value| {
+        items(&node["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
+    };
+    let usable = items(&nodes["items"])
+        .filter(is_ready)
+        .filter(|node| node["spec"]["unschedulable"] != true);
+    let mut usable: Vec<_> = usable
+        .filter_map(|node| node["metadata"]["name"].as_str().map(String::from))
+        .collect();
     Ok(match wanted {
         Some(name) if !usable.contains(name) => bail!("there is no ready, schedulable node {name}"),
         Some(name) => Some(name.clone()),
@@ -90,22 +111,35 @@ pub async fn recover(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     let (mut planned, mut ordered) = (Vec::new(), Vec::new());
     for claim in claims {
         match show_latest(api, &claim).await {
-            Ok(()) => planned.push(claim),
+            Ok(latest) => planned.push((claim, latest)),
             Err(error) => fail(&claim, error),
         }
     }
     let question = "A volume that a ready node still has stays as it is. Return the others to their backups?";
-    ensure!(planned.is_empty() || args.yes || confirm(question)?, "nothing was changed");
-    for mut claim in planned {
-        match claim.request(api, Action::Recover { node: args.on.clone() }).await {
+    ensure!(
+        planned.is_empty() || args.yes || confirm(question)?,
+        "nothing was changed"
+    );
+    for (mut claim, latest) in planned {
+        match claim
+            .request(
+                api,
+                Action::Recover {
+                    node: args.on.clone(),
+                },
+            )
+            .await
+        {
             Ok(_) if args.no_wait => say!("ordered the recovery of {claim}"),
-            Ok(_) => ordered.push(claim),
+            Ok(_) => ordered.push((claim, latest)),
             Err(error) => fail(&claim, error),
         }
     }
     interruptible("the recovery goes on: see `skiff volume status -A`", async {
-        for mut claim in ordered {
-            follow(api, &mut claim).await.unwrap_or_else(|error| fail(&claim, error));
+        for (mut claim, latest) in ordered {
+            follow(api, &mut claim, latest)
+                .await
+                .unwrap_or_else(|error| fail(&claim, error));
         }
         Ok(())
     })
@@ -115,11 +149,16 @@ pub async fn recover(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
 }
 
 async fn claims_with_backups(api: &Connection) -> Result<Vec<Claim>> {
-    let path = api.given_namespace.as_deref().map_or("/api/v1/persistentvolumeclaims".into(), collection);
+    let path = api
+        .given_namespace
+        .as_deref()
+        .map_or("/api/v1/persistentvolumeclaims".into(), collection);
     let listed = api.get(&path).await.context("list the claims")?;
     let claims = items(&listed["items"]).cloned().map(Claim::new);
-    let claims = claims.filter(|claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty());
-    let (with, without): (Vec<_>, _) = claims.partition(|claim| claim.status.placement.settings.backup_repository.is_some());
+    let claims =
+        claims.filter(|claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty());
+    let (with, without): (Vec<_>, _) =
+        claims.partition(|claim| claim.status.placement.settings.backup_repository.is_some());
     for claim in without {
         eprintln!("skiff: warning: {claim} has no backup repository, and is left out");
     }
@@ -128,29 +167,55 @@ async fn claims_with_backups(api: &Connection) -> Result<Vec<Claim>> {
 }
 
 /// Prints the backup that a recovery would use. Without one it would only fence the owner, which may have the last copy.
-async fn show_latest(api: &Connection, claim: &Claim) -> Result<()> {
+async fn show_latest(api: &Connection, claim: &Claim) -> Result<Option<Timestamp>> {
     let (placement, owner) = (&claim.status.placement, printable(&claim.status.owner));
     if placement.fill.is_some() {
         say!("{claim} on {owner}: its unfinished restore starts again");
-        return Ok(());
+        return Ok(None);
     }
-    let repository = placement.settings.backup_repository.as_deref().filter(|name| is_name(name));
-    let listing = backups::find(api, repository.context("it has no backup repository")?, claim.namespace(), claim.name()).await?;
+    let repository = placement
+        .settings
+        .backup_repository
+        .as_deref()
+        .filter(|name| is_name(name));
+    let listing = backups::find(
+        api,
+        repository.context("it has no backup repository")?,
+        claim.namespace(),
+        claim.name(),
+    )
+    .await?;
     backups::ensure_complete(&listing)?;
-    let latest = listing.backups.iter().rfind(|backup| backup.volume == claim.text("/spec/volumeName"));
+    let latest = listing
+        .backups
+        .iter()
+        .rfind(|backup| backup.volume == claim.text("/spec/volumeName"));
     let latest = latest.context("its volume has no backup; see `skiff volume backups`")?;
-    say!("{claim} on {owner}: backup {:.8} has {}", latest.id, data_of(latest.time));
-    Ok(())
+    say!(
+        "{claim} on {owner}: backup {:.8} has {}",
+        latest.id,
+        data_of(latest.time)
+    );
+    Ok(Some(latest.time))
 }
 
-async fn follow(api: &Connection, claim: &mut Claim) -> Result<()> {
+async fn follow(api: &Connection, claim: &mut Claim, latest: Option<Timestamp>) -> Result<()> {
     claim.reload(api).await?;
     if let Some(reason) = fill::wait(api, claim).await? {
         bail!("{reason}; the node keeps trying");
     }
     let node = &claim.status.owner;
     let installed = claim.status.reports.get(node).and_then(|report| report.installed);
-    say!("{claim} is on {}, with {}", printable(node), installed.map_or("its data".into(), |it| data_of(it.seal.time)));
+    match installed.map(|installed| installed.seal.time) {
+        // A volume that the node had already is dated now.
+        Some(time) if latest.is_none_or(|latest| time <= latest) => {
+            say!("recovered {claim} on {}, with {}", printable(node), data_of(time))
+        }
+        _ => say!(
+            "{claim} is on {}, with newer data than that backup",
+            printable(node)
+        ),
+    }
     Ok(())
 }
 

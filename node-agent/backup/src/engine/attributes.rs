@@ -23,9 +23,14 @@ const NANOS: i128 = 1_000_000_000;
 
 /// Whether an extended attribute belongs to the data. Others, such as SELinux labels, belong to the host.
 fn is_portable(name: &[u8]) -> bool {
-    name.starts_with(b"user.")
-        || name == b"security.capability"
-        || ACLS.iter().any(|acl| acl.as_bytes() == name)
+    let of_host = [
+        "security.selinux",
+        "security.ima",
+        "security.evm",
+        "security.SMACK64",
+        "trusted.SGI_ACL_",
+    ];
+    !name.is_empty() && !of_host.iter().any(|start| name.starts_with(start.as_bytes()))
 }
 
 /// Returns the node of a file, without its content; `None` for a socket or device.
@@ -65,7 +70,9 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         links: if stat.is_dir() { 0 } else { stat.nlink() },
         ..Metadata::default()
     };
-    let names = match sized(|buffer| rustix::fs::llistxattr(path, buffer)) {
+    let names = match sized(rustix::fs::llistxattr_query(path), |buffer| {
+        rustix::fs::llistxattr(path, buffer)
+    }) {
         Err(Errno::NOTSUP) => Vec::new(),
         names => names?,
     };
@@ -76,14 +83,19 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         let attribute = meta.extended_attributes.push_mut(serde_json::from_value(
             serde_json::json!({"name": name, "value": null}),
         )?);
-        attribute.value = Some(sized(|buffer| rustix::fs::lgetxattr(path, name, buffer))?);
+        attribute.value = Some(sized(rustix::fs::lgetxattr_query(path, name), |buffer| {
+            rustix::fs::lgetxattr(path, name, buffer)
+        })?);
     }
     meta.extended_attributes.sort();
     Ok(Some(Node::new_node(name, kind, meta)))
 }
 
-fn sized(get: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
-    let mut buffer = vec![0; get(&mut [])?];
+fn sized(
+    size: Result<usize, Errno>,
+    get: impl Fn(&mut [u8]) -> Result<usize, Errno>,
+) -> Result<Vec<u8>, Errno> {
+    let mut buffer = vec![0; size?];
     let length = if buffer.is_empty() { 0 } else { get(&mut buffer)? };
     buffer.truncate(length);
     Ok(buffer)

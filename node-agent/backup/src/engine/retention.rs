@@ -16,6 +16,8 @@ use super::{Engine, Error};
 const GRACE_HOURS: i64 = 23;
 /// Unused data is tolerated up to this share, because repacking downloads and uploads the rest of a pack.
 const MAX_UNUSED_PERCENT: u64 = 15;
+/// Repacked data takes twice its space for a day.
+const MAX_REPACK_PERCENT: u64 = 30;
 
 impl Engine {
     /// Applies `keep` to this volume's backups up to `newest`, which has just been taken and always stays.
@@ -87,6 +89,7 @@ impl Engine {
         self.check_distinct_ids()?;
         let options = PruneOptions::default()
             .keep_delete(grace)
+            .max_repack(LimitOption::Percentage(MAX_REPACK_PERCENT))
             .max_unused(LimitOption::Percentage(MAX_UNUSED_PERCENT));
         let repository = self.repository()?;
         Ok(repository.prune(&options, repository.prune_plan(&options)?)?)

@@ -236,12 +236,10 @@ fn a_job_that_ends_after_any_write_leaves_every_backup_whole() {
             "{allowed}"
         );
         f.save(&f.engine("v"), 4).unwrap();
-        let marked = f.packs().len();
+        let marked = f.packs();
         f.engine("v").prune(Span::new()).unwrap();
-        assert!(
-            matches!(f.restorable()[..], [2 | 3, 4]) && f.packs().len() < marked,
-            "{allowed}"
-        );
+        assert!(matches!(f.restorable()[..], [2 | 3, 4]), "{allowed}");
+        assert!(marked.iter().any(|pack| !pack.exists()), "{allowed}");
         if result.is_ok() {
             return assert!(allowed > 8);
         }

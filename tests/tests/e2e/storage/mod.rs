@@ -1,5 +1,6 @@
 //! PersistentVolumes and their claims.
 
+mod backups;
 mod binding;
 mod copies;
 mod local;
