@@ -101,6 +101,7 @@ pub(crate) async fn run(
         &tasks,
     )
     .context("set up TLS for probes")?;
+    skiff_replication::start(Arc::clone(&node), volumes.clone(), pods.clone(), &tasks);
     let collector = ImageCollector {
         node: Arc::clone(&node),
         pods: pods.clone(),

@@ -135,6 +135,7 @@ impl Consent {
         };
         let info = volume.info().unwrap_or_default();
         match (live, info.policy()) {
+            _ if volume.copy_of().is_some() => Some("it may be the only copy of its data"),
             _ if info.is_left_over => Some("an earlier purge kept it"),
             (Some(Some("Retain")), _) | (_, Some("Retain")) => Some("its reclaim policy is Retain"),
             (Some(Some("Delete")), None) | (Some(Some("Delete")) | None, Some("Delete")) => None,

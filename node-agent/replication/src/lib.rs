@@ -1,1 +1,76 @@
 //! Moves, clones, replicates and backs up the volumes of a node.
+//!
+//! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs once for each volume that this node
+//! has a part in. It changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves through
+//! `send.rs` and arrives through `receive.rs`.
+
+mod checkpoint;
+mod context;
+mod disk;
+mod error;
+mod jobs;
+mod offer;
+mod receive;
+mod send;
+mod stream;
+mod timetable;
+mod worker;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::StreamExt as _;
+use kube::{
+    ResourceExt as _,
+    runtime::watcher::{self, Event},
+};
+use skiff_node_client::NodeContext;
+use skiff_pod::Pods;
+use skiff_streaming::transfer::Handler;
+use skiff_tasks::Tasks;
+use skiff_volume::Volumes;
+use skiff_volume_protocol::MEMBER_PREFIX;
+use tokio::sync::watch;
+
+use self::context::{Context, unblock};
+
+/// Serves other nodes' offers, and follows this node's volumes from the time that one of them is moved or copied.
+pub fn start(node: Arc<NodeContext>, volumes: Volumes, pods: Pods, tasks: &Tasks) {
+    let context = Arc::new(Context::new(node, volumes, pods));
+    let receiver: Arc<dyn Handler> = Arc::new(receive::Receiver(Arc::clone(&context)));
+    context
+        .node
+        .transfers
+        .register(offer::SUBJECT, Arc::downgrade(&receiver));
+    tasks.spawn_essential("replication", async move {
+        let (_receiver, store) = (receiver, context.store.clone());
+        if !unblock(move || disk::has_traces(&store)).await {
+            context.volumes.has_placement().cancelled().await;
+        }
+        follow(context).await;
+    });
+}
+
+/// Wakes a volume's worker at each change of its object.
+async fn follow(context: Arc<Context>) {
+    let config = watcher::Config::default().labels(&format!("{MEMBER_PREFIX}{}", context.node.name));
+    let mut events = skiff_node_client::retry::watch(context.api(), config);
+    let mut unlisted = BTreeSet::new();
+    while let Some(event) = events.next().await {
+        let mut workers = context.workers.lock();
+        let leave = |name: &String| _ = workers.get(name).map(|worker| worker.send_replace(false));
+        match event {
+            Event::Init => unlisted = workers.keys().cloned().collect(),
+            Event::InitDone => unlisted.iter().for_each(leave),
+            Event::Delete(volume) => leave(&volume.name_any()),
+            Event::InitApply(volume) | Event::Apply(volume) => {
+                unlisted.remove(&volume.name_any());
+                let worker = workers.entry(volume.name_any()).or_insert_with_key(|name| {
+                    let (sender, is_member) = watch::channel(true);
+                    tokio::spawn(worker::run(Arc::clone(&context), name.clone(), is_member));
+                    sender
+                });
+                worker.send_replace(true);
+            }
+        }
+    }
+}

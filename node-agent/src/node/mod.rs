@@ -270,6 +270,10 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             volume_dir.display().to_string(),
         ),
         (
+            skiff_volume_protocol::NODE_VERSION.to_owned(),
+            skiff_volume_protocol::VERSION.to_owned(),
+        ),
+        (
             "skiff/rootless".to_owned(),
             reporter.pods.config().rootless.to_string(),
         ),

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::{Api, ResourceExt as _};
 use skiff_pod_spec::pod;
+use skiff_volume_protocol::PLACEMENT;
 
 use crate::{
     error::Error,
@@ -20,7 +21,7 @@ use crate::{
     holds::{self, Hold},
     hostpath,
     plugin::{self, Plugin, Ready, Request, Teardown},
-    provisioned,
+    provisioned::{self, admit},
 };
 
 pub(super) struct Claim;
@@ -53,7 +54,8 @@ impl Plugin for Claim {
         }
         let name = volume.name_any();
         let is_provisioned = provisioned::is_stored_on(&volume, &request.context.node.name);
-        if !is_provisioned && !is_reachable(request, &spec).await? {
+        let is_placed = volume.annotations().contains_key(PLACEMENT);
+        if !is_provisioned && (is_placed || !is_reachable(request, &spec).await?) {
             return Err(Error::NodeAffinity(name));
         }
         let is_exclusive = spec
@@ -62,13 +64,16 @@ impl Plugin for Claim {
             .flatten()
             .any(|mode| mode == "ReadWriteOncePod");
         request.save_record(self, Some(&name)).await?;
-        hold(request, &name, is_exclusive).await?;
         let path = if is_provisioned {
+            hold_provisioned(request, &volume, is_exclusive).await?;
             provisioned::open(request.context, &volume).await?
         } else {
+            hold(request, &name, is_exclusive).await?;
             existing_path(request, &spec).await?
         };
-        let read_only = read_only || spec.mount_options.iter().flatten().any(|option| option == "ro");
+        let read_only = read_only
+            || admit::placement(&volume)?.is_snapshot
+            || spec.mount_options.iter().flatten().any(|option| option == "ro");
         // As in Kubernetes, hostPath and read-only volumes keep their owners.
         if let Some(group) = FsGroup::of(request.pod).filter(|_| spec.local.is_some() && !read_only) {
             apply_group(request, &name, &path, group).await?;
@@ -133,6 +138,32 @@ async fn is_reachable(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Res
     let nodes: Api<Node> = Api::all(request.context.node.client.clone());
     let node = nodes.get(&request.context.node.name).await?;
     Ok(skiff_pod_spec::placement::matches(required, &node))
+}
+
+/// Like [`hold`], unless the volume is moving. A pod that has the hold already may be running, and keeps it.
+async fn hold_provisioned(
+    request: &Request<'_>,
+    volume: &PersistentVolume,
+    is_exclusive: bool,
+) -> Result<(), Error> {
+    let (name, run_dir) = (volume.name_any(), request.dirs.run.clone());
+    let _lock = request.context.lock_holds(&name).await;
+    let own = Hold::new(&run_dir, &name);
+    let was_held = own
+        .path()
+        .try_exists()
+        .map_err(Error::io("inspect", own.path()))?;
+    if !was_held {
+        admit::check(request.context, volume)?;
+    }
+    hold(request, &name, is_exclusive).await?;
+    let confirmed = admit::confirm(request.context, &name, was_held).await;
+    if confirmed.is_err() && !was_held {
+        unblock(move || holds::release(&run_dir, &name))
+            .await
+            .map_err(Error::Remove)?;
+    }
+    confirmed
 }
 
 /// Records that the pod uses the volume, unless it is exclusive and another pod does.

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{Capacity, NodeDirs};
+use tokio::sync::OwnedMutexGuard;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     certificate::Certificates,
@@ -36,9 +38,23 @@ pub(crate) struct Context {
     pub certificates: Certificates,
     /// The latest usage of provisioned volumes.
     pub stats: Stats,
+    /// Cancelled when a volume of this node first has a placement.
+    pub has_placement: CancellationToken,
+    /// By volume. See [`Context::lock_holds`].
+    pub hold_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Context {
+    /// Keeps other pods from taking a hold on a volume.
+    pub async fn lock_holds(&self, volume: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.hold_locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(volume.into()).or_default())
+        };
+        lock.lock_owned().await
+    }
+
     pub fn store(&self) -> Store {
         Store::new(&self.config.dirs)
     }

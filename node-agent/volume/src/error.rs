@@ -75,6 +75,12 @@ pub enum Error {
         "PersistentVolume {0:?} uses the ReadWriteOncePod access mode and is already in use by another pod"
     )]
     InUse(String),
+    #[error("PersistentVolume {0:?} is moving to node {1}")]
+    Moving(String, String),
+    #[error("PersistentVolume {0:?} is still being filled from its data source")]
+    Filling(String),
+    #[error(transparent)]
+    Placement(#[from] skiff_volume_protocol::InvalidRecord),
     #[error(transparent)]
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
     #[error("{0}; run the skiff version that wrote it")]

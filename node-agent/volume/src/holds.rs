@@ -42,6 +42,15 @@ impl Hold {
         &self.0
     }
 
+    pub fn pod_uid(&self) -> String {
+        self.0
+            .iter()
+            .nth_back(2)
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    }
+
     /// Takes the hold. The caller holds the store's lock.
     pub fn take(&self) -> io::Result<()> {
         fs::create_dir_all(&self.0)

@@ -39,7 +39,7 @@ mod walk;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_tasks::Tasks;
@@ -54,6 +54,7 @@ pub use self::{
     mounted::{BindError, Mounted, binds},
     nested::{MountPointError, make_mount_points},
     projected::Refresher,
+    provisioned::info,
     remove::{remove, tear_down},
     setup::SetUpFailure,
 };
@@ -71,6 +72,8 @@ impl Volumes {
             stats: Stats::default(),
             tokens: Default::default(),
             certificates: Default::default(),
+            has_placement: CancellationToken::new(),
+            hold_locks: Default::default(),
             config,
             node,
             puller,
@@ -98,6 +101,29 @@ impl Volumes {
     pub fn forget(&self, pod_uid: &str) {
         self.0.tokens.lock().remove(pod_uid);
         self.0.certificates.forget(pod_uid);
+    }
+
+    /// Returns the store of the provisioned volumes.
+    pub fn store(&self) -> local::Store {
+        self.0.store()
+    }
+
+    /// Checks that this node owns a provisioned volume and has its data. Creates it if no pod has used it yet.
+    pub async fn open(&self, volume: &PersistentVolume) -> Result<(), Error> {
+        if !provisioned::is_stored_on(volume, &self.0.node.name) {
+            return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));
+        }
+        provisioned::open(&self.0, volume).await.map(drop)
+    }
+
+    /// Makes further pods wait with mounting a volume, until the result is dropped.
+    pub async fn lock_holds(&self, volume: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        self.0.lock_holds(volume).await
+    }
+
+    /// Returns a token that is cancelled when a volume of this node is first moved or copied.
+    pub fn has_placement(&self) -> &CancellationToken {
+        &self.0.has_placement
     }
 
     /// Returns the latest usage of the provisioned volumes.

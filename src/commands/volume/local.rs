@@ -8,7 +8,9 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
-use skiff_node_agent::volumes::{Owner, Store, Volume};
+use skiff_mirror::Replica;
+use skiff_node_agent::volumes::{CopyKind, Owner, Store, Volume};
+use skiff_volume_protocol::Seal;
 
 use crate::{
     cli::{Format, LocalVolumeCommand, NodeArgs},
@@ -91,9 +93,10 @@ fn list(store: &Store, format: Option<Format>) -> Result<()> {
             Ok(Owner::OtherNode) => "otherNode",
             Ok(Owner::Unknown) | Err(_) => "unknown",
         };
+        let copy = volume.copy_of().map(|(_, kind, _)| kind.word());
         items.push(
             json!({"name": volume.name, "claim": info.claim, "capacity": info.capacity,
-            "usedBytes": used, "inUse": in_use, "path": path, "reclaimPolicy": info.policy(), "owner": owner}),
+            "usedBytes": used, "inUse": in_use, "path": path, "reclaimPolicy": info.policy(), "owner": owner, "copy": copy}),
         );
         let used = used.map(output::amount).unwrap_or_default();
         let in_use = if in_use { "yes" } else { "no" }.to_owned();
@@ -114,9 +117,18 @@ fn resolve(store: &Store, given: &str) -> Result<String> {
     }
     let mut volumes = visible(store)?;
     volumes.retain(|volume| volume.info().is_ok_and(|info| info.claim == given));
+    // A copy may be out of date or the last of its data, so it must be named.
+    let copies: Vec<_> = volumes
+        .extract_if(.., |volume| volume.copy_of().is_some())
+        .map(|copy| copy.name)
+        .collect();
     let names: Vec<_> = volumes.into_iter().map(|volume| volume.name).collect();
     match &names[..] {
         [name] => Ok(name.clone()),
+        [] if !copies.is_empty() => bail!(
+            "this node has only copies of {given}; give one of {}",
+            copies.join(", ")
+        ),
         [] => bail!("this node has no volume for {given:?}; give a NAME or CLAIM from `skiff volume list`"),
         _ => bail!(
             "several volumes have had the claim {given}; give one of {}",
@@ -159,12 +171,32 @@ fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
     Ok(())
 }
 
+/// Keeps the agent from updating a copy, and tells how complete it is.
+fn open_copy(copy: &Volume) -> Result<Replica> {
+    let name = &copy.name;
+    let replica = Replica::open(copy.dir()).with_context(|| format!("open the copy {name}"))?;
+    match replica
+        .label()
+        .and_then(|label| serde_json::from_str::<Seal>(label).ok())
+    {
+        Some(seal) => eprintln!("skiff: {name} has the data of {:.0}", seal.time),
+        None => eprintln!("skiff: warning: the copy {name} is incomplete, and so is the archive"),
+    }
+    Ok(replica)
+}
+
 fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
     let volume = find(store, given)?;
     let name = &volume.name;
     if store.is_in_use(name) {
         eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
     }
+    // A move that ended meanwhile would delete the files, and the archive would silently lack them.
+    let _pinned = volume.pin();
+    let _replica = match volume.copy_of() {
+        Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(&volume)?),
+        _ => None,
+    };
     let write = |out: &mut dyn Write| -> Result<()> {
         let warnings = volume.export(BufWriter::with_capacity(BUFFER, out))?;
         warnings

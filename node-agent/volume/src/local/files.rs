@@ -92,6 +92,12 @@ pub enum StoreError {
     /// A pod on this node uses the volume.
     #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
     InUse(String),
+    /// The agent reads or updates the volume.
+    #[error("volume {0} is being moved, copied or backed up; try again when that has ended")]
+    Copying(String),
+    /// A copy would replace a volume.
+    #[error("volume {0} exists on this node already")]
+    Exists(String),
     /// An import would overwrite files.
     #[error("volume {0} is not empty; pass --replace to discard its files")]
     NotEmpty(String),

@@ -55,6 +55,7 @@ impl Store {
         };
         self.check_own(volume)?;
         self.check_unused(name)?;
+        volume.check_replaceable()?;
         let is_empty = match fs::read_dir(volume.path()) {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) => error.kind() == ErrorKind::NotFound,

@@ -1,5 +1,6 @@
 //! The persistent volumes that a node stores, as directories. [`Store`] needs no control plane, so the command line uses it too.
 
+mod copies;
 mod dirs;
 mod export;
 pub(crate) mod fence;
@@ -13,8 +14,9 @@ pub(crate) mod store;
 mod tests;
 
 pub use self::{
+    copies::{CopyKind, Pinned, Staging},
     files::StoreError,
     owner::Owner,
-    store::{Info, Store, Volume},
+    store::{Info, Store, Volume, check_name},
 };
 pub use crate::usage::Usage;

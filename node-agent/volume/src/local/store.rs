@@ -278,13 +278,14 @@ impl Store {
 
 /// Renames a volume for deletion.
 pub(crate) fn retire(volume: &Volume) -> Result<(), StoreError> {
+    volume.check_unpinned()?;
     let deleted = volume.dir.with_file_name(format!("{DELETED}{}", volume.name));
     tree::remove(&deleted).map_err(StoreError::Remove)?;
     fs::rename(&volume.dir, &deleted).map_err(StoreError::io("delete", &volume.dir))
 }
 
 /// Accepts the names of provisioned volumes only, so that no other entry of a volume directory is ever touched.
-pub(crate) fn check_name(name: &str) -> Result<(), StoreError> {
+pub fn check_name(name: &str) -> Result<(), StoreError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     match name.strip_prefix("pvc-") {
         Some(uid) if (1..=64).contains(&uid.len()) && uid.chars().all(is_plain) => Ok(()),

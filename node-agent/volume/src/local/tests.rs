@@ -18,7 +18,7 @@ use crate::{
     provisioned::{is_stored_on, monitor::is_to_be_deleted},
 };
 
-const NAME: &str = "pvc-1";
+pub(super) const NAME: &str = "pvc-1";
 
 fn store_in(dir: &Path) -> Store {
     fs::create_dir_all(dir.join("data")).unwrap();
@@ -29,7 +29,7 @@ fn store_in(dir: &Path) -> Store {
 }
 
 /// A store with one volume that holds `file`.
-fn filled() -> (TempDir, Store, Volume) {
+pub(super) fn filled() -> (TempDir, Store, Volume) {
     let dir = tempfile::tempdir().unwrap();
     let store = store_in(dir.path());
     let volume = store.create(NAME, &Info::default()).unwrap();

@@ -5,6 +5,7 @@
 //! loses nothing. An object from an earlier time is no evidence ([`crate::local::fence`]), and another node's volume is never changed
 //! ([`crate::local::Owner`]).
 
+pub(crate) mod admit;
 pub(crate) mod monitor;
 
 use std::path::{Path, PathBuf};
@@ -38,7 +39,8 @@ fn home(volume: &PersistentVolume) -> Option<PathBuf> {
     Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
 }
 
-fn info(volume: &PersistentVolume) -> Info {
+/// Returns the description of a new directory for a volume.
+pub fn info(volume: &PersistentVolume) -> Info {
     let spec = volume.spec.as_ref();
     let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
     let claim =
@@ -56,10 +58,11 @@ fn info(volume: &PersistentVolume) -> Info {
 pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result<PathBuf, Error> {
     let store = context.store();
     let is_created = volume.annotations().contains_key(CREATED);
+    let awaits_fill = admit::placement(volume)?.fill.is_some();
     let (name, info, home) = (volume.name_any(), info(volume), home(volume).unwrap_or_default());
     let path = unblock(move || match store.find_assigned(&name)? {
         Some(found) if found.path().is_dir() => Ok(found.path()),
-        None if !is_created => store.create(&name, &info).map(|created| created.path()),
+        None if !is_created && !awaits_fill => store.create(&name, &info).map(|created| created.path()),
         _ => store.check_absent(&home).and(Err(StoreError::Missing(name))),
     })
     .await?;

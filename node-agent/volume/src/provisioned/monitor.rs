@@ -17,6 +17,7 @@ use serde_json::json;
 use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
 use skiff_pod_spec::quantity;
+use skiff_volume_protocol::PLACEMENT;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
@@ -37,6 +38,7 @@ const MEASURE_PERIOD: Duration = Duration::from_secs(30);
 /// A volume with many files is measured less often: the period is at least this multiple of the last measurement's duration.
 const MEASURE_BACKOFF: u32 = 100;
 const FIRST_RETRY: Duration = Duration::from_millis(100);
+const QUICK_RECORD_RETRIES: u32 = 4;
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// Runs until the agent ends.
@@ -57,8 +59,12 @@ pub(crate) async fn run(context: Arc<Context>) {
             }
             Event::InitApply(volume) | Event::Apply(volume) => {
                 listed.insert(volume.uid());
+                if volume.annotations().contains_key(PLACEMENT) {
+                    context.has_placement.cancel();
+                }
                 if let Some(task) = tasks.get(&volume.uid()) {
-                    task.send_replace(volume);
+                    // Reports change every second during a copy, and must not cause a measurement each.
+                    task.send_if_modified(|known| differs(&std::mem::replace(known, volume), known));
                 } else {
                     let (uid, (sender, receiver)) = (volume.uid(), watch::channel(volume));
                     tasks.insert(uid, sender);
@@ -67,6 +73,14 @@ pub(crate) async fn run(context: Arc<Context>) {
             }
         }
     }
+}
+
+/// Whether two versions differ in more than the records of moves and copies.
+fn differs(old: &PersistentVolume, new: &PersistentVolume) -> bool {
+    !new.annotations().contains_key(PLACEMENT)
+        || new.metadata.deletion_timestamp.is_some()
+        || (&old.spec, &old.status, old.annotations().get(CREATED))
+            != (&new.spec, &new.status, new.annotations().get(CREATED))
 }
 
 async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVolume>) {
@@ -86,6 +100,17 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
             }
         } else {
             is_recorded = is_recorded || try_record(&context, &volume).await;
+            // A conflict with a report is not followed by an update.
+            if !is_recorded
+                && updates.borrow().annotations().contains_key(PLACEMENT)
+                && backoff.failures() < QUICK_RECORD_RETRIES
+            {
+                tokio::time::sleep(backoff.next_delay()).await;
+                continue;
+            }
+            if is_recorded {
+                backoff.reset();
+            }
             let (store, key) = (store.clone(), name.clone());
             let is_in_use = unblock(move || store.is_in_use(&key)).await;
             if is_stale || is_in_use {
@@ -215,7 +240,10 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
 fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Error) {
     let (name, message) = (volume.name_any(), chain(error));
     // Conflicts with the controllers and a pod that is still stopping are routine.
-    if matches!(error, Error::Api(_) | Error::Store(StoreError::InUse(_))) {
+    if matches!(
+        error,
+        Error::Api(_) | Error::Store(StoreError::InUse(_) | StoreError::Copying(_))
+    ) {
         return debug!(volume = name, error = message, "delete a volume");
     }
     warn!(volume = name, error = message, "failed to delete a volume");

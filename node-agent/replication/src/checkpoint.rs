@@ -1,0 +1,111 @@
+//! Copies a volume on its own node, as it is at one instant: first while its pods run, then the rest while they are paused.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use jiff::Timestamp;
+use skiff_mirror::{Control, Pass, Replica};
+use skiff_volume::local::Pinned;
+use skiff_volume_protocol::{Placement, Seal, encode};
+use tokio::time::timeout;
+
+use crate::{
+    context::{Context, unblock},
+    error::Error,
+};
+
+/// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than the last.
+pub(crate) struct Convergence {
+    began: Instant,
+    last: Duration,
+}
+
+impl Convergence {
+    const SHORT: Duration = Duration::from_millis(500);
+
+    pub fn start() -> Self {
+        Self {
+            began: Instant::now(),
+            last: Duration::MAX,
+        }
+    }
+
+    /// Ends a pass, and returns whether another is worth its time.
+    pub fn goes_on(&mut self) -> bool {
+        let took = std::mem::replace(&mut self.began, Instant::now()).elapsed();
+        took > Self::SHORT && took < std::mem::replace(&mut self.last, took) / 2
+    }
+}
+
+/// The volume to copy.
+pub(crate) struct Source<'a> {
+    pub context: &'a Context,
+    pub pinned: &'a Arc<Pinned>,
+    pub placement: &'a Placement,
+    pub control: &'a Arc<Control>,
+    /// Receives the length of the pause, also of one that was too short.
+    pub pause: &'a OnceLock<Duration>,
+}
+
+impl Source<'_> {
+    /// Updates and seals the replica in `dir`.
+    pub async fn capture(&self, dir: PathBuf) -> Result<(Replica, Seal), Error> {
+        let (pods, settings) = (&self.context.pods, &self.placement.settings);
+        pods.can_quiesce(&self.writers().await?, settings.quiesce)?;
+        let mut replica = unblock(move || {
+            std::fs::create_dir_all(&dir).map_err(Error::Checkpoint)?;
+            Ok::<_, Error>(Replica::open(&dir)?)
+        })
+        .await?;
+        let mut convergence = Convergence::start();
+        loop {
+            replica = self.pass(replica, Pass::Live).await?;
+            if !convergence.goes_on() {
+                break;
+            }
+        }
+        let holds = self.context.volumes.lock_holds(&self.pinned.volume.name).await;
+        let writers = self.writers().await?;
+        let seal = Seal {
+            epoch: self.placement.epoch,
+            time: Timestamp::now(),
+        };
+        let mut replica = if writers.is_empty() {
+            self.pass(replica, Pass::Still).await?
+        } else {
+            let limit = settings.max_pause();
+            let paused = pods.quiesce(&writers, settings.quiesce, limit).await?;
+            let began = Instant::now();
+            let copied = timeout(limit, self.pass(replica, Pass::Still)).await;
+            let resumed = paused.resume().await;
+            self.pause
+                .get_or_init(|| *resumed.as_ref().unwrap_or(&began.elapsed()));
+            let copied = copied.map_err(|_| Error::PauseExceeded(limit))?;
+            resumed?;
+            copied?
+        };
+        drop(holds);
+        Ok(unblock(move || replica.seal(&encode(&seal)).map(|()| (replica, seal))).await?)
+    }
+
+    async fn writers(&self) -> Result<Vec<String>, Error> {
+        if self.placement.is_snapshot {
+            return Ok(Vec::new());
+        }
+        let (store, name) = (self.context.store.clone(), self.pinned.volume.name.clone());
+        Ok(unblock(move || store.holders(&name)).await?)
+    }
+
+    async fn pass(&self, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
+        let (pinned, control) = (Arc::clone(self.pinned), Arc::clone(self.control));
+        Ok(unblock(move || {
+            replica
+                .copy_from(&pinned.volume.path(), pass, &control)
+                .map(|_| replica)
+        })
+        .await?)
+    }
+}

@@ -1,0 +1,36 @@
+//! The request by which an owner sends data: `POST /volumes/1`, with an [`Offer`] in a header.
+//!
+//! | status | meaning |
+//! | --- | --- |
+//! | 200 | the two bodies carry a pass of `skiff-mirror` |
+//! | 204 | the copy is complete already |
+//! | 422 | refused for good |
+//! | other | refused for now |
+
+use serde::{Deserialize, Serialize};
+use skiff_volume_protocol::{Id, Seal};
+
+pub(crate) const SUBJECT: &str = "volumes";
+pub(crate) const PATH: &str = "/volumes/1";
+pub(crate) const HEADER: &str = "skiff-offer";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    /// The PersistentVolume.
+    pub volume: String,
+    /// The incoming or standby copy.
+    pub id: Id,
+    /// The epoch that the sender knows.
+    pub epoch: u64,
+    /// For a pass that completes the copy: the time of its data.
+    pub time: Option<jiff::Timestamp>,
+}
+
+impl Offer {
+    pub fn seal(&self) -> Option<Seal> {
+        self.time.map(|time| Seal {
+            epoch: self.epoch,
+            time,
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! The receiving end of a transfer. No request reads a volume: owners only send, to the nodes that the placement names.
+
+use std::sync::Arc;
+
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use skiff_error_chain::chain;
+use skiff_mirror::Replica;
+use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
+use skiff_volume::local::{CopyKind, Info};
+use skiff_volume_plan::node::{Acceptance, View};
+use skiff_volume_protocol::encode;
+use tracing::debug;
+
+use crate::{
+    context::{CancelOnDrop, Context, unblock},
+    disk::Copies,
+    error::Error,
+    offer::{self, Offer},
+    stream::{Reader, Writer},
+};
+
+pub(crate) struct Receiver(pub Arc<Context>);
+
+#[async_trait::async_trait]
+impl Handler for Receiver {
+    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
+        receive(&self.0, from, request).await.unwrap_or_else(|error| {
+            let status = if error.is_permanent() {
+                StatusCode::UNPROCESSABLE_ENTITY
+            } else {
+                StatusCode::CONFLICT
+            };
+            json_response(status, &chain(&error).into())
+        })
+    }
+}
+
+/// Returns the copy that an offer is for, or `None` if that is complete.
+async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(CopyKind, Info)>, Error> {
+    let (object, status) = context.read(&offer.volume).await?;
+    context.volumes.has_placement().cancel();
+    let (store, name) = (context.store.clone(), offer.volume.clone());
+    let disk = unblock(move || Copies::find(&store, &name)).await?.disk;
+    let view = View {
+        node: &context.node.name,
+        status: &status,
+        disk: &disk,
+    };
+    let kind = match view.accept(from, offer.epoch, offer.id, offer.time.is_some())? {
+        Acceptance::Incoming => CopyKind::Incoming,
+        Acceptance::Standby => CopyKind::Standby,
+        Acceptance::Complete => return Ok(None),
+    };
+    Ok(Some((kind, skiff_volume::info(&object))))
+}
+
+/// The name becomes part of a URL, which this node requests with its own rights.
+fn parse(request: &Request<Incoming>) -> Option<Offer> {
+    let offer: Offer = serde_json::from_slice(request.headers().get(offer::HEADER)?.as_bytes()).ok()?;
+    (request.uri().path() == offer::PATH && skiff_volume::local::check_name(&offer.volume).is_ok())
+        .then_some(offer)
+}
+
+async fn receive(
+    context: &Arc<Context>,
+    from: &Caller,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Error> {
+    let (Caller::Node(from), Some(offer)) = (from, parse(&request)) else {
+        return Err(Error::InvalidOffer);
+    };
+    // Once so that only the owner can end a reception, and again because that may have completed the copy.
+    judge(context, from, &offer).await?;
+    let (turn, stop) = context.preempt(&offer.volume, offer.id).await;
+    let Some((kind, info)) = judge(context, from, &offer).await? else {
+        let mut response = Response::new(empty());
+        *response.status_mut() = StatusCode::NO_CONTENT;
+        return Ok(response);
+    };
+    let (store, name, id) = (context.store.clone(), offer.volume.clone(), offer.id);
+    // Dropped in this order, so that the next holder of the turn finds the copy unlocked.
+    let mut held = unblock(move || {
+        let copy = store.pin_copy(&name, kind, id, &info)?;
+        Ok::<_, Error>((Replica::open(copy.volume.dir())?, copy, turn))
+    })
+    .await?;
+    let input = Reader::new(request.into_body(), &context.incoming, &stop);
+    let (output, body) = Writer::new(&context.outgoing, &stop);
+    let (context, cancel) = (Arc::clone(context), CancelOnDrop::default());
+    let (label, control) = (offer.seal().as_ref().map(encode), Arc::clone(&cancel.0));
+    let stop_on_drop = stop.clone().drop_guard();
+    tokio::spawn(async move {
+        stop.cancelled().await;
+        drop(cancel)
+    });
+    tokio::spawn(async move {
+        let _stop_on_drop = stop_on_drop;
+        let receiving = unblock(move || {
+            let received = held.0.receive(input, output, label.as_deref(), &control);
+            drop(held);
+            received
+        });
+        if let Err(error) = receiving.await {
+            debug!(
+                volume = offer.volume,
+                error = chain(&error),
+                "a reception failed; its sender reports it"
+            );
+        }
+        if let Some(worker) = context.workers.lock().get(&offer.volume) {
+            worker.send_modify(|_| {});
+        }
+    });
+    Ok(Response::new(body))
+}

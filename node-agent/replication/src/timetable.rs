@@ -1,0 +1,164 @@
+//! Decides which of a volume's jobs runs next. One runs at a time, because they share the checkpoint.
+
+use std::time::Duration;
+
+use skiff_backoff::delay;
+use skiff_volume_plan::node::Job;
+use skiff_volume_protocol::{Failure, Settings, Task};
+use tokio::time::Instant;
+
+/// The time between passes while a move waits for other volumes or a PodDisruptionBudget.
+const REFRESH: Duration = Duration::from_secs(5);
+/// Pods are down during the final copy, so the move is given up when that has failed for this long.
+const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Pods run for at least this multiple of a pause before the same job pauses them again.
+const PAUSE_SPACING: u32 = 4;
+
+struct Entry {
+    job: Job,
+    due: Instant,
+    has_succeeded: bool,
+    failures: u32,
+    /// The latest failure, and the time of the first in a row.
+    failure: Option<(Failure, Instant)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Timetable {
+    entries: Vec<Entry>,
+    settings: Settings,
+}
+
+impl Timetable {
+    /// Sets the wanted jobs. A new one is due at once, and all are after a change of the settings.
+    pub fn set(&mut self, jobs: Vec<Job>, settings: &Settings, now: Instant) {
+        let mut known = std::mem::take(&mut self.entries);
+        for job in jobs {
+            let found = known.extract_if(.., |entry| entry.job == job).next();
+            self.entries.push(found.unwrap_or(Entry {
+                job,
+                due: now,
+                has_succeeded: false,
+                failures: 0,
+                failure: None,
+            }));
+        }
+        if self.settings != *settings {
+            self.settings = settings.clone();
+            self.entries.iter_mut().for_each(|entry| entry.due = now);
+        }
+    }
+
+    /// Returns the job that is due first.
+    pub fn next(&self) -> Option<(&Job, Instant)> {
+        let entry = self
+            .new_move()
+            .or(self.entries.iter().min_by_key(|entry| entry.due))?;
+        Some((&entry.job, entry.due))
+    }
+
+    fn new_move(&self) -> Option<&Entry> {
+        self.entries.first().filter(|entry| {
+            entry.job.task().0 == Task::Handover && !entry.has_succeeded && entry.failures == 0
+        })
+    }
+
+    /// Whether a running job is to go on: it is still wanted, and no new move waits for it.
+    pub fn keeps(&self, job: &Job) -> bool {
+        self.entries.iter().any(|entry| entry.job == *job)
+            && self.new_move().is_none_or(|entry| entry.job == *job)
+    }
+
+    /// Records the end of an attempt that paused the pods for `pause`.
+    pub fn finish(&mut self, job: &Job, failure: Option<Failure>, pause: Duration, now: Instant) {
+        let Some(entry) = self.entries.iter_mut().find(|entry| entry.job == *job) else {
+            return;
+        };
+        let interval = Duration::from_millis(self.settings.standby_millis.unwrap_or_default());
+        let backoff = |first, max| {
+            delay(
+                Duration::from_millis(first),
+                Duration::from_secs(max),
+                entry.failures,
+            )
+        };
+        let wait = match (job, &failure) {
+            (Job::Standby(..), None) => interval.max(Duration::from_secs(1)),
+            (_, None) => REFRESH,
+            (Job::FinalCopy(..), _) => backoff(50, 1),
+            (Job::Precopy(..), _) => backoff(100, 5),
+            (Job::Standby(..), _) => backoff(1000, interval.as_secs().max(10)),
+            (Job::Fill(..) | Job::Backup(_), _) => backoff(1000, 900),
+        };
+        entry.due = now + wait.max(pause * PAUSE_SPACING);
+        entry.has_succeeded |= failure.is_none();
+        entry.failures = failure.as_ref().map_or(0, |_| entry.failures + 1);
+        let since = entry.failure.take().map_or(now, |(_, since)| since);
+        entry.failure = failure.map(|mut failure| {
+            failure.is_permanent |= matches!(job, Job::FinalCopy(..)) && now - since >= FINAL_COPY_TIMEOUT;
+            (failure, since)
+        });
+    }
+
+    pub fn failures(&self) -> impl Iterator<Item = (Task, Failure)> {
+        self.entries
+            .iter()
+            .filter_map(|entry| Some((entry.job.task().0, entry.failure.clone()?.0)))
+    }
+
+    /// Returns the jobs whose latest attempt succeeded.
+    pub fn succeeded(&self) -> impl Iterator<Item = &Job> {
+        self.entries
+            .iter()
+            .filter(|entry| entry.has_succeeded && entry.failures == 0)
+            .map(|entry| &entry.job)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_volume_protocol::{Id, Seal};
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn failure() -> Option<Failure> {
+        Some(Failure {
+            id: Id(1),
+            message: String::new(),
+            is_permanent: false,
+        })
+    }
+
+    #[test]
+    fn a_new_move_goes_first_but_a_failing_one_starves_no_backup() {
+        let (mut table, now) = (Timetable::default(), Instant::now());
+        let (copy, backup) = (Job::Precopy(Id(1), "b".into()), Job::Backup(Id(2)));
+        table.set(vec![backup.clone()], &Settings::default(), now);
+        table.set(
+            vec![copy.clone(), backup.clone()],
+            &Settings::default(),
+            now + SECOND,
+        );
+        assert!(!table.keeps(&backup) && table.next().unwrap().0 == &copy);
+        table.finish(&copy, failure(), Duration::ZERO, now + SECOND);
+        assert!(table.keeps(&backup) && table.next().unwrap().0 == &backup);
+    }
+
+    #[test]
+    fn retries_do_not_keep_pods_paused_or_stopped() {
+        let (mut table, now) = (Timetable::default(), Instant::now());
+        let standby = Job::Standby(Id(1), "b".into());
+        table.set(vec![standby.clone()], &Settings::default(), now);
+        table.finish(&standby, failure(), 10 * SECOND, now);
+        assert_eq!(table.next().unwrap().1, now + 40 * SECOND);
+
+        let last = Job::FinalCopy(Id(1), "b".into(), Seal::default());
+        table.set(vec![last.clone()], &Settings::default(), now);
+        for (seconds, is_given_up) in [(0, false), (119, false), (120, true)] {
+            table.finish(&last, failure(), Duration::ZERO, now + seconds * SECOND);
+            assert_eq!(table.failures().next().unwrap().1.is_permanent, is_given_up);
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The other copies of a volume, and the steps by which a volume arrives on a node and leaves it.
+//!
+//! ```text
+//! <name>-incoming-<id>/, <name>-standby-<id>/ ── install ──► <name>/ ── set aside ──► <name>-aside-<id>/
+//!                                                              installed.json  the handover or fill that created it
+//!                                                              closed          no pod has used it since a move's final copy began
+//! ```
+//!
+//! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each step is one rename.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::ErrorKind,
+    os::unix::fs::{DirBuilderExt as _, symlink},
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+use skiff_sys::tree;
+use skiff_volume_protocol::{Id, Installed, Seal};
+
+use super::{
+    Info, Store, StoreError, Volume,
+    files::{read, sync_dir, write},
+    store::{DATA, DELETED, IMPORTED, check_name, retire},
+};
+use crate::fs::entries;
+
+const INSTALLED: &str = "installed.json";
+/// A symlink, whose target is the record. That needs no data block, so a volume can leave a full disk.
+const CLOSED: &str = "closed";
+
+/// The purpose of a copy that pods do not mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyKind {
+    /// The target of a move.
+    Incoming,
+    /// A standby copy.
+    Standby,
+    /// A former owner's volume, which only a user deletes.
+    Aside,
+}
+
+impl CopyKind {
+    /// Returns the word in the name of such a copy.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Incoming => "incoming",
+            Self::Standby => "standby",
+            Self::Aside => "aside",
+        }
+    }
+
+    fn name(self, volume: &str, id: Id) -> String {
+        format!("{volume}-{}-{id}", self.word())
+    }
+}
+
+/// A volume or copy that is neither deleted nor replaced while this exists.
+#[derive(Debug)]
+pub struct Pinned {
+    /// The volume.
+    pub volume: Volume,
+    _lock: File,
+}
+
+/// The private directory in which a new volume is filled. The deletion of the volume removes it too.
+#[derive(Debug)]
+pub struct Staging {
+    /// The files belong in its subdirectory `data`.
+    pub dir: PathBuf,
+    lock: File,
+}
+
+impl Staging {
+    /// Returns the place of the files.
+    pub fn data(&self) -> PathBuf {
+        self.dir.join(DATA)
+    }
+}
+
+impl Volume {
+    /// Returns the directory that holds the data directory and the records.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the volume that this is a copy of, if it is one.
+    pub fn copy_of(&self) -> Option<(&str, CopyKind, Id)> {
+        let (rest, id) = self.name.rsplit_once('-')?;
+        let (volume, word) = rest.rsplit_once('-')?;
+        let kind = [CopyKind::Incoming, CopyKind::Standby, CopyKind::Aside]
+            .into_iter()
+            .find(|kind| kind.word() == word)?;
+        Some((volume, kind, id.parse().ok()?))
+    }
+
+    /// Returns the handover or fill that created the volume.
+    pub fn installed(&self) -> Result<Option<Installed>, StoreError> {
+        read(&self.dir.join(INSTALLED))
+    }
+
+    /// Records the result of [`Volume::installed`].
+    pub fn set_installed(&self, installed: Installed) -> Result<(), StoreError> {
+        write(&self.dir.join(INSTALLED), &installed)
+    }
+
+    /// Returns the move for which the volume is closed, and the seal of its final copy.
+    pub fn closed(&self) -> Result<Option<(Id, Seal)>, StoreError> {
+        let path = self.dir.join(CLOSED);
+        let parse = |record: PathBuf| {
+            let mut fields = record.to_str()?.split(' ');
+            let (id, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+            let time = Timestamp::from_nanosecond(fields.next()?.parse().ok()?).ok()?;
+            Some((id, Seal { epoch, time }))
+        };
+        match fs::read_link(&path).and_then(|record| parse(record).ok_or(ErrorKind::InvalidData.into())) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            closed => closed.map(Some).map_err(StoreError::io("read", &path)),
+        }
+    }
+
+    /// Undoes [`Store::close`].
+    pub fn reopen(&self) -> Result<(), StoreError> {
+        tree::remove(self.dir.join(CLOSED)).map_err(StoreError::Remove)?;
+        sync_dir(&self.dir)
+    }
+
+    /// Pins the volume, unless its deletion has just begun. [`Store::pin`] has no such gap.
+    pub fn pin(&self) -> Result<Pinned, StoreError> {
+        let lock = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
+        Ok(Pinned {
+            volume: self.clone(),
+            _lock: lock.map_err(StoreError::io("lock", &self.dir))?,
+        })
+    }
+
+    /// Fails if the volume is [`Pinned`]. The caller holds the store's lock.
+    pub(crate) fn check_unpinned(&self) -> Result<(), StoreError> {
+        let dir = File::open(&self.dir).map_err(StoreError::io("open", &self.dir))?;
+        match dir.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => Err(StoreError::Copying(self.name.clone())),
+            // A filesystem without locks has no pins either.
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if replacing the files would disturb a copy or a move.
+    pub(crate) fn check_replaceable(&self) -> Result<(), StoreError> {
+        let is_updated = self.copy_of().is_some_and(|(_, kind, _)| kind != CopyKind::Aside);
+        if is_updated || self.closed()?.is_some() {
+            return Err(StoreError::Copying(self.name.clone()));
+        }
+        self.check_unpinned()
+    }
+
+    fn rename(&self, name: String) -> Result<Self, StoreError> {
+        check_name(&name)?;
+        let dir = self.dir.with_file_name(&name);
+        fs::rename(&self.dir, &dir).map_err(StoreError::io("rename", &self.dir))?;
+        sync_dir(&dir.with_file_name(""))?;
+        Ok(Self { name, dir })
+    }
+}
+
+impl Store {
+    /// Returns a volume, if this node has it, and its incoming and standby copies.
+    ///
+    /// # Errors
+    /// If one of them is another node's, or none is found while a disk is not mounted.
+    pub fn copies(&self, name: &str) -> Result<(Option<Volume>, BTreeMap<Id, Volume>), StoreError> {
+        let (volume, mut copies) = (self.find_assigned(name)?, BTreeMap::new());
+        for found in self.list()? {
+            if let Some((_, _, id)) = found
+                .copy_of()
+                .filter(|(of, kind, _)| *of == name && *kind != CopyKind::Aside)
+            {
+                copies.insert(id, found);
+            }
+        }
+        for found in volume.iter().chain(copies.values()) {
+            if self.is_borrowed(found)? || self.owner(found)? == super::Owner::OtherNode {
+                self.check_own(found)?;
+            }
+        }
+        match self.unavailable()?.pop() {
+            Some(error) if volume.is_none() && copies.is_empty() => Err(error),
+            _ => Ok((volume, copies)),
+        }
+    }
+
+    /// Pins a volume.
+    pub fn pin(&self, name: &str) -> Result<Pinned, StoreError> {
+        let _lock = self.lock()?;
+        self.find_assigned(name)?
+            .ok_or_else(|| StoreError::Missing(name.into()))?
+            .pin()
+    }
+
+    /// Pins a copy of a volume, which is created empty if it does not exist.
+    pub fn pin_copy(&self, name: &str, kind: CopyKind, id: Id, info: &Info) -> Result<Pinned, StoreError> {
+        self.pin(&self.create(&kind.name(name, id), info)?.name)
+    }
+
+    /// Returns the UIDs of the pods that hold a volume.
+    pub fn holders(&self, name: &str) -> Result<Vec<String>, StoreError> {
+        Ok(self.holds(name)?.iter().map(|hold| hold.pod_uid()).collect())
+    }
+
+    /// Records that no pod uses a volume. A pod that mounts it later removes the record.
+    pub fn close(&self, volume: &Volume, id: Id, seal: Seal) -> Result<(), StoreError> {
+        let lock = self.lock()?;
+        self.check_unused(&volume.name)?;
+        let path = volume.dir.join(CLOSED);
+        tree::remove(&path).map_err(StoreError::Remove)?;
+        symlink(
+            format!("{id} {} {}", seal.epoch, seal.time.as_nanosecond()),
+            &path,
+        )
+        .map_err(StoreError::io("create", &path))?;
+        drop(lock);
+        sync_dir(&volume.dir)
+    }
+
+    /// Makes a complete copy the volume `name`, unless that exists.
+    pub fn install_copy(
+        &self,
+        copy: &Volume,
+        name: &str,
+        installed: Installed,
+    ) -> Result<Volume, StoreError> {
+        copy.set_installed(installed)?;
+        let _lock = self.lock()?;
+        if self.find(name)?.is_some() {
+            return Err(StoreError::Exists(name.into()));
+        }
+        copy.rename(name.into())
+    }
+
+    /// Renames a volume that no pod uses to a name that no PersistentVolume has.
+    pub fn set_aside(&self, volume: &Volume) -> Result<Volume, StoreError> {
+        let _lock = self.lock()?;
+        self.check_unused(&volume.name)?;
+        volume.check_unpinned()?;
+        volume.rename(CopyKind::Aside.name(&volume.name, Id(rand::random())))
+    }
+
+    /// Marks a copy for [`Store::sweep`], or a volume that is closed with `seal`. Does nothing if it is not.
+    pub fn discard(&self, volume: &Volume, seal: Option<Seal>) -> Result<(), StoreError> {
+        let _lock = self.lock()?;
+        self.check_unused(&volume.name)?;
+        let is_expendable = match volume.copy_of() {
+            Some((_, kind, _)) => kind != CopyKind::Aside,
+            None => volume.closed()?.is_some_and(|(_, closed)| Some(closed) == seal),
+        };
+        if is_expendable {
+            retire(volume)?;
+        }
+        sync_dir(&volume.dir.with_file_name(""))
+    }
+
+    /// Removes the files of a volume and its copies that were discarded, and those of a fill that was abandoned.
+    pub fn sweep(&self, name: &str) -> Result<(), StoreError> {
+        for staging in self
+            .dirs()?
+            .iter()
+            .map(|dir| dir.join(format!("{IMPORTED}{name}")))
+        {
+            // A fill or import locks the directory before it puts anything there.
+            if let Ok(lock) = File::open(&staging)
+                && !entries(&staging).is_empty()
+                && lock.try_lock().is_ok()
+            {
+                tree::remove(&staging).map_err(StoreError::Remove)?;
+            }
+        }
+        let prefix = format!("{DELETED}{name}");
+        for path in self.dirs()?.iter().flat_map(|dir| entries(dir)) {
+            if path
+                .file_name()
+                .is_some_and(|found| found.to_string_lossy().starts_with(&prefix))
+            {
+                tree::remove(&path).map_err(StoreError::Remove)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an empty directory in which to fill the volume `name`.
+    pub fn stage(&self, name: &str) -> Result<Staging, StoreError> {
+        check_name(name)?;
+        let parent = self.current_dir()?;
+        self.check_available(&parent)?;
+        let dir = parent.join(format!("{IMPORTED}{name}"));
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        let lock = created
+            .and_then(|()| File::open(&dir))
+            .map_err(StoreError::io("create", &dir))?;
+        lock.try_lock().map_err(|_| StoreError::Importing(name.into()))?;
+        entries(&dir)
+            .iter()
+            .try_for_each(tree::remove)
+            .map_err(StoreError::Remove)?;
+        Ok(Staging { dir, lock })
+    }
+
+    /// Syncs staged files and makes them the volume `name`. A volume that exists stays as it is.
+    pub fn install_staged(
+        &self,
+        staging: &Staging,
+        name: &str,
+        info: &Info,
+        installed: Installed,
+    ) -> Result<(), StoreError> {
+        write(&staging.dir.join(INSTALLED), &installed)?;
+        rustix::fs::syncfs(&staging.lock)
+            .map_err(|errno| StoreError::io("sync", &staging.dir)(errno.into()))?;
+        let _lock = self.lock()?;
+        let take = |data: &Path| {
+            [DATA, INSTALLED]
+                .iter()
+                .try_for_each(|file| fs::rename(staging.dir.join(file), data.with_file_name(file)))
+        };
+        self.create_locked(name, info, take).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        holds::Hold,
+        local::tests::{NAME, filled},
+    };
+
+    fn seal() -> Seal {
+        Seal {
+            epoch: 3,
+            time: "2026-01-02T03:04:05.123456789Z".parse().unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_volume_is_discarded_only_while_it_is_closed_with_that_seal() {
+        let (_dir, store, volume) = filled();
+        let survives = |seal| {
+            store
+                .discard(&volume, seal)
+                .and_then(|()| store.sweep(NAME))
+                .unwrap();
+            volume.path().join("file").exists()
+        };
+        assert!(survives(None) && survives(Some(seal())));
+        store.close(&volume, Id(7), seal()).unwrap();
+        assert_eq!(volume.closed().unwrap(), Some((Id(7), seal())));
+        assert!(survives(None) && survives(Some(Seal::default())));
+        assert!(matches!(
+            store.import(NAME, &[0; 1024][..], true),
+            Err(StoreError::Copying(_))
+        ));
+        volume.reopen().unwrap();
+        assert!(survives(Some(seal())));
+        store.close(&volume, Id(7), seal()).unwrap();
+        assert!(!survives(Some(seal())));
+        assert!(entries(&store.current_dir().unwrap()).is_empty());
+    }
+
+    #[test]
+    fn a_held_or_pinned_volume_stays_in_place() {
+        let (_dir, store, volume) = filled();
+        let pinned = store.pin(NAME).unwrap();
+        assert!(matches!(store.delete(&volume), Err(StoreError::Copying(_))));
+        assert!(matches!(
+            store.import(NAME, &[0; 1024][..], true),
+            Err(StoreError::Copying(_))
+        ));
+        drop(pinned);
+        Hold::new(&store.run_dir.join("pods/p"), NAME).take().unwrap();
+        assert_eq!(store.holders(NAME).unwrap(), ["p"]);
+        assert!(matches!(
+            store.close(&volume, Id(1), seal()),
+            Err(StoreError::InUse(_))
+        ));
+        assert!(matches!(store.set_aside(&volume), Err(StoreError::InUse(_))));
+    }
+
+    #[test]
+    fn a_copy_replaces_no_volume_and_one_set_aside_is_never_discarded() {
+        let (_dir, store, volume) = filled();
+        let installed = Installed {
+            id: Id(2),
+            seal: seal(),
+        };
+        let copy = store
+            .pin_copy(NAME, CopyKind::Standby, Id(1), &Info::default())
+            .unwrap()
+            .volume;
+        assert!(matches!(
+            store.install_copy(&copy, NAME, installed),
+            Err(StoreError::Exists(_))
+        ));
+        let aside = store.set_aside(&volume).unwrap();
+        store.install_copy(&copy, NAME, installed).unwrap();
+        assert_eq!(volume.installed().unwrap(), Some(installed));
+        assert!(store.copies(NAME).unwrap().1.is_empty());
+        store
+            .discard(&aside, None)
+            .and_then(|()| store.sweep(NAME))
+            .unwrap();
+        assert_eq!(fs::read_to_string(aside.path().join("file")).unwrap(), "old");
+    }
+}
