@@ -27,6 +27,8 @@ pub enum Role {
     Spare,
     /// Parent of a pod's containers.
     Supervisor,
+    /// Pauses a pod for a snapshot.
+    Watchdog,
     /// Anything in a pod.
     Container,
 }
@@ -158,6 +160,7 @@ fn runtime_role(pid: i32) -> Option<Role> {
         "skiff-spawner" => Some(Role::Spawner),
         "skiff-draining" => Some(Role::Draining),
         "skiff-spare" => Some(Role::Spare),
+        "skiff-quiesce" => Some(Role::Watchdog),
         "skiff-pod" => Some(Role::Supervisor),
         _ => None,
     }

@@ -4,3 +4,4 @@ mod backups;
 mod binding;
 mod copies;
 mod local;
+mod quiesce;

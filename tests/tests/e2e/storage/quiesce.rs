@@ -1,0 +1,269 @@
+//! Pods pause for snapshots, and always run again.
+
+use std::{
+    fs,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use kube::ResourceExt as _;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use skiff_tests::{Cluster, DEADLINE, Namespace, Output, Role, User, eventually, shell_pod};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    own: a_pod_is_still_for_a_snapshot_and_never_stays_paused;
+    ordinary: the_post_hook_runs_whatever_ends_the_pause;
+}
+
+/// Appends to `first` and then to `last`. The large file between them keeps changing, so that a copy takes a while.
+const WRITER: &str = "busybox yes | head -c 16000000 >/a/large; while :; do echo >>/a/first; echo >>/a/large; echo >>/a/last; done";
+
+/// The pod `db`, with the claims `a` and `b`.
+struct Subject<'c> {
+    ns: Namespace<'c>,
+    data: PathBuf,
+    journal: PathBuf,
+}
+
+fn data_of(ns: &Namespace<'_>, claim: &str) -> Result<PathBuf> {
+    let volume = ns
+        .kubectl(["get", "pvc", claim, "-o", "jsonpath={.spec.volumeName}"])
+        .ok()?;
+    Ok(ns
+        .cluster()
+        .data_dir()
+        .join(format!("agent/volumes/{volume}/data")))
+}
+
+fn size(file: &PathBuf) -> u64 {
+    fs::metadata(file).map_or(0, |file| file.len())
+}
+
+impl<'c> Subject<'c> {
+    fn start(cluster: &'c Cluster, edit: impl FnOnce(&mut Value)) -> Result<Self> {
+        let ns = cluster.namespace()?;
+        let mut pod = shell_pod("db", &cluster.image("v1")?, "trap exit TERM; sleep 1000 & wait");
+        let (spec, names) = (&mut pod["spec"], ["a", "b"]);
+        spec["volumes"] =
+            json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
+        spec["containers"][0]["volumeMounts"] =
+            json!(names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})));
+        edit(spec);
+        let [a, b] = names.map(|name| {
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+        });
+        ns.apply(&[a, b, pod])?;
+        let uid = ns.wait_ready("db")?.uid().context("no UID")?;
+        let journal = cluster.run_dir().join(format!("agent/pods/{uid}/resume.json"));
+        Ok(Self {
+            data: data_of(&ns, "a")?,
+            journal,
+            ns,
+        })
+    }
+
+    fn snapshot(&self, words: &str) -> Output {
+        self.ns
+            .cluster()
+            .skiff(format!("volume snapshot {}/{words}", self.ns.name()).as_str())
+    }
+
+    fn expect_refusal(&self, name: &str, flags: &str, parts: &[&str]) -> Result<()> {
+        let error = self
+            .snapshot(&format!("a {name} {flags}"))
+            .ok()
+            .err()
+            .context("it succeeded")?;
+        has(&format!("{error:#}"), parts)?;
+        self.delete(name)
+    }
+
+    fn delete(&self, claim: &str) -> Result<()> {
+        self.ns
+            .kubectl(["delete", "pvc", claim, "--ignore-not-found"])
+            .ok()
+            .map(drop)
+    }
+
+    fn signal(&self, roles: &[Role], signal: Signal) {
+        let processes = self.ns.cluster().processes();
+        for role in roles {
+            processes
+                .iter()
+                .filter(|one| one.role == *role)
+                .for_each(|one| one.signal(signal));
+        }
+    }
+
+    fn expect_writes(&self) -> Result<()> {
+        let file = self.data.join("last");
+        let before = size(&file);
+        eventually("writes", || same(size(&file) > before + 1, true))
+    }
+
+    fn expect_consistent(&self, snapshot: &str) -> Result<()> {
+        let data = eventually(
+            "the snapshot",
+            || Ok(data_of(&self.ns, snapshot)?.canonicalize()?),
+        )?;
+        let (first, last) = (size(&data.join("first")), size(&data.join("last")));
+        ensure!(
+            last > 0 && (last..=last + 1).contains(&first),
+            "{snapshot} has {first} and {last}"
+        );
+        Ok(())
+    }
+
+    /// Takes snapshots until the agent gets SIGSTOP in the middle of one, and returns its name.
+    fn catch_pause(&self, prefix: &str, flags: &str) -> Result<String> {
+        let agent = self
+            .ns
+            .cluster()
+            .processes_with(Role::Agent)
+            .pop()
+            .context("no agent")?;
+        let start = Instant::now();
+        for name in (0..10).map(|attempt| format!("{prefix}-{attempt}")) {
+            agent.signal(Signal::STOP);
+            self.snapshot(&format!("a {name} --no-wait {flags}")).ok()?;
+            let uid = self
+                .ns
+                .kubectl(["get", "pvc", &name, "-o", "jsonpath={.metadata.uid}"])
+                .ok()?;
+            let copy = self.data.join(format!("../../pvc-{uid}/data"));
+            agent.signal(Signal::CONT);
+            while size(&self.journal) == 0 && !copy.exists() && start.elapsed() < DEADLINE {
+                thread::sleep(Duration::from_millis(1));
+            }
+            agent.signal(Signal::STOP);
+            while size(&self.journal) > 0 {
+                let before = size(&self.data.join("last"));
+                thread::sleep(Duration::from_millis(100));
+                if size(&self.data.join("last")) == before && size(&self.journal) > 0 {
+                    return Ok(name);
+                }
+            }
+        }
+        bail!("no pause was caught")
+    }
+}
+
+fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let db = Subject::start(&cluster, |spec| {
+        spec["shareProcessNamespace"] = json!(true);
+        spec["securityContext"] = json!({"runAsUser": 1000});
+    })?;
+    // The orphan of an exec, which descends from no container's first process.
+    let orphan = format!("({WRITER}) >/dev/null 2>&1 &");
+    db.ns.kubectl(["exec", "db", "--", "sh", "-c", &orphan]).ok()?;
+    db.expect_writes()?;
+    if user == User::Ordinary {
+        let state: Value = serde_json::from_slice(&fs::read(db.journal.with_file_name("state.json"))?)?;
+        if state["cgroup"].is_null() {
+            db.expect_refusal(
+                "refused",
+                "",
+                &["no cgroup freezer", "quiesce: stop", "quiesce: hook"],
+            )?;
+        }
+        db.ns.kubectl("annotate pvc a b skiff.dev/quiesce=stop").ok()?;
+    }
+
+    // A hung agent: the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
+    let name = db.catch_pause("hung", "--max-pause 2s")?;
+    db.snapshot("b other --no-wait").ok()?;
+    db.expect_writes()?;
+    db.signal(&[Role::Agent], Signal::CONT);
+    db.expect_consistent(&name)?;
+    eventually("the other snapshot", || {
+        Ok(data_of(&db.ns, "other")?.canonicalize()?)
+    })?;
+
+    // A killed agent that no monitor replaces.
+    let name = db.catch_pause("killed", "--max-pause 10m")?;
+    db.signal(&[Role::Monitor], Signal::STOP);
+    db.signal(&[Role::Agent], Signal::KILL);
+    let resumed = db.expect_writes();
+    db.signal(&[Role::Monitor], Signal::CONT);
+    resumed?;
+    db.expect_consistent(&name)?;
+
+    // Without the watchdog, the next agent or `skiff down` resumes the pod.
+    let name = db.catch_pause("both", "--max-pause 10m")?;
+    db.signal(&[Role::Watchdog, Role::Agent], Signal::KILL);
+    db.expect_consistent(&name)?;
+    db.expect_writes()?;
+    db.catch_pause("down", "--max-pause 10m")?;
+    db.signal(&[Role::Watchdog, Role::Monitor, Role::Agent], Signal::KILL);
+    cluster.down().ok()?;
+    same(cluster.processes(), Vec::new())
+}
+
+fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let db = Subject::start(&cluster, |spec| {
+        let probe = json!({"exec": {"command": ["sh", "-c", "[ ! -e /a/locked ]"]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1});
+        spec["containers"][0]["livenessProbe"] = probe;
+    })?;
+    let annotate = |object: &str, hook: &str, script: &str| {
+        let annotation = format!("skiff.dev/quiesce-{hook}={}", json!(["sh", "-c", script]));
+        db.ns
+            .kubectl(["annotate", "--overwrite", object, &annotation])
+            .ok()
+    };
+    let is_locked = |wanted| eventually("the lock", || same(db.data.join("locked").exists(), wanted));
+    let posts = || size(&db.data.join("posts"));
+    db.ns
+        .kubectl("annotate pvc a skiff.dev/quiesce=hook skiff.dev/max-pause=10m")
+        .ok()?;
+    db.expect_refusal("refused", "", &["the pod's annotation skiff.dev/quiesce-pre"])?;
+
+    // The pre hook runs the test's script.
+    let script = |text: &str| fs::write(db.data.join("script"), text);
+    annotate("pod/db", "pre", "touch /a/locked; . /a/script")?;
+    annotate("pod/db", "post", "busybox rm /a/locked; echo >>/a/posts")?;
+    script("exit 3")?;
+    db.snapshot("a first --no-wait").ok()?;
+    eventually("the failure", || {
+        has(
+            &db.ns.kubectl("get pvc/first -o yaml").ok()?,
+            &["quiesce-pre exited with 3"],
+        )
+    })?;
+    ensure!(posts() > 0, "no post hook after a failure");
+
+    // A probe or an exec during this pause would see the lock.
+    script("touch /a/slow; sleep 1.2")?;
+    eventually("the retry", || same(db.data.join("slow").exists(), true))?;
+    db.ns
+        .kubectl(["exec", "db", "--", "sh", "-c", "[ ! -e /a/locked ]"])
+        .ok()?;
+    eventually("the snapshot", || {
+        same(data_of(&db.ns, "first")?.join("locked").exists(), true)
+    })?;
+
+    script("sleep 1000")?;
+    db.snapshot("a second --no-wait").ok()?;
+    let ends: [&dyn Fn() -> Result<()>; 3] = [
+        &|| {
+            db.signal(&[Role::Agent], Signal::KILL);
+            Ok(())
+        },
+        &|| cluster.restart_agents(),
+        &|| db.ns.kubectl("delete pod db").ok().map(drop),
+    ];
+    for end in ends {
+        is_locked(true)?;
+        let before = posts();
+        end()?;
+        eventually("the post hook", || same(posts(), before + 1))?;
+    }
+    is_locked(false)
+}
