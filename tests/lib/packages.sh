@@ -27,7 +27,7 @@ need_packages() {
 # need_test_packages: everything that the tests of ./test use.
 need_test_packages() {
     local packages=(gcc libc6-dev libseccomp-dev pkg-config uidmap busybox-static umoci skopeo docker-registry curl
-        ca-certificates iproute2 iptables nftables libfaketime passt postgresql python3 python3-pip openssl age pebble
+        ca-certificates iproute2 iptables nftables libfaketime passt postgresql sqlite3 python3 python3-pip openssl age pebble
         acl attr btrfs-progs e2fsprogs xfsprogs restic)
     command -v kubectl >/dev/null || packages+=(kubernetes-client)
     need_packages "${packages[@]}"
