@@ -20,7 +20,7 @@ pub enum Refusal {
     #[error("the volume has no complete standby copy")]
     NoStandby,
     #[error(
-        "node {0} has a standby copy, which may be newer than the backup; fail over, or turn the standby copy off"
+        "node {0} has a standby copy, which may be newer than the backup; fail over, or export it and then turn it off, which deletes it"
     )]
     HasStandby(String),
     #[error("the volume is not moving")]

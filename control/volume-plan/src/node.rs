@@ -3,7 +3,7 @@
 //! A copy is deleted only on an entry of `retired` that names it, never because the placement lacks it. So a control plane that was
 //! restored to an earlier state deletes nothing that it does not know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skiff_volume_protocol::{Cause, Id, Installed, Origin, Phase, Report, Retired, Seal, Status, Task};
 
@@ -20,6 +20,8 @@ pub struct Disk {
     pub closed: Option<(Id, Seal)>,
     /// The incoming and standby copies, with a seal if they are complete.
     pub copies: BTreeMap<Id, Option<Seal>>,
+    /// Which of them are incoming copies.
+    pub incoming: BTreeSet<Id>,
 }
 
 /// An atomic change to the [`Disk`]. `Close`, `Delete` and `SetAside` must wait until no pod holds the volume.
@@ -40,6 +42,8 @@ pub enum Change {
     Keep(Id),
     /// Deletes an incoming or standby copy.
     Discard(Id),
+    /// Renames such a copy, so that only a user can delete it.
+    SetCopyAside(Id),
     /// Deletes the volume, if it is still closed with this seal.
     Delete(Seal),
     /// Renames the volume, so that only a user can delete it.
@@ -94,7 +98,7 @@ pub enum Refusal {
     Unexpected,
     #[error(
         "the standby copy is from a later owner than the cluster knows, as after a restore; fail over to it, or turn the standby \
-         copy off and on to replace it"
+         copy off and on to set it aside"
     )]
     Newer,
 }
@@ -158,9 +162,15 @@ impl View<'_> {
             let is_here = |retired: &&Retired| {
                 retired.cause == Cause::Unneeded && self.disk.copies.contains_key(&retired.id)
             };
-            self.retired()
-                .find(is_here)
-                .map(|retired| Change::Discard(retired.id))
+            let id = self.retired().find(is_here)?.id;
+            // The owner of a cancelled move may have died unnoticed, and a restored placement may not know the latest owner.
+            let may_be_last =
+                |seal: Seal| self.disk.incoming.contains(&id) || seal.epoch > self.status.placement.epoch;
+            Some(if self.disk.copies[&id].is_some_and(may_be_last) {
+                Change::SetCopyAside(id)
+            } else {
+                Change::Discard(id)
+            })
         };
         self.volume_change().or_else(discard)
     }

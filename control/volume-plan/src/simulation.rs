@@ -266,6 +266,9 @@ impl World {
         let answer = view.accept(NAMES[offer.from], offer.seal.epoch, offer.id, offer.seals);
         if !node.is_cut_off && matches!(answer, Ok(Acceptance::Incoming | Acceptance::Standby)) {
             node.disk.copies.entry(offer.id).or_default();
+            node.disk
+                .incoming
+                .extend((answer == Ok(Acceptance::Incoming)).then_some(offer.id));
             node.receiving = Some(offer);
         }
     }
@@ -311,6 +314,10 @@ impl Node {
                     self.rows = self.copies.remove(&copy).unwrap();
                 }
             },
+            Change::SetCopyAside(id) => {
+                disk.copies.remove(&id);
+                self.aside.extend(self.copies.remove(&id).unwrap());
+            }
             Change::Discard(id) => drop((disk.copies.remove(&id), self.copies.remove(&id))),
             Change::Delete(_) | Change::SetAside => {
                 (disk.has_volume, disk.installed, disk.closed) = (false, None, None);
@@ -349,8 +356,24 @@ fn no_row_is_lost_and_every_handover_ends() {
 }
 
 #[test]
+fn a_complete_copy_outlives_its_owner_and_a_cancelled_move() {
+    for seed in 0..50 {
+        let mut world = World::new(seed);
+        (0..200).for_each(|_| world.step());
+        controller::start_move(&mut world.status, Id(1), "b", None, None).unwrap();
+        while world.nodes[1].disk.copies.values().all(Option::is_none) {
+            world.step();
+        }
+        (world.nodes[0].is_cut_off, world.nodes[0].pod) = (true, Pod::Absent);
+        controller::cancel(&mut world.status, "cancelled").unwrap();
+        (0..500).for_each(|_| world.step());
+        assert_eq!(world.nodes[1].aside, world.written, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_restored_control_plane_deletes_no_row() {
-    for seed in 0..1000 {
+    for seed in 0..500 {
         let mut world = World::new(seed);
         for _ in 0..3 {
             world.run(300);

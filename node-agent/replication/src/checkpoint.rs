@@ -77,7 +77,9 @@ impl Source<'_> {
             self.pass(replica, Pass::Still).await?
         } else {
             let limit = settings.max_pause();
-            let paused = pods.quiesce(&writers, settings.quiesce, limit).await?;
+            let asked = Instant::now();
+            let paused = pods.quiesce(&writers, settings.quiesce, limit).await;
+            let paused = paused.inspect_err(|_| _ = self.pause.set(asked.elapsed().min(limit)))?;
             let began = Instant::now();
             let copied = timeout(limit, self.pass(replica, Pass::Still)).await;
             let resumed = paused.resume().await;

@@ -12,19 +12,21 @@ use skiff_pod::Pods;
 use skiff_tasks::offload::Lane;
 use skiff_volume::{Volumes, local::Store};
 use skiff_volume_protocol::{Id, Status, TRANSFER_RATE};
-use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::{error::Error, stream::Pacer};
+use crate::{
+    error::Error,
+    slots::{Kind, Slots},
+    stream::Pacer,
+};
 
 pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(15);
 /// Leaves a tenth of a gigabit link free.
 const DEFAULT_RATE: u64 = 100 << 20;
 const MIN_RATE: i64 = 1024;
-/// The jobs of one kind that run at once. Each kind has its own slots, so hours of backups delay no other volume's standby copy.
-const SLOTS: usize = 4;
-/// Fewer, because each is a process with its own index and buffers.
-const BACKUP_SLOTS: usize = 2;
+/// A backup or restore paces itself, in its own process. Each takes one of these shares of the rate, and transfers get the rest.
+const SHARES: u64 = Kind::Backup.limit() as u64 + 1;
 
 /// The lock of an incoming or standby copy, and the token that ends its holder's work.
 type Reception = (Arc<tokio::sync::Mutex<()>>, CancellationToken);
@@ -38,28 +40,25 @@ pub(crate) struct Context {
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
     pub outgoing: Arc<Pacer>,
     pub incoming: Arc<Pacer>,
-    pub copy_slots: Semaphore,
-    pub final_slots: Semaphore,
-    pub standby_slots: Semaphore,
-    pub backup_slots: Semaphore,
+    pub slots: Slots,
     receptions: Mutex<HashMap<(String, Id), Reception>>,
 }
 
 impl Context {
     pub fn new(node: Arc<NodeContext>, volumes: Volumes, pods: Pods) -> Self {
+        let slots = Slots::default();
         let pacer = || {
-            let node = Arc::clone(&node);
-            Arc::new(Pacer::new(move || rate(&node)))
+            let (node, slots) = (Arc::clone(&node), slots.clone());
+            Arc::new(Pacer::new(move || {
+                Some(rate_share(&node)? * (SHARES - slots.running(Kind::Backup) as u64))
+            }))
         };
         Self {
             store: volumes.store(),
             workers: Mutex::default(),
             outgoing: pacer(),
             incoming: pacer(),
-            copy_slots: Semaphore::new(SLOTS),
-            final_slots: Semaphore::new(SLOTS),
-            standby_slots: Semaphore::new(SLOTS),
-            backup_slots: Semaphore::new(BACKUP_SLOTS),
+            slots,
             receptions: Mutex::default(),
             node,
             volumes,
@@ -92,12 +91,12 @@ impl Context {
     }
 }
 
-/// Returns the node's limit in bytes per second.
-pub(crate) fn rate(node: &NodeContext) -> Option<u64> {
+/// Returns one of the [`SHARES`] of the node's limit, in bytes per second.
+pub(crate) fn rate_share(node: &NodeContext) -> Option<u64> {
     match configured_rate(node) {
         Ok(Some(0)) => None,
-        Ok(Some(rate)) => Some(rate),
-        Ok(None) | Err(_) => Some(DEFAULT_RATE),
+        Ok(Some(rate)) => Some(rate / SHARES),
+        Ok(None) | Err(_) => Some(DEFAULT_RATE / SHARES),
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use skiff_mirror::Replica;
 use skiff_sys::tree;
-use skiff_volume::local::{Store, StoreError, Volume};
+use skiff_volume::local::{CopyKind, Store, StoreError, Volume};
 use skiff_volume_plan::node::{Change, Disk};
 use skiff_volume_protocol::{Id, Installed, Seal};
 
@@ -42,6 +42,12 @@ impl Copies {
         let seal = |copy: &Volume| serde_json::from_str(&Replica::label_of(copy.dir()).ok()??).ok();
         let disk = Disk {
             has_volume: volume.is_some(),
+            incoming: others
+                .values()
+                .filter_map(Volume::copy_of)
+                .filter(|copy| copy.1 == CopyKind::Incoming)
+                .map(|copy| copy.2)
+                .collect(),
             installed: volume.as_ref().map_or(Ok(None), Volume::installed)?,
             closed: volume.as_ref().map_or(Ok(None), Volume::closed)?,
             copies: others.iter().map(|(id, copy)| (*id, seal(copy))).collect(),
@@ -64,6 +70,10 @@ impl Copies {
             Change::Keep(id) => volume?.set_installed(Installed { id, seal: now })?,
             Change::Discard(id) => store.discard(other(id)?, None)?,
             Change::Delete(seal) => store.discard(volume?, Some(seal))?,
+            Change::SetCopyAside(id) => {
+                let _recovered = Replica::open(other(id)?.dir())?;
+                return Ok(Some(store.set_aside(other(id)?)?));
+            }
             Change::SetAside => {
                 let aside = store.set_aside(volume?)?;
                 // Like the replica's state below, it only wastes space if it stays.

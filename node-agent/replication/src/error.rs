@@ -76,7 +76,11 @@ impl Error {
             Self::Quiesce(error) => error.is_permanent(),
             Self::Backup(error) => error.is_permanent(),
             Self::Refused { is_permanent, .. } => *is_permanent,
-            Self::Checkpoint(_) | Self::PauseExceeded(_) | Self::SourceRebound | Self::NoCopy => true,
+            Self::Checkpoint(_)
+            | Self::PauseExceeded(_)
+            | Self::SourceRebound
+            | Self::Stalled(..)
+            | Self::NoCopy => true,
             _ => false,
         }
     }

@@ -20,13 +20,20 @@ use crate::{
     error::Error,
     offer::Offer,
     send::send,
+    slots::Slot,
 };
+
+/// A dead peer breaks the connection much sooner. This is for one whose disk hangs, and leaves time for a long scan or sync.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Shorter, because pods are down.
+const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct Attempt {
     pub context: Arc<Context>,
     pub object: PersistentVolume,
     pub placement: Placement,
     pub job: Job,
+    pub _slot: Slot,
     pub control: Arc<Control>,
     pub pause: OnceLock<Duration>,
 }
@@ -42,13 +49,7 @@ impl Attempt {
                 .events
                 .node(&node, true, "InvalidVolumeTransferRate", error.to_string());
         }
-        let slots = match &self.job {
-            Job::Backup(_) | Job::Fill(_, Origin::Backup { .. }) => &context.backup_slots,
-            Job::Precopy(..) | Job::Fill(..) => &context.copy_slots,
-            Job::FinalCopy(..) => &context.final_slots,
-            Job::Standby(..) => &context.standby_slots,
-        };
-        let _slot = slots.acquire().await;
+
         match &self.job {
             Job::Precopy(_, node) => {
                 let mut convergence = Convergence::start();
@@ -68,6 +69,7 @@ impl Attempt {
                     tree,
                     (pinned, replica),
                     &self.control,
+                    STALL_TIMEOUT,
                 )
                 .await?;
             }
@@ -104,6 +106,7 @@ impl Attempt {
 
     async fn send_volume(&self, node: &str, seal: Option<Seal>) -> Result<(), Error> {
         let (pinned, offer) = (self.pin(&self.object).await?, self.offer(seal));
+        let stall_timeout = seal.map_or(STALL_TIMEOUT, |_| FINAL_STALL_TIMEOUT);
         let sent = send(
             &self.context,
             node,
@@ -111,6 +114,7 @@ impl Attempt {
             pinned.volume.path(),
             pinned,
             &self.control,
+            stall_timeout,
         )
         .await?;
         let (volume, is_final) = (offer.volume, seal.is_some());
@@ -131,9 +135,15 @@ impl Attempt {
         let (pinned, _replica, Seal { time, .. }) = self.checkpoint().await?;
         let (node, tree) = (&self.context.node, checkpoint_dir(&pinned.volume).join("data"));
         let keep = &self.placement.settings.backup_keep;
-        let saved =
-            skiff_volume_backup::back_up(node, &pinned.volume.name, &tree, time, keep, context::rate(node))
-                .await?;
+        let saved = skiff_volume_backup::back_up(
+            node,
+            &pinned.volume.name,
+            &tree,
+            time,
+            keep,
+            context::rate_share(node),
+        )
+        .await?;
         Ok(Backup {
             order,
             snapshot: saved.snapshot,
@@ -154,9 +164,14 @@ impl Attempt {
             Origin::Volume(source) => self.clone_volume(source, &staging).await,
             Origin::Backup { backup, .. } => {
                 let (node, data) = (&self.context.node, staging.data());
-                let restored =
-                    skiff_volume_backup::restore(node, &name, backup.as_deref(), &data, context::rate(node))
-                        .await;
+                let restored = skiff_volume_backup::restore(
+                    node,
+                    &name,
+                    backup.as_deref(),
+                    &data,
+                    context::rate_share(node),
+                )
+                .await;
                 restored
                     .map(|time| Seal {
                         epoch: self.placement.epoch,

@@ -12,6 +12,7 @@ mod jobs;
 mod offer;
 mod receive;
 mod send;
+mod slots;
 mod stream;
 mod timetable;
 mod worker;

@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use skiff_mirror::{Control, Pass, Summary};
 use skiff_streaming::transfer::Body;
 use skiff_volume_protocol::encode;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -19,8 +19,7 @@ use crate::{
 };
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
-/// A dead peer breaks the connection much sooner. This is for one whose disk hangs, and leaves time for a long sync.
-const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+const STALL_CHECK_PERIOD: Duration = Duration::from_secs(5);
 const MAX_REFUSAL_BYTES: usize = 4096;
 
 /// Makes an offer. Returns the response's body, or `None` if the copy is complete already.
@@ -69,6 +68,7 @@ pub(crate) async fn send(
     tree: PathBuf,
     locks: impl Send + 'static,
     control: &Arc<Control>,
+    stall_timeout: Duration,
 ) -> Result<Summary, Error> {
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
@@ -86,13 +86,16 @@ pub(crate) async fn send(
         skiff_mirror::send(&tree, pass, input, output, &shared)
     });
     let stalled = async {
-        let mut seen = None;
-        while seen.replace(control.bytes()) != seen {
-            sleep(STALL_TIMEOUT).await;
+        let (mut seen, mut since) = (control.bytes(), Instant::now());
+        while since.elapsed() < stall_timeout {
+            sleep(STALL_CHECK_PERIOD).await;
+            if seen != control.bytes() {
+                (seen, since) = (control.bytes(), Instant::now());
+            }
         }
     };
     tokio::select! {
         sent = sending => Ok(sent?),
-        () = stalled => Err(Error::Stalled(node.into(), STALL_TIMEOUT)),
+        () = stalled => Err(Error::Stalled(node.into(), stall_timeout)),
     }
 }

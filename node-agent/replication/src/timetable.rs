@@ -49,12 +49,25 @@ impl Timetable {
         }
     }
 
-    /// Returns the job that is due first.
-    pub fn next(&self) -> Option<(&Job, Instant)> {
-        let entry = self
-            .new_move()
-            .or(self.entries.iter().min_by_key(|entry| entry.due))?;
-        Some((&entry.job, entry.due))
+    /// Returns the jobs that may start, the most urgent first. Only a new move displaces a `running` job.
+    pub fn due(&self, running: Option<&Job>, now: Instant) -> Vec<Job> {
+        let mut due: Vec<_> = self
+            .entries
+            .iter()
+            .filter(|entry| running.is_none() && entry.due <= now)
+            .collect();
+        due.sort_by_key(|entry| entry.due);
+        let jobs = self.new_move().into_iter().chain(due).map(|entry| &entry.job);
+        jobs.filter(|job| Some(*job) != running).cloned().collect()
+    }
+
+    /// Returns when another job becomes due.
+    pub fn next_due(&self, now: Instant) -> Option<Instant> {
+        self.entries
+            .iter()
+            .map(|entry| entry.due)
+            .filter(|due| *due > now)
+            .min()
     }
 
     fn new_move(&self) -> Option<&Entry> {
@@ -63,10 +76,8 @@ impl Timetable {
         })
     }
 
-    /// Whether a running job is to go on: it is still wanted, and no new move waits for it.
-    pub fn keeps(&self, job: &Job) -> bool {
+    pub fn wants(&self, job: &Job) -> bool {
         self.entries.iter().any(|entry| entry.job == *job)
-            && self.new_move().is_none_or(|entry| entry.job == *job)
     }
 
     /// Records the end of an attempt that paused the pods for `pause`.
@@ -141,9 +152,10 @@ mod tests {
             &Settings::default(),
             now + SECOND,
         );
-        assert!(!table.keeps(&backup) && table.next().unwrap().0 == &copy);
+        assert_eq!(table.due(Some(&backup), now + SECOND).first(), Some(&copy));
         table.finish(&copy, failure(), Duration::ZERO, now + SECOND);
-        assert!(table.keeps(&backup) && table.next().unwrap().0 == &backup);
+        assert_eq!(table.due(Some(&backup), now + 9 * SECOND), []);
+        assert_eq!(table.due(None, now + 9 * SECOND), [backup, copy]);
     }
 
     #[test]
@@ -152,7 +164,7 @@ mod tests {
         let standby = Job::Standby(Id(1), "b".into());
         table.set(vec![standby.clone()], &Settings::default(), now);
         table.finish(&standby, failure(), 10 * SECOND, now);
-        assert_eq!(table.next().unwrap().1, now + 40 * SECOND);
+        assert_eq!(table.next_due(now).unwrap(), now + 40 * SECOND);
 
         let last = Job::FinalCopy(Id(1), "b".into(), Seal::default());
         table.set(vec![last.clone()], &Settings::default(), now);

@@ -29,6 +29,7 @@ use crate::{
     jobs::Attempt,
     offer::Offer,
     send,
+    slots::{Kind, Slot},
     timetable::Timetable,
 };
 
@@ -51,6 +52,8 @@ struct Worker {
     name: String,
     timetable: Timetable,
     running: Option<Running>,
+    /// The slots that due jobs wait for.
+    wanted: Vec<(Kind, String)>,
     backup: Option<Backup>,
     pause: Option<Duration>,
     /// A change waits for pods to release the volume.
@@ -65,11 +68,13 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         name: name.clone(),
         timetable: Timetable::default(),
         running: None,
+        wanted: Vec::new(),
         backup: None,
         pause: None,
         is_blocked: false,
         reminders: Vec::new(),
     };
+    let mut slot = None;
     loop {
         {
             let mut workers = context.workers.lock();
@@ -77,7 +82,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
                 return drop(workers.remove(&name));
             }
         }
-        let next = worker.round().await.unwrap_or_else(|error| {
+        let next = worker.round(slot.take()).await.unwrap_or_else(|error| {
             match error {
                 Error::Api(_) | Error::Timeout(_) => {
                     debug!(volume = name, error = chain(&error), "follow a volume")
@@ -90,6 +95,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         tokio::select! {
             _ = is_member.changed() => {}
             () = sleep_until(next) => {}
+            taken = context.slots.take(&worker.wanted), if !worker.wanted.is_empty() => slot = Some(taken),
             () = released(&context, &name), if worker.is_blocked => {}
             Some(ended) = job => match ended {
                 Ok(outcome) => worker.finish(outcome),
@@ -112,8 +118,9 @@ async fn released(context: &Context, name: &str) {
 
 impl Worker {
     /// Returns the time of the next round.
-    async fn round(&mut self) -> Result<Instant, Error> {
+    async fn round(&mut self, slot: Option<Slot>) -> Result<Instant, Error> {
         self.is_blocked = false;
+        self.wanted.clear();
         let context = Arc::clone(&self.context);
         let (object, status) = context.read(&self.name).await?;
         let node = context.node.name.as_str();
@@ -139,14 +146,14 @@ impl Worker {
                 .as_ref()
                 .is_none_or(|backup| *job != Job::Backup(backup.order))
         });
-        let mut next = self.schedule(jobs, &object, &status);
+        let mut next = self.schedule(jobs, slot, &object, &status);
         self.remind(&status);
 
         let mut report = self.complete(view.map(|view| view.report()).unwrap_or_default(), &status);
         if let Some((task, error)) = failure {
             report
                 .failures
-                .extend(tasks(task, &status).map(|(task, id)| (task, error.failure(id))));
+                .extend(tasks(task, node, &status).map(|(task, id)| (task, error.failure(id))));
             next = next.min(Instant::now() + RETRY_PERIOD);
         }
         if status.reports.get(node).unwrap_or(&Report::default()) != &report {
@@ -221,7 +228,8 @@ impl Worker {
                     return (Some(disk), None);
                 }
                 Err(error) => {
-                    let task = matches!(change, Change::Discard(_)).then_some(Task::Cleanup);
+                    let task = matches!(change, Change::Discard(_) | Change::SetCopyAside(_))
+                        .then_some(Task::Cleanup);
                     return (Some(disk), Some((task, error)));
                 }
             }
@@ -254,36 +262,62 @@ impl Worker {
     }
 
     /// Ends a job that is no longer wanted, and starts one that is due. Returns when to look again.
-    fn schedule(&mut self, jobs: Vec<Job>, object: &PersistentVolume, status: &Status) -> Instant {
+    fn schedule(
+        &mut self,
+        jobs: Vec<Job>,
+        mut slot: Option<Slot>,
+        object: &PersistentVolume,
+        status: &Status,
+    ) -> Instant {
         let now = Instant::now();
         self.timetable.set(jobs, &status.placement.settings, now);
         if let Some(ended) = self
             .running
-            .take_if(|running| !self.timetable.keeps(&running.attempt.job))
+            .take_if(|running| !self.timetable.wants(&running.attempt.job))
         {
             self.pause = ended.attempt.pause.get().copied().or(self.pause);
         }
-        let running = match (&mut self.running, self.timetable.next()) {
-            (Some(running), _) => running,
-            (None, None) => return now + IDLE_PERIOD,
-            (None, Some((_, due))) if due > now => return due.min(now + IDLE_PERIOD),
-            (idle, Some((job, _))) => {
-                let attempt = Arc::new(Attempt {
-                    context: Arc::clone(&self.context),
-                    object: object.clone(),
-                    placement: status.placement.clone(),
-                    job: job.clone(),
-                    control: Arc::default(),
-                    pause: Default::default(),
-                });
-                let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run()));
-                idle.insert(Running {
-                    attempt,
-                    task,
-                    progress: None,
-                    progress_due: now + PROGRESS_PERIOD,
-                })
-            }
+        let namespace = object
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.claim_ref.as_ref()?.namespace.clone())
+            .unwrap_or_default();
+        for job in self
+            .timetable
+            .due(self.running.as_ref().map(|running| &running.attempt.job), now)
+        {
+            let kind = Kind::of(&job);
+            let Some(slot) = slot
+                .take_if(|slot| slot.kind == kind)
+                .or_else(|| self.context.slots.try_take(kind, &namespace))
+            else {
+                self.wanted.push((kind, namespace.clone()));
+                continue;
+            };
+            let attempt = Arc::new(Attempt {
+                context: Arc::clone(&self.context),
+                object: object.clone(),
+                placement: status.placement.clone(),
+                job,
+                _slot: slot,
+                control: Arc::default(),
+                pause: Default::default(),
+            });
+            let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run()));
+            self.running = Some(Running {
+                attempt,
+                task,
+                progress: None,
+                progress_due: now + PROGRESS_PERIOD,
+            });
+            break;
+        }
+        let Some(running) = &mut self.running else {
+            return self
+                .timetable
+                .next_due(now)
+                .into_iter()
+                .fold(now + IDLE_PERIOD, Instant::min);
         };
         let (Task::Handover | Task::Fill, id) = running.attempt.job.task() else {
             return now + IDLE_PERIOD;
@@ -317,7 +351,11 @@ impl Worker {
         }
         self.timetable
             .finish(&attempt.job, failure, pause.unwrap_or_default(), Instant::now());
-        self.pause = pause.or(self.pause);
+        // Each new value costs two writes to the store.
+        let is_news = |new: &Duration| {
+            task != Task::Standby || self.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
+        };
+        self.pause = pause.filter(is_news).or(self.pause);
         self.backup = outcome.ok().flatten().or(self.backup.take());
     }
 
@@ -383,18 +421,24 @@ impl Worker {
     }
 }
 
-/// Returns the tasks in progress with their IDs, or only the given one.
-fn tasks(only: Option<Task>, status: &Status) -> impl Iterator<Item = (Task, Id)> {
-    let placement = &status.placement;
+/// Returns a node's tasks with their IDs, or only the given one.
+fn tasks(only: Option<Task>, node: &str, status: &Status) -> impl Iterator<Item = (Task, Id)> {
+    let (placement, is_owner) = (&status.placement, status.owner == node);
+    let handover = placement
+        .handover
+        .as_ref()
+        .filter(|handover| is_owner || handover.to == node);
+    let retired = placement.retired.iter().find(|retired| retired.node == node);
+    let own = |id: Option<Id>| id.filter(|_| is_owner);
     let all = [
+        (Task::Handover, handover.map(|handover| handover.id)),
+        (Task::Fill, own(placement.fill.as_ref().map(|fill| fill.id))),
         (
-            Task::Handover,
-            placement.handover.as_ref().map(|handover| handover.id),
+            Task::Standby,
+            own(placement.standbys.last().map(|standby| standby.id)),
         ),
-        (Task::Fill, placement.fill.as_ref().map(|fill| fill.id)),
-        (Task::Standby, placement.standbys.last().map(|standby| standby.id)),
-        (Task::Backup, placement.backup.as_ref().map(|order| order.id)),
-        (Task::Cleanup, placement.retired.first().map(|retired| retired.id)),
+        (Task::Backup, own(placement.backup.as_ref().map(|order| order.id))),
+        (Task::Cleanup, retired.map(|retired| retired.id)),
     ];
     all.into_iter()
         .filter_map(move |(task, id)| Some((task, id.filter(|_| only.is_none_or(|only| only == task))?)))

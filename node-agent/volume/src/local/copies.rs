@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <name>-incoming-<id>/, <name>-standby-<id>/ ── install ──► <name>/ ── set aside ──► <name>-aside-<id>/
-//!                                                              installed.json  the handover or fill that created it
+//!                                                              installed       the handover or fill that created it
 //!                                                              closed          no pod has used it since a move's final copy began
 //! ```
 //!
@@ -22,14 +22,15 @@ use skiff_volume_protocol::{Id, Installed, Seal};
 
 use super::{
     Info, Store, StoreError, Volume,
-    files::{read, sync_dir, write},
+    files::sync_dir,
     store::{DATA, DELETED, IMPORTED, check_name, retire},
 };
 use crate::fs::entries;
 
-const INSTALLED: &str = "installed.json";
-/// A symlink, whose target is the record. That needs no data block, so a volume can leave a full disk.
+const INSTALLED: &str = "installed";
 const CLOSED: &str = "closed";
+/// The start of both records.
+const VERSION: &str = "1 ";
 
 /// The purpose of a copy that pods do not mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,27 +99,18 @@ impl Volume {
 
     /// Returns the handover or fill that created the volume.
     pub fn installed(&self) -> Result<Option<Installed>, StoreError> {
-        read(&self.dir.join(INSTALLED))
+        Ok(read_record(&self.dir.join(INSTALLED))?.map(|(id, seal)| Installed { id, seal }))
     }
 
     /// Records the result of [`Volume::installed`].
     pub fn set_installed(&self, installed: Installed) -> Result<(), StoreError> {
-        write(&self.dir.join(INSTALLED), &installed)
+        write_record(&self.dir.join(INSTALLED), installed.id, installed.seal)?;
+        sync_dir(&self.dir)
     }
 
     /// Returns the move for which the volume is closed, and the seal of its final copy.
     pub fn closed(&self) -> Result<Option<(Id, Seal)>, StoreError> {
-        let path = self.dir.join(CLOSED);
-        let parse = |record: PathBuf| {
-            let mut fields = record.to_str()?.split(' ');
-            let (id, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-            let time = Timestamp::from_nanosecond(fields.next()?.parse().ok()?).ok()?;
-            Some((id, Seal { epoch, time }))
-        };
-        match fs::read_link(&path).and_then(|record| parse(record).ok_or(ErrorKind::InvalidData.into())) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            closed => closed.map(Some).map_err(StoreError::io("read", &path)),
-        }
+        read_record(&self.dir.join(CLOSED))
     }
 
     /// Undoes [`Store::close`].
@@ -212,13 +204,7 @@ impl Store {
     pub fn close(&self, volume: &Volume, id: Id, seal: Seal) -> Result<(), StoreError> {
         let lock = self.lock()?;
         self.check_unused(&volume.name)?;
-        let path = volume.dir.join(CLOSED);
-        tree::remove(&path).map_err(StoreError::Remove)?;
-        symlink(
-            format!("{id} {} {}", seal.epoch, seal.time.as_nanosecond()),
-            &path,
-        )
-        .map_err(StoreError::io("create", &path))?;
+        write_record(&volume.dir.join(CLOSED), id, seal)?;
         drop(lock);
         sync_dir(&volume.dir)
     }
@@ -243,7 +229,8 @@ impl Store {
         let _lock = self.lock()?;
         self.check_unused(&volume.name)?;
         volume.check_unpinned()?;
-        volume.rename(CopyKind::Aside.name(&volume.name, Id(rand::random())))
+        let name = volume.copy_of().map_or(volume.name.as_str(), |(name, ..)| name);
+        volume.rename(CopyKind::Aside.name(name, Id(rand::random())))
     }
 
     /// Marks a copy for [`Store::sweep`], or a volume that is closed with `seal`. Does nothing if it is not.
@@ -313,7 +300,7 @@ impl Store {
         info: &Info,
         installed: Installed,
     ) -> Result<(), StoreError> {
-        write(&staging.dir.join(INSTALLED), &installed)?;
+        write_record(&staging.dir.join(INSTALLED), installed.id, installed.seal)?;
         rustix::fs::syncfs(&staging.lock)
             .map_err(|errno| StoreError::io("sync", &staging.dir)(errno.into()))?;
         let _lock = self.lock()?;
@@ -323,6 +310,26 @@ impl Store {
                 .try_for_each(|file| fs::rename(staging.dir.join(file), data.with_file_name(file)))
         };
         self.create_locked(name, info, take).map(drop)
+    }
+}
+
+/// A record is the target of a symlink. That needs no data block, so a volume can leave a full disk, or fail over to one.
+fn write_record(path: &Path, id: Id, seal: Seal) -> Result<(), StoreError> {
+    tree::remove(path).map_err(StoreError::Remove)?;
+    let record = format!("{VERSION}{id} {} {}", seal.epoch, seal.time.as_nanosecond());
+    symlink(record, path).map_err(StoreError::io("create", path))
+}
+
+fn read_record(path: &Path) -> Result<Option<(Id, Seal)>, StoreError> {
+    let parse = |record: PathBuf| {
+        let mut fields = record.to_str()?.strip_prefix(VERSION)?.split(' ');
+        let (id, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let time = Timestamp::from_nanosecond(fields.next()?.parse().ok()?).ok()?;
+        Some((id, Seal { epoch, time }))
+    };
+    match fs::read_link(path).and_then(|record| parse(record).ok_or(ErrorKind::InvalidData.into())) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        record => record.map(Some).map_err(StoreError::io("read", path)),
     }
 }
 

@@ -1,0 +1,109 @@
+//! Bounds the jobs that a node runs at once.
+
+use skiff_volume_plan::node::Job;
+use skiff_volume_protocol::Origin;
+use tokio::sync::watch;
+
+/// Each kind has its own slots, so hours of backups delay no other volume's standby copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Precopy,
+    FinalCopy,
+    Clone,
+    Standby,
+    /// Also restores.
+    Backup,
+}
+
+impl Kind {
+    pub fn of(job: &Job) -> Self {
+        match job {
+            Job::Precopy(..) => Self::Precopy,
+            Job::FinalCopy(..) => Self::FinalCopy,
+            Job::Fill(_, Origin::Volume(_)) => Self::Clone,
+            Job::Standby(..) => Self::Standby,
+            Job::Backup(_) | Job::Fill(_, Origin::Backup { .. }) => Self::Backup,
+        }
+    }
+
+    /// One namespace gets all but one of these.
+    pub const fn limit(self) -> usize {
+        match self {
+            // Each is a process with its own index and buffers.
+            Self::Backup => 2,
+            _ => 4,
+        }
+    }
+}
+
+/// The kind and namespace of each running job.
+#[derive(Clone, Default)]
+pub(crate) struct Slots(watch::Sender<Vec<(Kind, String)>>);
+
+/// Dropping it frees the slot.
+pub(crate) struct Slot {
+    pub kind: Kind,
+    namespace: String,
+    slots: Slots,
+}
+
+impl Slots {
+    pub fn running(&self, kind: Kind) -> usize {
+        self.0.borrow().iter().filter(|taken| taken.0 == kind).count()
+    }
+
+    pub fn try_take(&self, kind: Kind, namespace: &str) -> Option<Slot> {
+        let is_taken = self.0.send_if_modified(|taken| {
+            let same = taken.iter().filter(|taken| taken.0 == kind);
+            let has_room = same.clone().count() < kind.limit()
+                && same.filter(|taken| taken.1 == namespace).count() < kind.limit() - 1;
+            taken.extend(has_room.then(|| (kind, namespace.into())));
+            has_room
+        });
+        is_taken.then(|| Slot {
+            kind,
+            namespace: namespace.into(),
+            slots: self.clone(),
+        })
+    }
+
+    /// Waits for a slot of any of these kinds.
+    pub async fn take(&self, wanted: &[(Kind, String)]) -> Slot {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Some(slot) = wanted
+                .iter()
+                .find_map(|(kind, namespace)| self.try_take(*kind, namespace))
+            {
+                return slot;
+            }
+            changes.changed().await.ok();
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let is_own = |taken: &mut (Kind, String)| taken.0 == self.kind && taken.1 == self.namespace;
+        self.slots
+            .0
+            .send_modify(|taken| drop(taken.extract_if(.., is_own).next()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_namespace_cannot_take_all_slots() {
+        let slots = Slots::default();
+        let take_all =
+            |namespace| Vec::from_iter(std::iter::from_fn(|| slots.try_take(Kind::Standby, namespace)));
+        let (mut first, second) = (take_all("a"), take_all("b"));
+        assert_eq!((first.len(), second.len()), (3, 1));
+        assert!(slots.try_take(Kind::Backup, "a").is_some());
+        first.pop();
+        assert_eq!(take_all("b").len(), 1);
+    }
+}
