@@ -32,11 +32,13 @@ fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
 
 fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User) -> Result<()> {
     let program = need("restic")?;
+    // Not below a cluster's folder: other tests' namespaces copy the mount, and their processes would count as its leftovers.
+    let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
+    let disk = Disk::mount(dir.path(), DiskKind::Memory, 4)?;
+    let base = disk.path().display();
     let (old, new) = (Cluster::new(user)?, Cluster::new(user)?);
-    let [base, password, state, plain] =
-        ["base", "password", "state", "plain"].map(|name| old.home().join(name).display().to_string());
-    fs::create_dir(&base)?;
-    let disk = Disk::mount(base.as_ref(), DiskKind::Memory, 4)?;
+    let [password, state, plain] =
+        ["password", "state", "plain"].map(|name| old.home().join(name).display().to_string());
     user.own(disk.path())?;
     fs::write(&password, "correct horse\r\n")?;
     user.own(password.as_ref())?;
