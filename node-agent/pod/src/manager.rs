@@ -146,6 +146,10 @@ impl Pods {
         found.last().map(|running| Arc::clone(&running.state))
     }
 
+    pub(crate) fn node(&self) -> Arc<skiff_node_client::NodeContext> {
+        Arc::clone(&self.context.node)
+    }
+
     pub(crate) fn state(&self, uid: &str) -> Option<Arc<PodState>> {
         self.pods.read().get(uid).map(|worker| Arc::clone(&worker.state))
     }

@@ -17,6 +17,8 @@ pub struct PodState {
     pub(crate) probes: ProbeMetrics,
     /// Shared by probe attempts and container starts, and exclusive during a pause.
     pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
+    /// Locked during a pause, and for as long again.
+    pub(crate) rest: Arc<tokio::sync::Mutex<()>>,
     /// Counts changes of the view, and the API showing that the pod has ended.
     pub(crate) changed: watch::Sender<u64>,
 }
@@ -120,6 +122,7 @@ mod tests {
             handle: RwLock::default(),
             probes: Default::default(),
             activity: Arc::default(),
+            rest: Arc::default(),
             changed: watch::Sender::new(0),
         });
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();

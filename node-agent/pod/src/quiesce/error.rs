@@ -8,7 +8,7 @@ use skiff_volume_protocol::{MAX_PAUSE, QUIESCE};
 
 /// A pod could not be paused, or did not stay paused.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot pause pod {pod}: {cause}")]
+#[error("the pause of pod {pod} failed: {cause}")]
 pub struct QuiesceError {
     pod: String,
     cause: Cause,
@@ -19,7 +19,13 @@ impl QuiesceError {
     pub fn is_permanent(&self) -> bool {
         matches!(
             self.cause,
-            Cause::NoFreezer | Cause::NoChildLists | Cause::Annotation { .. }
+            Cause::NoFreezer
+                | Cause::NoChildLists
+                | Cause::Annotation { .. }
+                | Cause::HookStart { .. }
+                | Cause::HookFailed { .. }
+                | Cause::HookTimeout(_)
+                | Cause::NotResumed(_)
         )
     }
 }
@@ -28,7 +34,7 @@ impl QuiesceError {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Cause {
     #[error(
-        "it has no cgroup freezer, which a rootless node has only with a delegated cgroup v2; annotate the claim with \
+        "the pod has no cgroup freezer, which a rootless node has only with a delegated cgroup v2; annotate the claim with \
          `{QUIESCE}: stop` to use SIGSTOP, or with `{QUIESCE}: hook` to run the pod's own commands"
     )]
     NoFreezer,
@@ -38,12 +44,14 @@ pub(super) enum Cause {
     Annotation { key: String, expected: String },
     #[error("container {0} is not running, so its hooks cannot run")]
     NotRunning(String),
+    #[error("the command of {key} cannot start: {reason}")]
+    HookStart { key: String, reason: String },
     /// The output may be secret, so it goes only to the agent's log.
     #[error("the command of {key} exited with {code}; the agent's log has its output")]
     HookFailed { key: String, code: i32, output: String },
     #[error("the command of {0} did not end in time, and was killed")]
     HookTimeout(String),
-    #[error("it is starting or stopping")]
+    #[error("the pod is starting or stopping")]
     Changing,
     #[error("a probe, a container start or another pause has not ended")]
     Busy,
@@ -51,6 +59,8 @@ pub(super) enum Cause {
     Limit(Duration),
     #[error("one of its processes ran or ended during the pause")]
     Ran,
+    #[error("the pod has not resumed, and may still be locked: {0}")]
+    NotResumed(Box<Cause>),
     #[error("the pause was cancelled")]
     Cancelled,
     #[error("the process that paused it has died or hangs")]
@@ -60,6 +70,14 @@ pub(super) enum Cause {
 }
 
 impl Cause {
+    pub fn hook_output(&self) -> Option<&str> {
+        match self {
+            Self::HookFailed { output, .. } => Some(output),
+            Self::NotResumed(cause) => cause.hook_output(),
+            _ => None,
+        }
+    }
+
     pub fn of(self, pod: &str) -> QuiesceError {
         QuiesceError {
             pod: pod.into(),

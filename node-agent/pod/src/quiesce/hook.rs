@@ -23,6 +23,7 @@ pub(super) const POST: &str = "skiff.dev/quiesce-post";
 pub(super) const CONTAINER: &str = "skiff.dev/quiesce-container";
 
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(30);
+const POST_RETRY_DELAYS_MS: [u64; 3] = [100, 1000, 3000];
 const POST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_OUTPUT_BYTES: usize = 1024;
 
@@ -86,7 +87,7 @@ pub(super) fn can_run(dir: &Path, hook: &Exec) -> Result<bool, Cause> {
     Ok(supervisor::is_listening(dir) && supervisor::Pod::adopt(dir)?.list()?.iter().any(is_it))
 }
 
-/// Runs the post hook, unless its container has ended.
+/// Runs the post hook, unless its container has ended. A failure may leave the application locked, so it is retried.
 pub(super) fn run_post(dir: &Path, hook: &Exec) -> Result<(), Cause> {
     let start = Instant::now();
     let tick = || {
@@ -95,18 +96,26 @@ pub(super) fn run_post(dir: &Path, hook: &Exec) -> Result<(), Cause> {
             .then_some(())
             .ok_or_else(|| Cause::HookTimeout(POST.into()))
     };
-    if can_run(dir, hook)? {
-        run(dir, POST, hook, &tick)?;
+    let mut delays = POST_RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
+    loop {
+        let result = match can_run(dir, hook) {
+            Ok(true) => run(dir, POST, hook, &tick),
+            other => other.map(drop),
+        };
+        match delays.next() {
+            Some(delay) if result.is_err() && start.elapsed() + delay < POST_TIMEOUT => thread::sleep(delay),
+            _ => return result,
+        }
     }
-    Ok(())
 }
 
 /// Runs the hook of the annotation `key`, and kills it if `tick` fails.
 pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<(), Cause> {
     let pod = supervisor::Pod::adopt(dir)?;
-    let (id, pid, streams) = pod
-        .exec(hook)
-        .map_err(|error| Cause::Io(format!("run the command of {key}: {error}")))?;
+    let (id, pid, streams) = pod.exec(hook).map_err(|error| Cause::HookStart {
+        key: key.into(),
+        reason: error.to_string(),
+    })?;
     drop(streams.stdin);
     let pipes = [streams.stdout, streams.stderr].into_iter().flatten();
     let pipes: Vec<_> = pipes.map(File::from).collect();

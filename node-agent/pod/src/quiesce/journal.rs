@@ -85,9 +85,12 @@ impl<'a> Journal<'a> {
             }
         }
         // These stay for another attempt. A hook does not, because a wrong command would outlast its correction.
-        resumed?;
-        self.file.set_len(0)?;
-        hooked
+        if resumed.is_ok() {
+            self.file.set_len(0)?;
+        }
+        resumed
+            .and(hooked)
+            .map_err(|cause| Cause::NotResumed(cause.into()))
     }
 }
 

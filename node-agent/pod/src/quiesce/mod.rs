@@ -4,7 +4,7 @@
 //! depend on the agent, and it needs nothing new from the supervisor. If it is killed, this agent, the next one or `skiff down` undoes
 //! the steps in its [`journal`].
 //!
-//! The pauses of one pod take turns, because shared ones could chain beyond every limit.
+//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each, the pod runs for at least as long.
 
 mod error;
 mod freezer;
@@ -18,13 +18,14 @@ mod watchdog;
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
 use futures::future::{join_all, try_join_all};
+use skiff_node_client::NodeContext;
 use skiff_pod_spec::{PodDirs, pod};
 use skiff_tasks::offload::blocking;
 use skiff_volume_protocol::Quiesce;
 use tokio::{
     sync::{OwnedMutexGuard, OwnedRwLockWriteGuard, oneshot},
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
@@ -44,8 +45,6 @@ use crate::{
 
 /// The longest wait for a pod's probes, container starts and other pauses.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two pauses a pod runs for as long as the first took, up to this time.
-const MAX_REST: Duration = Duration::from_secs(1);
 
 impl Pods {
     /// Checks that these pods support a method, without pausing them.
@@ -71,9 +70,14 @@ impl Pods {
         method: Quiesce,
         limit: Duration,
     ) -> Result<Paused, QuiesceError> {
-        let mut turns = Vec::new();
+        let (mut rested, mut turns) = (Vec::new(), Vec::new());
+        // For all pods first, because this wait holds no probe up.
         for target in self.targets(pod_uids)? {
-            let turn = timeout(TURN_TIMEOUT, target.take_turn(method)).await;
+            let rest = timeout(TURN_TIMEOUT, Arc::clone(&target.state.rest).lock_owned()).await;
+            rested.push((rest.map_err(|_| Cause::Busy.of(&target.name))?, target));
+        }
+        for (rest, target) in rested {
+            let turn = timeout(TURN_TIMEOUT, target.take_turn(rest, method)).await;
             let turn = turn.unwrap_or(Err(Cause::Busy));
             turns.push((turn.map_err(|cause| cause.of(&target.name))?, target));
         }
@@ -101,7 +105,12 @@ impl Pods {
                 let pod = state.pod();
                 let name = format!("{}/{}", pod::namespace(&pod), pod::name(&pod));
                 let dirs = dirs.pod(&pod);
-                targets.push(Target { name, dirs, state });
+                targets.push(Target {
+                    node: self.node(),
+                    name,
+                    dirs,
+                    state,
+                });
             } else if may_have_processes(&dirs.run.join("pods").join(uid)) {
                 return Err(Cause::Changing.of(uid));
             }
@@ -141,6 +150,7 @@ async fn outcome(task: PauseTask) -> Result<Duration, Cause> {
 }
 
 struct Target {
+    node: Arc<NodeContext>,
     name: String,
     dirs: PodDirs,
     state: Arc<PodState>,
@@ -148,14 +158,16 @@ struct Target {
 
 /// The right to pause a pod. The agent starts nothing in it meanwhile.
 struct Turn {
+    rest: OwnedMutexGuard<()>,
     activity: OwnedRwLockWriteGuard<()>,
     calls: Option<OwnedMutexGuard<()>>,
     method: Method,
 }
 
 impl Target {
-    async fn take_turn(&self, method: Quiesce) -> Result<Turn, Cause> {
+    async fn take_turn(&self, rest: OwnedMutexGuard<()>, method: Quiesce) -> Result<Turn, Cause> {
         let mut turn = Turn {
+            rest,
             activity: Arc::clone(&self.state.activity).write_owned().await,
             calls: None,
             method: Method::Idle,
@@ -199,17 +211,22 @@ impl Target {
                 () = self.state.wait_for(is_stopping) => Err(Cause::Changing),
             }
         };
+        let start = Instant::now();
         let result = Watchdog::launch()?.run(&request, paused, until).await;
-        if let Err(Cause::HookFailed { key, output, .. }) = &result {
-            warn!(pod = self.name, key, output, "quiesce hook failed");
+        if let Some(output) = result.as_ref().err().and_then(Cause::hook_output) {
+            warn!(pod = self.name, output, "quiesce hook failed");
+        }
+        // The caller may have stopped listening.
+        if let Err(cause @ Cause::NotResumed(_)) = &result {
+            self.node
+                .events
+                .pod(&self.state.pod(), None, true, "FailedResume", cause.to_string());
         }
         resume_abandoned(&self.dirs).await;
-        drop(turn.calls);
-        let rest = result.as_ref().map_or(limit, |pause| *pause).min(MAX_REST);
-        let resting = turn.activity.downgrade();
+        drop((turn.calls, turn.activity));
         tokio::spawn(async move {
-            sleep(rest).await;
-            drop(resting);
+            sleep(start.elapsed()).await;
+            drop(turn.rest);
         });
         result
     }

@@ -125,7 +125,10 @@ pub(super) async fn converse(
         wanted = until => wanted,
     };
     drop(writer);
-    wanted.and(ended.await)
+    match ended.await {
+        failed @ Err(Cause::NotResumed(_)) => failed,
+        other => wanted.and(other),
+    }
 }
 
 fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -163,7 +166,13 @@ pub(super) fn serve(mut socket: &UnixStream) -> io::Result<()> {
         // A pod that has not resumed is the worse news.
         journal.undo().and(held).map(|()| start.elapsed())
     });
-    socket.write_all(&line(&Reply::Ended(result))?)
+    let reply = Reply::Ended(result);
+    socket.write_all(&line(&reply)?).inspect_err(|_| {
+        // The agent is gone, but its log is not.
+        if let Reply::Ended(Err(cause @ Cause::NotResumed(_))) = reply {
+            let _ = writeln!(io::stderr(), "skiff-quiesce: {:?}: {cause}", request.dir);
+        }
+    })
 }
 
 struct Pause<'a> {
@@ -198,7 +207,10 @@ impl Pause<'_> {
             }
             Method::Hook([pre, post]) => {
                 journal.record(&Undo::PostHook(post.clone()))?;
-                hook::run(&self.request.dir, hook::PRE, pre, &tick)?;
+                hook::run(&self.request.dir, hook::PRE, pre, &tick).map_err(|cause| match cause {
+                    Cause::Limit(_) => Cause::HookTimeout(hook::PRE.into()),
+                    other => other,
+                })?;
                 self.wait_for_agent()?;
                 hook::can_run(&self.request.dir, post)?
             }

@@ -53,6 +53,7 @@ pub(crate) fn start(
         handle: RwLock::default(),
         probes: Default::default(),
         activity: Arc::default(),
+        rest: Arc::default(),
         changed: watch::Sender::new(0),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));

@@ -177,7 +177,7 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
     }
 
     // A hung agent: the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
-    let name = db.catch_pause("hung", "--max-pause 2s")?;
+    let name = db.catch_pause("hung", "--max-pause 1s")?;
     db.snapshot("b other --no-wait").ok()?;
     db.expect_writes()?;
     db.signal(&[Role::Agent], Signal::CONT);
@@ -225,23 +225,22 @@ fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
         .ok()?;
     db.expect_refusal("refused", "", &["the pod's annotation skiff.dev/quiesce-pre"])?;
 
-    // The pre hook runs the test's script.
+    // The pre hook runs the test's script. The post hook fails the first time.
     let script = |text: &str| fs::write(db.data.join("script"), text);
     annotate("pod/db", "pre", "touch /a/locked; . /a/script")?;
-    annotate("pod/db", "post", "busybox rm /a/locked; echo >>/a/posts")?;
+    annotate(
+        "pod/db",
+        "post",
+        "! mkdir /a/tried || exit 1; rm /a/locked; echo >>/a/posts",
+    )?;
     script("exit 3")?;
-    db.snapshot("a first --no-wait").ok()?;
-    eventually("the failure", || {
-        has(
-            &db.ns.kubectl("get pvc/first -o yaml").ok()?,
-            &["quiesce-pre exited with 3"],
-        )
-    })?;
+    db.expect_refusal("failed", "", &["quiesce-pre exited with 3"])?;
     ensure!(posts() > 0, "no post hook after a failure");
 
     // A probe or an exec during this pause would see the lock.
     script("touch /a/slow; sleep 1.2")?;
-    eventually("the retry", || same(db.data.join("slow").exists(), true))?;
+    db.snapshot("a first --no-wait").ok()?;
+    eventually("the pre hook", || same(db.data.join("slow").exists(), true))?;
     db.ns
         .kubectl(["exec", "db", "--", "sh", "-c", "[ ! -e /a/locked ]"])
         .ok()?;
