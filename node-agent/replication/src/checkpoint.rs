@@ -85,9 +85,12 @@ impl Source<'_> {
             let resumed = paused.resume().await;
             self.pause
                 .get_or_init(|| *resumed.as_ref().unwrap_or(&began.elapsed()));
-            let copied = copied.map_err(|_| Error::PauseExceeded(limit))?;
-            resumed?;
-            copied?
+            match (copied, resumed) {
+                // Such as a pod that is still locked.
+                (_, Err(error)) if error.is_permanent() => return Err(error.into()),
+                (Err(_), _) => return Err(Error::PauseExceeded(limit)),
+                (Ok(copied), resumed) => resumed.map(|_| copied)??,
+            }
         };
         drop(holds);
         Ok(unblock(move || replica.seal(&encode(&seal)).map(|()| (replica, seal))).await?)
