@@ -18,6 +18,8 @@ pub const PAGE: u64 = 4096;
 /// Files of up to this many blocks are cheaper to read again than to clone, or to keep hashes for.
 pub const SMALL_FILE_BLOCKS: u64 = 64;
 
+static ZEROS: [u8; BLOCK as usize] = [0; _];
+
 /// Returns the first stretch of a file within `range` that is not a hole. Moves the file's offset.
 pub fn next_extent(file: &File, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
     if range.is_empty() {
@@ -106,34 +108,41 @@ impl Blocks {
         }
     }
 
-    /// Writes blocks. In a sparse file, pages of zeros become holes.
-    pub fn write(&self, first: u64, mut bytes: &[u8], is_sparse: bool) -> io::Result<()> {
-        let is_hole = |page: &[u8]| is_sparse && page == &[0; PAGE as usize][..page.len()];
-        let mut offset = first * BLOCK;
-        while let Some(hole) = bytes.chunks(PAGE as usize).next().map(is_hole) {
-            let pages = bytes
-                .chunks(PAGE as usize)
-                .take_while(|page| is_hole(page) == hole);
-            let (run, rest) = bytes.split_at(pages.map(<[u8]>::len).sum());
-            if !hole || self.punch(offset, run.len() as u64).is_err() {
-                self.file.write_all_at(run, offset)?;
+    /// Writes blocks. In a sparse file, the pages of zeros in a block that has other data become holes.
+    pub fn write(&self, first: u64, bytes: &[u8], is_sparse: bool) -> io::Result<()> {
+        let is_zero = |part: &[u8]| part == &ZEROS[..part.len()];
+        let (offset, mut written) = (first * BLOCK, 0);
+        for (index, block) in bytes
+            .chunks(BLOCK as usize)
+            .enumerate()
+            .filter(|(_, block)| is_sparse && !is_zero(block))
+        {
+            let starts = (index * BLOCK as usize..).step_by(PAGE as usize);
+            for (start, page) in starts.zip(block.chunks(PAGE as usize)) {
+                if is_zero(page) && self.punch(offset + start as u64, PAGE).is_ok() {
+                    self.file
+                        .write_all_at(&bytes[written..start], offset + written as u64)?;
+                    written = start + page.len();
+                }
             }
-            (bytes, offset) = (rest, offset + run.len() as u64);
         }
-        Ok(())
+        self.file.write_all_at(&bytes[written..], offset + written as u64)
     }
 
     /// Makes a block a hole, or zeros where the filesystem has none.
     pub fn clear(&self, block: u64) -> io::Result<()> {
-        self.write(
-            block,
-            &[0; BLOCK as usize][..self.length(block, 1) as usize],
-            true,
-        )
+        let length = self.length(block, 1);
+        self.punch(block * BLOCK, length)
+            .or_else(|_| self.write(block, &ZEROS[..length as usize], false))
     }
 
-    /// Punches a hole that ends at a page or at the end of the file.
+    /// Punches a hole that ends at a page or at the end of the file. Skips one that exists, because punching flushes.
     pub fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        match seek(&self.file, SeekFrom::Data(offset)) {
+            Ok(data) if data >= offset + length => return Ok(()),
+            Err(Errno::NXIO) => return Ok(()),
+            _ => {}
+        }
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         Ok(fallocate(
             &self.file,

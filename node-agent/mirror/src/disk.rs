@@ -63,10 +63,11 @@ impl<'a> Meter<'a> {
     /// Accounts for bytes that are about to be allocated.
     pub fn spend(&mut self, bytes: u64) -> Result<()> {
         self.unchecked += bytes;
-        match self.unchecked >= CHECK_EVERY_BYTES {
-            true => check_space(self.dir, std::mem::take(&mut self.unchecked), 0),
-            false => Ok(()),
+        if self.unchecked < CHECK_EVERY_BYTES {
+            return Ok(());
         }
+        self.unchecked = 0;
+        check_space(self.dir, bytes, 0)
     }
 }
 
