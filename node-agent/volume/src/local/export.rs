@@ -1,19 +1,25 @@
-//! Writes a volume as a GNU tar archive, with the owners that the calling process sees.
+//! Writes a volume as a GNU tar archive, with the owners that the calling process sees. Nanoseconds and extended attributes
+//! are in pax headers. Names and holes are not, so that release 0.2.0 still reads them.
 
 use std::{
     collections::{HashMap, hash_map},
     ffi::OsStr,
     fs::File,
-    io::{self, Read as _, Write},
+    io::{self, Read as _, Seek as _, SeekFrom, Write},
     mem::ManuallyDrop,
+    ops::Range,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{FileType, fstat, readlinkat};
-use tar::{Builder, EntryType, Header};
+use rustix::fs::{FileType, Timespec, fstat, readlinkat};
+use skiff_mirror::{next_extent, xattr};
+use tar::{Builder, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{StoreError, Volume};
+use super::{
+    StoreError, Volume,
+    archive::{BLOCK, MAX_EXTENTS, pax},
+};
 use crate::walk::{Entry, at, walk};
 
 impl Volume {
@@ -63,6 +69,19 @@ fn append(
     header.set_gid(stat.st_gid.into());
     header.set_mtime(stat.st_mtime.try_into().unwrap_or(0));
     header.set_size(0);
+    if stat.st_nlink > 1 && kind != EntryType::Directory {
+        match linked.entry(stat.st_ino) {
+            hash_map::Entry::Occupied(first) => {
+                header.set_entry_type(EntryType::Link);
+                builder.append_link(&mut header, path, first.get())?;
+                return Ok(None);
+            }
+            hash_map::Entry::Vacant(slot) => {
+                slot.insert(path.clone());
+            }
+        }
+    }
+    append_pax(builder, entry)?;
     if kind == EntryType::Symlink {
         let target = readlinkat(&entry.fd, "", Vec::new())?;
         // `append_link` takes a target of any length, but normalizes a short one.
@@ -76,24 +95,89 @@ fn append(
         builder.append_data(&mut header, path, io::empty())?;
         return Ok(None);
     }
-    if stat.st_nlink > 1 {
-        match linked.entry(stat.st_ino) {
-            hash_map::Entry::Occupied(first) => {
-                header.set_entry_type(EntryType::Link);
-                builder.append_link(&mut header, path, first.get())?;
-                return Ok(None);
-            }
-            hash_map::Entry::Vacant(slot) => {
-                slot.insert(path.clone());
-            }
-        }
-    }
     let (file, size) = (File::open(entry.pinned())?, stat.st_size.unsigned_abs());
-    header.set_size(size);
-    // The content must have the header's size even if the file shrinks or grows.
-    builder.append_data(&mut header, path, (&file).chain(io::repeat(0)).take(size))?;
+    append_file(builder, header, path, &file, size)?;
     let after = fstat(&file)?;
     let has_changed = (after.st_size, after.st_mtime, after.st_mtime_nsec)
         != (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
     Ok(has_changed.then_some("changed while it was read"))
+}
+
+fn append_pax(builder: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+    let mtime = Timespec {
+        tv_sec: entry.stat.st_mtime,
+        tv_nsec: entry.stat.st_mtime_nsec as _,
+    };
+    // Following the link in /proc ends at the inode, also if that is a symlink.
+    let records = pax::encode(mtime, &xattr::read(&entry.pinned(), true)?);
+    if records.is_empty() {
+        return Ok(());
+    }
+    let mut header = Header::new_ustar();
+    header.set_entry_type(EntryType::XHeader);
+    header.set_size(records.len() as u64);
+    builder.append_data(&mut header, "PaxHeader", &records[..])
+}
+
+fn append_file(
+    builder: &mut Builder<impl Write>,
+    mut header: Header,
+    path: &Path,
+    mut file: &File,
+    size: u64,
+) -> io::Result<()> {
+    let extents = extents(file, size)?;
+    let stored = extents.iter().map(|extent| extent.end - extent.start).sum();
+    header.set_size(stored);
+    let mut unlisted = &[][..];
+    if stored < size
+        && let Some(gnu) = header.as_gnu_mut()
+    {
+        unlisted = list_extents(&mut gnu.sparse, &extents);
+        gnu.set_is_extended(!unlisted.is_empty());
+        gnu.set_real_size(size);
+        header.set_entry_type(EntryType::GNUSparse);
+    }
+    builder.append_data(&mut header, path, io::empty())?;
+    let out = builder.get_mut();
+    while !unlisted.is_empty() {
+        let mut more = GnuExtSparseHeader::new();
+        unlisted = list_extents(&mut more.sparse, unlisted);
+        more.set_is_extended(!unlisted.is_empty());
+        out.write_all(more.as_bytes())?;
+    }
+    for extent in extents.iter().filter(|extent| !extent.is_empty()) {
+        file.seek(SeekFrom::Start(extent.start))?;
+        // The content must have the header's size even if the file shrinks or grows.
+        io::copy(
+            &mut file.chain(io::repeat(0)).take(extent.end - extent.start),
+            out,
+        )?;
+    }
+    out.write_all(&[0; BLOCK as usize][..(stored.wrapping_neg() % BLOCK) as usize])
+}
+
+/// Returns the stretches of data in whole blocks, and an empty one that marks the end of the file.
+fn extents(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
+    let (mut extents, mut end) = (Vec::new(), 0);
+    while let Some(data) = next_extent(file, end..size)? {
+        let has_room = extents.len() + 2 < MAX_EXTENTS;
+        end = if has_room {
+            data.end.next_multiple_of(BLOCK).min(size)
+        } else {
+            size
+        };
+        extents.push(data.start / BLOCK * BLOCK..end);
+    }
+    extents.push(size..size);
+    Ok(extents)
+}
+
+/// Fills the slots of a header, and returns the extents that did not fit.
+fn list_extents<'a>(slots: &mut [GnuSparseHeader], extents: &'a [Range<u64>]) -> &'a [Range<u64>] {
+    for (slot, extent) in slots.iter_mut().zip(extents) {
+        slot.set_offset(extent.start);
+        slot.set_length(extent.end - extent.start);
+    }
+    extents.get(slots.len()..).unwrap_or_default()
 }

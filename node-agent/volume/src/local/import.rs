@@ -8,12 +8,14 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timestamps};
+use skiff_mirror::xattr;
 use skiff_sys::tree;
-use tar::{Archive, EntryType, Header};
+use tar::EntryType;
 
 use super::{
     Info, Store, StoreError, Volume,
+    archive::{Member, Reader, invalid},
     files::{make_dir, sync_dir},
     store::{DATA, IMPORTED},
 };
@@ -88,42 +90,23 @@ impl Store {
 /// Creates `root` with the archive's files. No other process writes there, so a path that was checked stays safe.
 fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
     make_dir(root, 0o777)?;
-    let mut archive = Archive::new(input);
-    let mut dirs = Vec::new();
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        let (name, header) = (entry.path()?.into_owned(), entry.header().clone());
-        if header.entry_type() == EntryType::XGlobalHeader {
-            continue;
-        }
+    let (mut archive, mut dirs) = (Reader::new(input), Vec::new());
+    while let Some(member) = archive.next()? {
+        let name = member.path.clone();
         let unpacked = resolve(root, &name).and_then(|path| {
-            create(root, &path, &mut entry)?;
-            match header.entry_type() {
-                // Creating their contents would change their times.
-                EntryType::Directory => dirs.push((path, header)),
+            create(root, &path, &member, &mut archive)?;
+            match member.kind {
+                // Creating their contents would change their times, and pass on their default ACLs.
+                EntryType::Directory => dirs.push((path, member)),
                 EntryType::Link => {}
-                _ => set_attributes(&path, &header)?,
+                _ => set_attributes(&path, &member)?,
             }
             Ok(())
         });
         unpacked.map_err(|error| at(&name, &error))?;
     }
-    // The parser also stops without an error where the input ends between two entries. A whole archive has a second zero block.
-    let (mut input, mut block) = (archive.into_inner(), [1; 512]);
-    match input.read_exact(&mut block) {
-        Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
-        Ok(()) if block == [0; 512] => {}
-        _ => {
-            return Err(invalid(
-                "the end marker is missing, so the archive is truncated or damaged",
-            ));
-        }
-    }
-    // The writer of a pipe must not fail on its padding.
-    io::copy(&mut input, &mut io::sink())?;
-    dirs.iter().try_for_each(|(path, header)| {
-        set_attributes(path, header).map_err(|error| at(path.strip_prefix(root).unwrap_or(path), &error))
-    })
+    dirs.iter()
+        .try_for_each(|(path, member)| set_attributes(path, member).map_err(|error| at(&member.path, &error)))
 }
 
 /// Returns the place of an archive's path below `root`, and creates missing parents. No parent may be a symlink.
@@ -146,35 +129,27 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates one entry. A later entry replaces an earlier one of the same name, but never a directory.
-fn create(root: &Path, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
-    let kind = entry.header().entry_type();
-    // The parser would return such a file's map of holes as content, under a made-up name.
-    let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
-    if records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")) {
-        return Err(invalid(
-            "sparse files in pax format are not imported; create the archive with `tar --format=gnu`",
-        ));
-    }
+fn create(root: &Path, path: &Path, member: &Member, archive: &mut Reader<impl Read>) -> io::Result<()> {
+    let (kind, target) = (member.kind, &member.target);
     match fs::symlink_metadata(path) {
         Ok(earlier) if earlier.is_dir() && kind == EntryType::Directory => return Ok(()),
         Ok(_) => fs::remove_file(path)?,
         Err(_) => {}
     }
-    let target = entry.link_name()?.unwrap_or_default().into_owned();
     match kind {
         EntryType::Directory => fs::create_dir(path),
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-            io::copy(entry, &mut File::create_new(path)?).map(drop)
+            archive.extract(File::create_new(path)?)
         }
         EntryType::Symlink => symlink(target, path),
-        EntryType::Link => fs::hard_link(resolve(root, &target)?, path),
+        EntryType::Link => fs::hard_link(resolve(root, target)?, path),
         EntryType::Fifo => Ok(rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::empty(), 0)?),
         _ => Err(invalid("devices and unknown kinds of entry are not imported")),
     }
 }
 
-fn set_attributes(path: &Path, header: &Header) -> io::Result<()> {
-    let (uid, gid) = (header.uid()?, header.gid()?);
+fn set_attributes(path: &Path, member: &Member) -> io::Result<()> {
+    let (uid, gid) = member.owner;
     let unmapped = || {
         invalid(&format!(
             "the owner {uid}:{gid} is outside this user's ranges in /etc/subuid and /etc/subgid"
@@ -191,17 +166,14 @@ fn set_attributes(path: &Path, header: &Header) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(unmapped()),
         changed => changed?,
     }
-    // After the owner, whose change clears the setuid and setgid bits.
-    if header.entry_type() != EntryType::Symlink {
-        fs::set_permissions(path, fs::Permissions::from_mode(header.mode()? & 0o7777))?;
+    // After the owner, whose change clears capabilities and the setuid and setgid bits.
+    xattr::replace(path, &member.xattrs)?;
+    if member.kind != EntryType::Symlink {
+        fs::set_permissions(path, fs::Permissions::from_mode(member.mode))?;
     }
-    let time = Timespec {
-        tv_sec: header.mtime()?.try_into().unwrap_or(0),
-        tv_nsec: 0,
-    };
     let times = Timestamps {
-        last_access: time,
-        last_modification: time,
+        last_access: member.mtime,
+        last_modification: member.mtime,
     };
     Ok(rustix::fs::utimensat(
         CWD,
@@ -209,8 +181,4 @@ fn set_attributes(path: &Path, header: &Header) -> io::Result<()> {
         &times,
         AtFlags::SYMLINK_NOFOLLOW,
     )?)
-}
-
-fn invalid(message: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, message)
 }

@@ -1,5 +1,6 @@
 //! The persistent volumes that a node stores, as directories. [`Store`] needs no control plane, so the command line uses it too.
 
+mod archive;
 mod copies;
 mod dirs;
 mod export;

@@ -429,23 +429,3 @@ fn no_entry_reaches_outside_the_volume() {
     assert_eq!(fs::read_to_string(file).unwrap(), "kept");
     assert_eq!((mode(), entries(&outside).len()), (before, 1));
 }
-
-#[test]
-fn a_sparse_file_in_pax_format_is_refused_and_not_misread() {
-    let (_dir, store, volume) = filled();
-    let mut builder = tar::Builder::new(Vec::new());
-    let records = [("GNU.sparse.major", &b"1"[..]), ("GNU.sparse.name", b"table")];
-    builder.append_pax_extensions(records).unwrap();
-    let mut header = tar::Header::new_ustar();
-    header.set_size(0);
-    builder
-        .append_data(&mut header, "GNUSparseFile.0/table", &[][..])
-        .unwrap();
-    let error = chain(
-        &store
-            .import(NAME, &builder.into_inner().unwrap()[..], true)
-            .unwrap_err(),
-    );
-    assert!(error.contains("sparse files in pax format"), "{error}");
-    assert_unchanged(&volume);
-}

@@ -1,0 +1,177 @@
+//! The records of a pax header, `LENGTH KEY=VALUE\n`, with GNU tar's keys for extended attributes and ACLs.
+
+use std::io;
+
+use rustix::fs::Timespec;
+use skiff_mirror::xattr::{Xattrs, is_portable};
+
+use super::invalid;
+
+const XATTR: &str = "SCHILY.xattr.";
+/// Attributes of other systems, such as `com.apple.provenance`, are ignored.
+const NAMESPACES: [&[u8]; 5] = [b"user.", b"security.", b"system.", b"trusted.", b"btrfs."];
+const NANOS: i128 = 1_000_000_000;
+
+/// Returns the records for all that a plain header cannot hold.
+pub fn encode(mtime: Timespec, xattrs: &Xattrs) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut add = |key: &[u8], value: &[u8]| {
+        // The length counts its own digits.
+        let (rest, digits) = (key.len() + value.len() + 3, |length: usize| {
+            length.to_string().len()
+        });
+        let length = rest + digits(rest + digits(rest));
+        out.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
+    };
+    if mtime.tv_sec < 0 || mtime.tv_nsec != 0 {
+        let nanos = (i128::from(mtime.tv_sec) * NANOS + i128::from(mtime.tv_nsec)).abs();
+        let sign = if mtime.tv_sec < 0 { "-" } else { "" };
+        add(
+            b"mtime",
+            format!("{sign}{}.{:09}", nanos / NANOS, nanos % NANOS).as_bytes(),
+        );
+    }
+    for (name, value) in xattrs {
+        let mut key = Vec::from(XATTR);
+        for byte in name {
+            match byte {
+                b'%' | b'=' => key.extend(format!("%{byte:X}").bytes()),
+                _ => key.push(*byte),
+            }
+        }
+        add(&key, value);
+    }
+    out
+}
+
+pub struct Records<'a>(Vec<(&'a [u8], &'a [u8])>);
+
+impl<'a> Records<'a> {
+    pub fn parse(mut bytes: &'a [u8]) -> io::Result<Self> {
+        let take = |bytes: &mut &'a [u8]| {
+            let length = number(cut(bytes, b' ')?.0).ok()?.try_into().ok()?;
+            cut(
+                cut(bytes.split_off(..length)?.strip_suffix(b"\n")?, b' ')?.1,
+                b'=',
+            )
+        };
+        let mut records = Vec::new();
+        while bytes.first().is_some_and(|byte| *byte != 0) {
+            records.push(take(&mut bytes).ok_or_else(damaged)?);
+        }
+        Ok(Self(records))
+    }
+
+    /// Returns a key's last value, unless that is empty.
+    pub fn get(&self, key: &str) -> Option<&'a [u8]> {
+        let (_, value) = self.0.iter().rfind(|record| record.0 == key.as_bytes())?;
+        (!value.is_empty()).then_some(value)
+    }
+
+    /// Yields the records whose keys have a prefix, without it.
+    pub fn below(&self, prefix: &str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        self.0
+            .iter()
+            .filter_map(|&(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, value)))
+    }
+
+    pub fn xattrs(&self) -> io::Result<Xattrs> {
+        let mut xattrs: Xattrs = self
+            .below(XATTR)
+            .map(|(key, value)| (unescape(key), value.into()))
+            .collect();
+        xattrs
+            .retain(|name, _| is_portable(name) && NAMESPACES.iter().any(|prefix| name.starts_with(prefix)));
+        for kind in ["access", "default"] {
+            let name = format!("system.posix_acl_{kind}").into_bytes();
+            if let Some(text) = self
+                .get(&format!("SCHILY.acl.{kind}"))
+                .filter(|_| !xattrs.contains_key(&name))
+            {
+                let refusal = || {
+                    invalid(
+                        "its ACL has names instead of IDs; create the archive with `tar --xattrs` and without `--acls`",
+                    )
+                };
+                xattrs.insert(name, parse_acl(text).ok_or_else(refusal)?);
+            }
+        }
+        Ok(xattrs)
+    }
+}
+
+fn unescape(mut key: &[u8]) -> Vec<u8> {
+    let next = || {
+        let byte;
+        (byte, key) = match key {
+            [b'%', b'2', b'5', rest @ ..] => (b'%', rest),
+            [b'%', b'3', b'D', rest @ ..] => (b'=', rest),
+            [byte, rest @ ..] => (*byte, rest),
+            [] => return None,
+        };
+        Some(byte)
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// Converts the text of acl(5) to the kernel's form. bsdtar puts the ID of a name in a fourth field.
+fn parse_acl(text: &[u8]) -> Option<Vec<u8>> {
+    let mut entries = Vec::new();
+    for line in str::from_utf8(text).ok()?.split_terminator(['\n', ',']) {
+        let mut fields = line.split('#').next()?.trim().split(':');
+        let (kind, name, rights) = (fields.next()?, fields.next()?, fields.next()?);
+        let tag = match (kind, name) {
+            ("user", "") => 1,
+            ("user", _) => 2,
+            ("group", "") => 4,
+            ("group", _) => 8,
+            ("mask", "") => 16,
+            ("other", "") => 32,
+            _ => return None,
+        };
+        let id = if name.is_empty() {
+            u32::MAX
+        } else {
+            fields.next().unwrap_or(name).parse().ok()?
+        };
+        entries.push((
+            tag,
+            id,
+            "rwx"
+                .chars()
+                .fold(0, |bits, right| bits << 1 | u32::from(rights.contains(right))),
+        ));
+    }
+    entries.sort_unstable();
+    let words = entries
+        .into_iter()
+        .flat_map(|(tag, id, rights)| [rights << 16 | tag, id]);
+    Some([2].into_iter().chain(words).flat_map(u32::to_le_bytes).collect())
+}
+
+pub fn parse_time(text: &[u8]) -> io::Result<Timespec> {
+    let (sign, text) = text.strip_prefix(b"-").map_or((1, text), |rest| (-1, rest));
+    let (seconds, fraction) = cut(text, b'.').unwrap_or((text, b""));
+    let fraction = number(&[fraction, b"000000000"].concat()[..9])?;
+    let nanos = sign * (i128::from(number(seconds)?) * NANOS + i128::from(fraction));
+    Ok(Timespec {
+        tv_sec: nanos.div_euclid(NANOS).try_into().map_err(|_| damaged())?,
+        tv_nsec: nanos.rem_euclid(NANOS) as _,
+    })
+}
+
+pub fn number(text: &[u8]) -> io::Result<u64> {
+    str::from_utf8(text)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(damaged)
+}
+
+fn cut(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let index = bytes.iter().position(|byte| *byte == separator)?;
+    Some((&bytes[..index], &bytes[index + 1..]))
+}
+
+fn damaged() -> io::Error {
+    invalid("a pax header is damaged")
+}

@@ -1,0 +1,174 @@
+//! Archives between skiff and GNU tar.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::{FileExt as _, MetadataExt as _},
+    path::Path,
+    process::Command,
+};
+
+use skiff_error_chain::chain;
+use tar::{Builder, Header};
+use tempfile::TempDir;
+
+use crate::local::{Info, Store, Volume};
+
+/// Prints all that every format keeps.
+const BASICS: &str =
+    "find . -printf '%p %M %U:%G %n %l %Ts\\n' | sort; find . -type f -exec cksum {} + | sort";
+const EXTRAS: &str =
+    "find . -printf '%p %T@\\n' | sort; find . -print0 | sort -z | xargs -0 getfattr -hd -m - -e hex";
+
+fn shell(dir: &Path, script: &str) -> Vec<u8> {
+    let output = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(dir)
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && errors.is_empty(), "{script}: {errors}");
+    output.stdout
+}
+
+fn fixture() -> (TempDir, Store, Volume) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store {
+        data_dir: dir.path().into(),
+        run_dir: dir.path().join("run"),
+    };
+    let volume = store.create("pvc-1", &Info::default()).unwrap();
+    let sparse = File::create(volume.path().join("sparse")).unwrap();
+    (1..60).for_each(|index| sparse.write_all_at(b"data", index << 16).unwrap());
+    shell(
+        &volume.path(),
+        r#"long=$(printf 'a\n\377%0120d' 0); mkdir dir; echo 1 | tee file dir/plain >"$long"
+        truncate -s 1M hole "$long"; ln "$long" hard; ln -s "$long" soft; mkfifo fifo; ln fifo fifo2
+        setfattr -n 'user.a=%3D' -v 0x0a0a00ff file sparse .; setfattr -n user.empty dir
+        setfacl -m u:54321:rw,m::r file; setfacl -dm g:54321:rx dir; touch -hd @-1.25 soft hole
+        if [ "$(id -u)" = 0 ]; then
+            chown 3000000:10 file; setfattr -n security.capability -v 0x01000002000400$(printf %026d 0) file
+        fi"#,
+    );
+    (dir, store, volume)
+}
+
+#[track_caller]
+fn assert_same(volume: &Volume, copy: &Path, scripts: &[&str]) {
+    for script in scripts {
+        let [expected, found] =
+            [&volume.path(), copy].map(|dir| shell(dir, script).escape_ascii().to_string());
+        assert_eq!(found, expected);
+    }
+}
+
+fn has_holes(dir: &Path) -> bool {
+    ["sparse", "hole", "hard"]
+        .iter()
+        .all(|name| dir.join(name).metadata().unwrap().blocks() < 600)
+}
+
+#[test]
+fn skiff_and_gnu_tar_restore_everything_from_an_export() {
+    let (dir, store, volume) = fixture();
+    let mut bytes = Vec::new();
+    assert!(volume.export(&mut bytes).unwrap().is_empty());
+    fs::write(dir.path().join("a.tar"), &bytes).unwrap();
+    shell(
+        dir.path(),
+        "mkdir out; tar -xpf a.tar -C out --xattrs --xattrs-include='*' --warning=no-timestamp",
+    );
+    for copy in [
+        store.import("pvc-2", &bytes[..], true).unwrap().path(),
+        dir.path().join("out"),
+    ] {
+        assert_same(&volume, &copy, &[BASICS, EXTRAS]);
+        assert!(has_holes(&copy));
+    }
+}
+
+#[test]
+fn every_format_of_gnu_tar_is_imported() {
+    let (_dir, store, volume) = fixture();
+    for (options, extras) in [
+        ("--format=gnu", "true"),
+        ("--xattrs --sparse-version=0.0", EXTRAS),
+        ("--xattrs --sparse-version=0.1", EXTRAS),
+        ("--xattrs --acls", EXTRAS),
+        ("--acls", "getfacl -n file dir dir/plain"),
+    ] {
+        // GNU tar stores a second name of a FIFO as another FIFO.
+        let bytes = shell(&volume.path(), &format!("rm -f fifo2; tar -cS {options} ."));
+        let copy = store.import("pvc-2", &bytes[..], true).unwrap().path();
+        assert_same(&volume, &copy, &[BASICS, extras]);
+        assert!(has_holes(&copy), "{options}");
+    }
+}
+
+/// Release 0.2.0 used the writer and the reader of the `tar` crate.
+#[test]
+fn archives_pass_to_and_from_release_0_2_0() {
+    let (dir, store, volume) = fixture();
+    shell(&volume.path(), "rm fifo* hard; touch -h soft hole");
+    let mut builder = Builder::new(Vec::new());
+    builder.sparse(false);
+    builder.follow_symlinks(false);
+    builder.append_dir_all(".", volume.path()).unwrap();
+    let copy = store
+        .import("pvc-2", &builder.into_inner().unwrap()[..], true)
+        .unwrap();
+    assert_same(&volume, &copy.path(), &[BASICS]);
+
+    let (mut bytes, out) = (Vec::new(), dir.path().join("out"));
+    volume.export(&mut bytes).unwrap();
+    tar::Archive::new(&bytes[..]).unpack(&out).unwrap();
+    assert_same(&volume, &out, &["cksum a* file hole soft sparse"]);
+}
+
+#[test]
+fn a_terabyte_of_holes_is_never_expanded() {
+    let (_dir, store, volume) = fixture();
+    shell(&volume.path(), "truncate -s 1T hole; echo end >>hole");
+    let mut bytes = vec![0; 1 << 20];
+    volume.export(&mut bytes[..]).unwrap();
+    let copy = store.import("pvc-2", &bytes[..], true).unwrap().path();
+    assert_same(&volume, &copy, &["stat -c '%s %b' hole; tail -c 9 hole"]);
+}
+
+#[test]
+fn records_that_cannot_be_honoured_are_refused() {
+    let (_dir, store, _) = fixture();
+    let map = |map| vec![("GNU.sparse.size", "9"), ("GNU.sparse.map", map)];
+    for (records, expected) in [
+        (vec![("GNU.sparse.major", "2")], "sparse file"),
+        (map("0,3"), "sparse file"),
+        (map("8,4"), "sparse file"),
+        (map("2,2,3,2"), "sparse file"),
+        (map("18446744073709551615,4"), "sparse file"),
+        (vec![("size", "18446744073709551615")], "truncated"),
+        (vec![("mtime", "soon")], "pax header"),
+        (
+            vec![("GNU.sparse.name", "../a"), map("")[0], map("0,4")[1]],
+            "contains `..`",
+        ),
+        (
+            vec![("SCHILY.acl.access", "user:alice:r--")],
+            "names instead of IDs",
+        ),
+        (vec![("SCHILY.xattr.system.unknown", "1")], "system.unknown"),
+    ] {
+        let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_ustar());
+        builder
+            .append_pax_extensions(records.iter().map(|(key, value)| (*key, value.as_bytes())))
+            .unwrap();
+        header.set_metadata(&store.data_dir.metadata().unwrap());
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_size(4);
+        builder.append_data(&mut header, "file", &b"data"[..]).unwrap();
+        let error = chain(
+            &store
+                .import("pvc-2", &builder.into_inner().unwrap()[..], true)
+                .unwrap_err(),
+        );
+        assert!(error.contains(expected), "{records:?}: {error}");
+    }
+}
