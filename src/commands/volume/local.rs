@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, BufReader, BufWriter, IsTerminal as _, Read, Write},
     path::Path,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -21,6 +22,7 @@ use crate::{
 
 /// Buffer size for archives.
 const BUFFER: usize = 128 << 10;
+const BUSY_POLL: Duration = Duration::from_millis(100);
 
 /// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
 pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
@@ -174,12 +176,23 @@ fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
 /// Keeps the agent from updating a copy, and tells how complete it is.
 fn open_copy(copy: &Volume) -> Result<Replica> {
     let name = &copy.name;
-    let replica = Replica::open(copy.dir()).with_context(|| format!("open the copy {name}"))?;
+    let mut opened = Replica::open(copy.dir());
+    if matches!(opened, Err(skiff_mirror::Error::Busy)) {
+        eprintln!("skiff: waiting for the update of {name} to end");
+    }
+    while matches!(opened, Err(skiff_mirror::Error::Busy)) {
+        std::thread::sleep(BUSY_POLL);
+        opened = Replica::open(copy.dir());
+    }
+    let replica = opened.with_context(|| format!("open the copy {name}"))?;
     match replica
         .label()
         .and_then(|label| serde_json::from_str::<Seal>(label).ok())
     {
-        Some(seal) => eprintln!("skiff: {name} has the data of {:.0}", seal.time),
+        Some(seal) => eprintln!(
+            "skiff: {name} has the data of {:.0}; updates and a failover wait for this export",
+            seal.time
+        ),
         None => eprintln!("skiff: warning: the copy {name} is incomplete, and so is the archive"),
     }
     Ok(replica)
