@@ -91,7 +91,7 @@ pub enum ClaimCommand {
         /// Node to move it to
         #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
         to: Option<String>,
-        /// End the move in progress; the volume stays where it is
+        /// End the move, failover or recovery in progress; the volume stays where it is
         #[arg(long, conflicts_with = "to")]
         cancel: bool,
     },
@@ -124,7 +124,7 @@ pub struct AccessArgs {
     /// Namespace of the claim [default: that of the kubeconfig's context]
     #[arg(long, short, value_parser = dns_label)]
     pub namespace: Option<String>,
-    /// Act with this kubeconfig; the default is this machine's cluster, or else kubectl's
+    /// Act with this kubeconfig; the default is $KUBECONFIG, this machine's cluster, or else kubectl's
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
 }

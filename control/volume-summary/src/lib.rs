@@ -14,8 +14,10 @@ mod tests;
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// A standby copy is stale once it is older than three intervals and this.
+/// A standby copy is stale once it is older than both this and three intervals.
 const MIN_STALE_MILLIS: u64 = 60_000;
+/// A time further in the future shows that two clocks differ.
+const MAX_SKEW_SECONDS: i64 = 5;
 
 /// Reads the status on a claim. A volume without one has never left the node on which it was provisioned.
 pub fn claim_status(claim: &Value) -> Status {
@@ -57,6 +59,8 @@ pub struct Summary {
     pub node: Option<String>,
     /// Pods get it read-only.
     pub is_snapshot: bool,
+    /// When a snapshot was taken. It is known until the snapshot changes its node.
+    pub snapshot_time: Option<Timestamp>,
     /// The work in progress.
     pub activity: Option<Activity>,
     /// Its standby copies.
@@ -129,6 +133,10 @@ impl Summary {
     /// Summarizes a status at the time `now`.
     pub fn of(status: &Status, now: Timestamp) -> Self {
         let placement = &status.placement;
+        let installed = status
+            .reports
+            .get(&status.owner)
+            .and_then(|report| report.installed);
         let standbys = placement.standbys.iter().map(|standby| StandbyCopy {
             node: standby.node.clone(),
             time: status.seal(standby).map(|seal| seal.time),
@@ -136,6 +144,9 @@ impl Summary {
         Self {
             node: Some(status.owner.clone()).filter(|owner| !owner.is_empty()),
             is_snapshot: placement.is_snapshot,
+            snapshot_time: installed
+                .filter(|_| placement.is_snapshot && placement.epoch == 0)
+                .map(|installed| installed.seal.time),
             activity: Activity::of(status),
             standbys: standbys.collect(),
             last_backup: status.last_backup().map(|backup| LastBackup {
@@ -188,16 +199,21 @@ impl fmt::Display for Activity {
     }
 }
 
-/// Formats the time from `then` to `now`, rounded up so that no copy seems newer than it is.
+/// Formats the time from `then` to `now`, rounded up so that no copy seems newer than it is. A future time gives `?`.
 pub fn age(then: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(then).as_secs_f64().ceil() as u64;
     let (minutes, hours) = (seconds.div_ceil(60), seconds.div_ceil(3600));
     match seconds {
+        _ if is_ahead(then, now) => "?".into(),
         ..120 => format!("{seconds}s"),
         120..7200 => format!("{minutes}m"),
         7200..172_800 => format!("{}h{}m", minutes / 60, minutes % 60),
         _ => format!("{}d{}h", hours / 24, hours % 24),
     }
+}
+
+fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
+    time.duration_since(now).as_secs() > MAX_SKEW_SECONDS
 }
 
 fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {
@@ -228,6 +244,15 @@ fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {
                         "the standby copy on {} is stale: {} old",
                         standby.node,
                         age(seal.time, now)
+                    ),
+                );
+            }
+            Some((_, seal)) if is_ahead(seal.time, now) => {
+                add(
+                    "ClockSkew",
+                    format!(
+                        "the standby copy's age is unknown: the clock of {} is ahead of this machine's",
+                        status.owner
                     ),
                 );
             }

@@ -22,6 +22,7 @@ fn a_standby_is_a_problem_until_it_is_complete_and_once_it_is_stale() {
     assert_eq!(reasons(placement(), json!({}), 0), ["StandbyMissing"]);
     assert!(reasons(placement(), sealed(), 180).is_empty());
     assert_eq!(reasons(placement(), sealed(), 181), ["StandbyStale"]);
+    assert_eq!(reasons(placement(), sealed(), -60), ["ClockSkew"]);
 }
 
 #[test]
@@ -39,6 +40,6 @@ fn a_failed_backup_outlasts_its_order_and_a_failed_move_does_not() {
 
 #[test]
 fn an_age_is_rounded_up() {
-    let ages = [-5, 119, 121, 7201, 172_801].map(|now| age(at(0), at(now)));
-    assert_eq!(ages, ["0s", "119s", "3m", "2h1m", "2d1h"]);
+    let ages = [-6, -5, 119, 121, 7201, 172_801].map(|now| age(at(0), at(now)));
+    assert_eq!(ages, ["?", "0s", "119s", "3m", "2h1m", "2d1h"]);
 }

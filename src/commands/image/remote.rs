@@ -158,7 +158,7 @@ pub fn is_server(paths: &Paths) -> bool {
     paths.admin_kubeconfig().exists() && !paths.is_node_only()
 }
 
-async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {
+pub async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {
     let context = kubeconfig
         .current_context
         .clone()

@@ -39,16 +39,12 @@ pub fn code(error: &anyhow::Error) -> Option<u16> {
 }
 
 impl Connection {
-    /// Finds the cluster as `skiff image` does, and checks its release.
+    /// Finds the cluster, and checks its release.
     pub async fn open(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<Self> {
-        let chosen = remote::choose(paths, access.kubeconfig.as_deref(), has_data_dir).await;
-        let chosen = chosen.context("find the cluster (--kubeconfig names one)")?;
-        let file = match &access.kubeconfig {
-            Some(file) => Kubeconfig::read_from(file),
-            None if remote::is_server(paths) => Kubeconfig::read_from(paths.admin_kubeconfig()),
-            None => Kubeconfig::read(),
-        };
-        let others = other_servers(&file?, &chosen).await;
+        let (chosen, file) = find(paths, access, has_data_dir)
+            .await
+            .context("find the cluster (--kubeconfig names one)")?;
+        let others = other_servers(&file, &chosen).await;
         let server = |config: Config| Ok((config.cluster_url.clone(), config.try_into()?));
         let api = Self {
             servers: [chosen]
@@ -65,11 +61,11 @@ impl Connection {
             .as_str()
             .and_then(|text| text.split_once("+skiff"))
         {
-            None => bail!("{} is not a skiff server", api.server().0),
+            None => bail!("{} is not a skiff server", api.url()),
             Some((_, old)) if old.starts_with("0.1.") || old.starts_with("0.2.") => {
                 bail!(
                     "{} runs skiff {old}, which cannot move or copy volumes; upgrade all servers",
-                    api.server().0
+                    api.url()
                 )
             }
             Some(_) => Ok(api),
@@ -78,6 +74,10 @@ impl Connection {
 
     fn server(&self) -> &(http::Uri, Client) {
         &self.servers[self.failures.get() % self.servers.len()]
+    }
+
+    pub fn url(&self) -> &http::Uri {
+        &self.server().0
     }
 
     /// Returns a client of the server that answered last.
@@ -155,6 +155,26 @@ impl Connection {
         }
         changed
     }
+}
+
+/// Chooses as `skiff image` does, except that `$KUBECONFIG` comes before this machine's default cluster: a failover in the wrong
+/// one would lose writes.
+async fn find(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<(Config, Kubeconfig)> {
+    let named = match &access.kubeconfig {
+        Some(file) => Some(Kubeconfig::read_from(file)?),
+        None if has_data_dir => None,
+        None => Kubeconfig::from_env()?,
+    };
+    if let Some(file) = named {
+        return Ok((remote::current_context(file.clone()).await?, file));
+    }
+    let chosen = remote::choose(paths, None, has_data_dir).await?;
+    let file = if remote::is_server(paths) {
+        Kubeconfig::read_from(paths.admin_kubeconfig())
+    } else {
+        Kubeconfig::read()
+    };
+    Ok((chosen, file?))
 }
 
 /// Returns the contexts with the current one's user and CA, which `skiff kubeconfig` writes for the other servers.

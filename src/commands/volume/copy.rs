@@ -73,5 +73,10 @@ pub async fn run(api: &Connection, args: &CopyArgs, is_snapshot: bool) -> Result
         };
         say!("created {kind} {claim} of {source} on {}{pause}", printable(node));
     }
+    if !is_snapshot && source.status.placement.is_snapshot {
+        eprintln!(
+            "skiff: {claim} has only the settings of its class; annotate it for a standby copy or backups"
+        );
+    }
     Ok(())
 }

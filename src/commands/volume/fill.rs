@@ -101,12 +101,20 @@ pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>>
         match failures(&claim.status, Task::Fill).next() {
             Some(failure) if failure.is_permanent => return Ok(Some(failure.message.clone())),
             Some(failure) => steps.warn(&failure.message),
+            None if waited > CONTROLLER_TIMEOUT
+                && !claim.status.reports.contains_key(&claim.status.owner) =>
+            {
+                steps.warn(&format!(
+                    "node {} has not begun; it may be down or busy",
+                    claim.status.owner
+                ));
+            }
             None => {}
         }
         if let Some(activity) = Activity::of(&claim.status) {
             steps.show(&activity.to_string(), (activity.bytes, activity.total_bytes));
         }
-        claim.advance(api).await?;
+        waited += claim.advance(api).await?;
     }
     Ok(None)
 }

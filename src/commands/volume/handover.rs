@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use skiff_volume_protocol::{Action, Phase, STANDBY, Task};
-use skiff_volume_summary::{Activity, age, failures};
+use skiff_volume_summary::{Activity, Summary, age, failures};
 
 use super::{claim::Claim, connection::Connection, interruptible};
 use crate::{
@@ -54,14 +54,11 @@ pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()>
     .await
 }
 
-/// Ends the move in progress.
+/// Ends the move, failover or recovery in progress.
 pub async fn cancel(api: &Connection, args: &ClaimArgs) -> Result<()> {
     let mut claim = Claim::find_bound(api, &args.claim).await?;
     claim.request(api, Action::Cancel).await?;
-    say!(
-        "cancelled the move; {claim} stays on {}",
-        printable(&claim.status.owner)
-    );
+    say!("cancelled; {claim} stays on {}", printable(&claim.status.owner));
     Ok(())
 }
 
@@ -89,8 +86,12 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
             printable(&standby.node),
             data_of(seal.time)
         );
+        for problem in Summary::of(status, Timestamp::now()).problems {
+            eprintln!("skiff: warning: {}", printable(&problem.message));
+        }
         let question = format!(
-            "Continue without the later writes on {}?",
+            "Fail {claim} of {} over, without the later writes on {}?",
+            api.url(),
             printable(&status.owner)
         );
         ensure!(yes || confirm(&question)?, "nothing was changed");

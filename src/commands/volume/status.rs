@@ -134,9 +134,11 @@ pub async fn run(
     rows.extend(claims.iter().map(Described::row));
     aligned(&rows).iter().for_each(|line| say!("{line}"));
     let outcome = single.and_then(|claim| claim.summary.last_outcome.as_ref());
+    let taken = single.and_then(|claim| claim.summary.snapshot_time);
     let notes = claims
         .iter()
         .flat_map(Described::notes)
+        .chain(taken.map(|time| format!("taken at {time:.3}")))
         .chain(outcome.map(|text| format!("last outcome: {text}")));
     for (index, note) in notes.enumerate() {
         say!("{}{}", if index == 0 { "\n" } else { "" }, printable(&note));

@@ -111,6 +111,7 @@ impl<'a> Claim<'a> {
             (fact("Usage", self.usage(cx)))
             (fact("Copies", self.copies(cx)))
             (fact("Last backup", self.last_backup()))
+            @if let Some(time) = summary.snapshot_time { (fact("Taken at", format!("{time:.0}"))) }
             @if let Some(millis) = summary.pause_millis { (fact("Last pause", format!("{millis} ms"))) }
             @if let Some(outcome) = &summary.last_outcome { (fact("Last outcome", outcome)) }
             @if object.at("spec.dataSource").is_object() { (fact("Source", cx.link_reference(object.namespace(), object.at("spec.dataSource")))) }
