@@ -1,6 +1,7 @@
 """The loss of a volume's machine, for `run` and for guests."""
 
 import datetime
+import pathlib
 import subprocess
 import tempfile
 
@@ -56,15 +57,18 @@ def fail_over(load, standby, interval, by_taint):
         cluster.kubectl("taint", "node", owner.name, f"{TAINT}-")
     copies = sorted(set(db.copies(owner)) - earlier)
     expect(len(copies) == 1 and "-aside-" in copies[0], f"{owner.name} has not set its copy aside: {copies}")
-    expect_rows_in_export(owner, copies[0], written["sqlite-wal"])
+    expect_untouched(owner, copies[0], written["sqlite-wal"], reported)
     expect(not owner.runs("postgres"), f"{owner.name} runs the database again")
     load.verify()
     expect(db.pod()["metadata"]["uid"] == pod["metadata"]["uid"], f"the return of {owner.name} has replaced the pod")
     say(f"ok: {owner.name} is fenced, and {copies[0]} has the newer rows")
 
 
-def expect_rows_in_export(machine, copy, rows):
+def expect_untouched(machine, copy, rows, since):
+    """Checks that a copy has these rows, and that PostgreSQL has not started on it since that time."""
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "-xC", folder], input=machine.export(copy), check=True)
         stored = subprocess.check_output(["sqlite3", f"{folder}/7002.db", "SELECT id FROM notes"])
+        started = int(pathlib.Path(folder, "postgres/postmaster.pid").read_text().splitlines()[2])
+    expect(started < since, f"PostgreSQL has started again on {copy}")
     expect(rows <= set(map(int, stored.split())), f"{copy} lacks rows that {machine.name} has acknowledged")

@@ -44,6 +44,7 @@ class Machine(Server):
         self.ip(f"route replace default via {Bridge.GATEWAY}")
         if not self.process:
             self.serve()
+            wait_for(f"server {self.name}", lambda: not self.is_ready(), 120, 0.1)
         if not self.agent:
             self.start_agent()
         self.is_on = True

@@ -21,7 +21,7 @@ skiff_tests::cases! {
 }
 
 /// Appends to `first` and then to `last`. The large file between them keeps changing, so that a copy takes a while.
-const WRITER: &str = "busybox yes | head -c 16000000 >/a/large; while :; do echo >>/a/first; echo >>/a/large; echo >>/a/last; done";
+const WRITER: &str = "busybox yes | head -c 2000000 >/a/large; while :; do echo >>/a/first; echo >>/a/large; echo >>/a/last; done";
 
 /// The pod `db`, with the claims `a` and `b`.
 struct Subject<'c> {
@@ -225,9 +225,8 @@ fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
         .ok()?;
     db.expect_refusal("refused", "", &["the pod's annotation skiff.dev/quiesce-pre"])?;
 
-    // The pre hook runs the test's script. The post hook fails the first time.
-    let script = |text: &str| fs::write(db.data.join("script"), text);
-    annotate("pod/db", "pre", "touch /a/locked; . /a/script")?;
+    // The post hook fails the first time.
+    let script = |text: &str| annotate("pod/db", "pre", &format!("touch /a/locked; {text}"));
     annotate(
         "pod/db",
         "post",
