@@ -21,6 +21,7 @@ const MAX_PROBLEMS: usize = 20;
 const LIST_TIME: Duration = Duration::from_secs(40);
 /// restic refreshes its locks, and calls an older one stale.
 const LOCK_LIFETIME: SignedDuration = SignedDuration::from_mins(30);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 
 /// A restic snapshot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,8 +59,7 @@ impl Listing {
         }
     }
 
-    /// Records a problem.
-    pub fn note(&mut self, repository: &str, error: &Error) {
+    fn note(&mut self, repository: &str, error: &Error) {
         if self.problems.len() < MAX_PROBLEMS {
             self.problems
                 .push((repository.into(), skiff_error_chain::chain(error)));
@@ -182,7 +182,7 @@ fn read_records<T: DeserializeOwned>(
         for ((id, _), content) in batch.iter().zip(contents) {
             match content.map(|bytes| key.open(&bytes)) {
                 Ok(Some(record)) => found(id, record),
-                Ok(None) => corrupt = Some(Error::Corrupt(format!("{dir}/{id}"))),
+                Ok(None) => corrupt = Some(Error::UnreadableRecord(format!("{dir}/{id}"))),
                 // It expired after the list was made.
                 Err(Error::Missing(_)) => {}
                 Err(error) => return Err(error),
@@ -224,6 +224,10 @@ pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup,
         None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
             "the backups of several claims that had this name",
         )),
+        // Either clock may be the wrong one, so the one before it is no safer.
+        None if latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
+            Err(Error::Future(format!("{}/snapshots/{}", latest.claim, latest.id)))
+        }
         _ => Ok(latest),
     }
 }

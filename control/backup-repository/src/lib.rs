@@ -46,6 +46,12 @@ pub enum Error {
     Missing(String),
     #[error("{0} in the repository is corrupt: run `restic check`")]
     Corrupt(String),
+    #[error("{0} is corrupt; move that file out of the repository to go on without its backup")]
+    UnreadableRecord(String),
+    #[error(
+        "the latest backup is dated in the future: correct this clock, name a backup, or move {0} out of the repository"
+    )]
+    Future(String),
     #[error("{0} is too large")]
     TooLarge(String),
     #[error("{action} {path:?}")]

@@ -100,6 +100,13 @@ fn only_the_repository_that_was_added_is_accepted() {
     assert!(at(&[]).initialize().unwrap());
     assert!(matches!(first.initialize(), Err(Error::OtherRepository(_))));
 
+    rustix::fs::chmod(dir.path(), 0o2770.into()).unwrap();
+    first.store().unwrap().write("a/b/config", "x".into()).unwrap();
+    assert_eq!(
+        rustix::fs::stat(dir.path().join("a/b")).unwrap().st_mode & 0o7777,
+        0o2770
+    );
+
     let outside = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(&outside, dir.path().join("n")).unwrap();
     assert!(first.store().unwrap().write("n/config", "x".into()).is_err());

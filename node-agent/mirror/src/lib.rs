@@ -32,7 +32,7 @@ pub mod xattr;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-pub use self::{blocks::next_extent, error::Error, replica::Replica, send::send};
+pub use self::{blocks::next_extent, disk::check_space, error::Error, replica::Replica, send::send};
 
 /// The caller's promise about the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

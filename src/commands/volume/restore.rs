@@ -186,11 +186,13 @@ async fn show_latest(api: &Connection, claim: &Claim) -> Result<Option<Timestamp
     )
     .await?;
     backups::ensure_complete(&listing)?;
-    let latest = listing
-        .backups
-        .iter()
-        .rfind(|backup| backup.volume == claim.text("/spec/volumeName"));
-    let latest = latest.context("its volume has no backup; see `skiff volume backups`")?;
+    let mut own = listing.backups;
+    own.retain(|backup| backup.volume == claim.text("/spec/volumeName"));
+    ensure!(
+        !own.is_empty(),
+        "its volume has no backup; see `skiff volume backups`"
+    );
+    let latest = choose(&own, None)?;
     say!(
         "{claim} on {owner}: backup {:.8} has {}",
         latest.id,
@@ -202,7 +204,7 @@ async fn show_latest(api: &Connection, claim: &Claim) -> Result<Option<Timestamp
 async fn follow(api: &Connection, claim: &mut Claim, latest: Option<Timestamp>) -> Result<()> {
     claim.reload(api).await?;
     if let Some(reason) = fill::wait(api, claim).await? {
-        bail!("{reason}; the node keeps trying");
+        bail!("{reason}; the node keeps trying until `skiff volume move {claim} --cancel`");
     }
     let node = &claim.status.owner;
     let installed = claim.status.reports.get(node).and_then(|report| report.installed);

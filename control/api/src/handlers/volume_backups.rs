@@ -1,8 +1,9 @@
 //! Access to backup repositories. A node gets the key and permits for a volume that it owns, and a user a list of backups.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use http::Response;
+use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_auth::{Attributes, Decision};
 use skiff_backup_repository::{
@@ -12,7 +13,10 @@ use skiff_backup_repository::{
 use skiff_json_path::text;
 use skiff_names::local_volume::NODE_LABEL;
 use skiff_volume_protocol::{Origin, PLACEMENT, Placement, RESTORE_FROM};
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::spawn_blocking,
+};
 
 use crate::{
     app::App,
@@ -23,7 +27,7 @@ use crate::{
 };
 
 /// Bounds the memory of listings, and the threads that a hung filesystem can hold.
-static LISTINGS: Semaphore = Semaphore::const_new(4);
+const LISTINGS_PER_REPOSITORY: usize = 3;
 const LIST_TIMEOUT: Duration = Duration::from_secs(55);
 
 pub(crate) fn is_ours(info: &RequestInfo) -> bool {
@@ -192,28 +196,57 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
     } else {
         definitions.push((only.clone(), definition(app, &only, &namespace)?));
     }
-    let busy = |_| Status::new(429, "TooManyRequests", "too many backups are being listed").retry_after(1);
-    let permit = LISTINGS.try_acquire().map_err(busy)?;
-    let listed = spawn_blocking(move || {
-        let _permit = permit;
-        for (name, definition) in definitions {
-            listing.add(&name, &definition, &namespace, &claim);
+    let parts = definitions.iter().map(|(name, definition)| {
+        tokio::time::timeout(
+            LIST_TIMEOUT,
+            list_one(name.clone(), definition.clone(), namespace.clone(), claim.clone()),
+        )
+    });
+    for (part, (name, _)) in futures::future::join_all(parts)
+        .await
+        .into_iter()
+        .zip(definitions)
+    {
+        match part.ok().transpose()? {
+            Some(part) => {
+                listing.backups.extend(part.backups);
+                listing.problems.extend(part.problems);
+            }
+            None => listing.problems.push((name, "it did not answer in time".into())),
         }
+    }
+    response::json(&listing)
+}
+
+async fn list_one(
+    name: String,
+    definition: Definition,
+    namespace: String,
+    claim: String,
+) -> Result<Listing, Status> {
+    // A namespace has one place in the repository's queue, however often it asks.
+    let turns = (
+        turn(format!("{name}/{namespace}"), 1).await?,
+        turn(name.clone(), LISTINGS_PER_REPOSITORY).await?,
+    );
+    let listed = spawn_blocking(move || {
+        let (_turns, mut listing) = (turns, Listing::default());
+        listing.add(&name, &definition, &namespace, &claim);
         listing
     });
-    let late = |_| {
-        Status::new(
-            408,
-            "Timeout",
-            "the backup repositories did not answer in time; name one, and a claim",
-        )
-    };
-    response::json(
-        &tokio::time::timeout(LIST_TIMEOUT, listed)
-            .await
-            .map_err(late)?
-            .map_err(Status::internal)?,
-    )
+    listed.await.map_err(Status::internal)
+}
+
+async fn turn(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Status> {
+    static QUEUES: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+    QUEUES.lock().retain(|_, queue| Arc::strong_count(queue) > 1);
+    let queue = Arc::clone(
+        QUEUES
+            .lock()
+            .entry(queue)
+            .or_insert_with(|| Semaphore::new(places).into()),
+    );
+    queue.acquire_owned().await.map_err(Status::internal)
 }
 
 fn forbidden(message: String) -> Status {

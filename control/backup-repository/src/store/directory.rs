@@ -48,7 +48,8 @@ impl Directory {
     fn resolve(&self, path: &str, creates_dirs: bool) -> io::Result<File> {
         let mut at = self.base.try_clone()?;
         for name in path.split_terminator('/') {
-            match creates_dirs.then(|| rustix::fs::mkdirat(&at, name, Mode::from(0o777))) {
+            let created = creates_dirs.then(|| rustix::fs::mkdirat(&at, name, Mode::from(0o777)));
+            match created {
                 Some(Ok(()) | Err(Errno::EXIST)) => at.sync_all()?,
                 Some(Err(error)) => return Err(error.into()),
                 None => {}
@@ -60,6 +61,14 @@ impl Directory {
                 Mode::empty(),
             )?
             .into();
+            if created == Some(Ok(())) {
+                // The volume's next owner may run as another user. Some shares have no modes.
+                rustix::fs::fchmod(
+                    &at,
+                    (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),
+                )
+                .ok();
+            }
         }
         Ok(at)
     }

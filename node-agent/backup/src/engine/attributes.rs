@@ -40,6 +40,8 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         FileType::Directory => (NodeType::Dir, 1 << 31),
         FileType::Symlink => (NodeType::from_link(&fs::read_link(path)?), 1 << 27),
         FileType::Fifo => (NodeType::Fifo, 1 << 25),
+        // A whiteout of overlayfs.
+        FileType::CharacterDevice if stat.rdev() == 0 => (NodeType::Chardev { device: 0 }, 1 << 26 | 1 << 21),
         _ => return Ok(None),
     };
     let special: u32 = SPECIAL_BITS

@@ -52,8 +52,12 @@ pub(crate) enum Error {
     Damaged(String),
     #[error("the backup has an invalid entry at {0:?}")]
     InvalidEntry(PathBuf),
-    #[error("the restore needs {} MiB, but the disk has {} MiB free", .needed >> 20, .free >> 20)]
-    NoSpace { needed: u64, free: u64 },
+    #[error(transparent)]
+    NoSpace(#[from] skiff_mirror::Error),
+    #[error(
+        "the volume has {0} GiB of holes and repeated hard links, which is too much to read for a backup"
+    )]
+    TooSparse(u64),
     #[error("the repository has no backup of this volume; see `skiff volume backups`")]
     NoOwnBackup,
     #[error(

@@ -12,8 +12,9 @@ use std::{
 
 use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
-use rustix::fs::{CWD, Mode};
+use rustix::fs::{CWD, FileType, Mode};
 use skiff_backup_repository::catalog::{self, Backup};
+use skiff_mirror::check_space;
 
 use super::{
     At as _, Engine, Error, Indexed, attributes,
@@ -22,40 +23,37 @@ use super::{
 
 const BLOCK_BYTES: usize = 4096;
 const PARALLEL_BLOBS: usize = 6;
-/// Stays free for the node's other work.
-const RESERVED_BYTES: u64 = 64 << 20;
 
 impl Engine {
     pub fn restore(&self, id: Option<&str>, into: &Path) -> Result<Timestamp, Error> {
         let backup = self.choose(id)?;
-        check_space(into, backup.bytes)?;
-        self.extract(&backup.id, into)
+        self.extract(&backup, into)
             .map_err(|error| self.backend.abort(error))?;
         Ok(backup.time)
     }
 
     fn choose(&self, id: Option<&str>) -> Result<Backup, Error> {
-        let (backups, corrupt) = self.backups()?;
-        match (
-            id,
-            corrupt,
-            backups.iter().rfind(|backup| backup.volume == self.volume),
-        ) {
+        let (mut backups, corrupt) = self.backups()?;
+        let is_own = |backup: &Backup| backup.volume == self.volume;
+        match (id, corrupt) {
             // It may be the latest.
-            (None, Some(error), _) => Err(error.into()),
-            (None, _, Some(own)) => Ok(own.clone()),
-            (None, _, None) if self.grant.is_recovery => Err(Error::NoOwnBackup),
-            _ => Ok(catalog::choose(&backups, id)?.clone()),
+            (None, Some(error)) => return Err(error.into()),
+            (None, _) if backups.iter().any(is_own) => backups.retain(is_own),
+            (None, _) if self.grant.is_recovery => return Err(Error::NoOwnBackup),
+            _ => {}
         }
+        Ok(catalog::choose(&backups, id)?.clone())
     }
 
-    fn extract(&self, id: &str, into: &Path) -> Result<(), Error> {
+    fn extract(&self, backup: &Backup, into: &Path) -> Result<(), Error> {
         let repository = self.repository()?.to_indexed()?;
-        let snapshot: SnapshotFile = repository.get_file(&id.parse()?)?;
-        self.verify(&repository, snapshot.tree)?;
+        let snapshot: SnapshotFile = repository.get_file(&backup.id.parse()?)?;
+        let disk = File::open(into).at("open", into)?;
+        check_space(&disk, backup.bytes, self.verify(&repository, snapshot.tree)?)?;
         let mut linked = HashMap::new();
         self.walk(&repository, snapshot.tree, into, &mut |step, path, node| {
-            check_space(into, 0)?;
+            // Others write too, and the recorded size may be false.
+            check_space(&disk, 1, 1)?;
             if node.meta.links > 1 && !node.is_dir() {
                 let first = linked
                     .entry((node.meta.device_id, node.meta.inode))
@@ -73,6 +71,10 @@ impl Engine {
                     symlink(node.node_type.to_link(), path).at("create", path)?
                 }
                 (_, NodeType::Fifo) => rustix::fs::mkfifoat(CWD, path, Mode::RWXU).at("create", path)?,
+                (_, NodeType::Chardev { device: 0 }) => {
+                    rustix::fs::mknodat(CWD, path, FileType::CharacterDevice, Mode::empty(), 0)
+                        .at("create", path)?
+                }
                 _ => return Err(Error::InvalidEntry(path.into())),
             }
             attributes::apply(path, node)
@@ -90,7 +92,7 @@ impl Engine {
                 write_sparse(&file, offset, &bytes).at("write", path)?;
                 offset += bytes.len() as u64;
             }
-            check_space(path, 0)?;
+            check_space(&file, 1, 0)?;
         }
         Ok(())
     }
@@ -110,13 +112,4 @@ fn write_sparse(file: &File, offset: u64, bytes: &[u8]) -> std::io::Result<()> {
         at = end;
     }
     file.write_all_at(&bytes[unwritten..], offset + unwritten as u64)
-}
-
-fn check_space(path: &Path, bytes: u64) -> Result<(), Error> {
-    let disk = rustix::fs::statvfs(path).at("measure the disk of", path)?;
-    let reserved = RESERVED_BYTES.min(disk.f_blocks * disk.f_frsize / 20);
-    let (needed, free) = (bytes.saturating_add(reserved), disk.f_bavail * disk.f_frsize);
-    (needed <= free)
-        .then_some(())
-        .ok_or(Error::NoSpace { needed, free })
 }

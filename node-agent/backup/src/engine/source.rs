@@ -17,6 +17,8 @@ use super::{At as _, Backend, Error, ROOT, attributes};
 
 /// rustic reads 4 KiB at a time.
 const BUFFER_BYTES: usize = 256 << 10;
+/// Holes cost no disk, but take as long as data. More than this, and ten times the data, would occupy the node for hours.
+const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 #[derive(Clone)]
 pub(super) struct Source {
@@ -29,12 +31,16 @@ pub(super) struct Source {
 impl Source {
     /// Returns the number of entries, and the bytes of the files without their holes.
     pub fn measure(&self) -> Result<(u64, u64), Error> {
-        let (mut pending, mut entries, mut bytes) = (vec![self.root.clone()], 0, 0);
+        let (mut pending, mut entries, mut bytes, mut length) = (vec![self.root.clone()], 0, 0, 0);
         while let Some((_, node, stat)) = self.advance(&mut pending)? {
             entries += 1;
+            length = node.meta.size.saturating_add(length);
             bytes += node.meta.size.min(stat.blocks() * 512) / stat.nlink().max(1);
         }
-        Ok((entries, bytes))
+        match length - bytes {
+            holes if holes > MAX_HOLE_BYTES.max(10 * bytes) => Err(Error::TooSparse(holes >> 30)),
+            _ => Ok((entries, bytes)),
+        }
     }
 
     /// Returns the next entry, depth first and by name, as restic requires.

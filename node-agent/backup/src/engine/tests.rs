@@ -178,6 +178,14 @@ fn a_restore_has_every_attribute_and_an_unchanged_tree_adds_nothing() {
     fs::hard_link(f.path("a.b"), f.path("a/link")).unwrap();
     symlink(odd, f.path("symlink")).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, f.path("fifo"), 0o640.into()).unwrap();
+    rustix::fs::mknodat(
+        rustix::fs::CWD,
+        f.path("whiteout"),
+        rustix::fs::FileType::CharacterDevice,
+        0.into(),
+        0,
+    )
+    .ok();
     for (name, mode) in [("", 0o3770), ("a.b", 0o6751)] {
         // These need root and a capable filesystem.
         std::os::unix::fs::chown(f.path(name), Some(70), Some(71)).ok();
@@ -270,6 +278,32 @@ fn a_failed_write_leaves_no_packs() {
         Err(Error::Store(StoreError::Denied(_)))
     ));
     assert!(f.packs().is_empty() && f.restorable().is_empty());
+}
+
+#[test]
+fn the_latest_is_not_guessed_beside_a_backup_that_is_from_the_future_or_unreadable() {
+    let f = Fixture::new();
+    [9_000_000, 1]
+        .into_iter()
+        .for_each(|at| f.save(&f.engine("v"), at).unwrap());
+    let Err(Error::Store(StoreError::Future(file))) = f.restore("v", None) else {
+        panic!("not refused")
+    };
+    fs::write(f.base.path().join(&file), "").unwrap();
+    assert!(matches!(
+        f.restore("v", None),
+        Err(Error::Store(StoreError::UnreadableRecord(_)))
+    ));
+    assert_eq!(f.restorable(), [1]);
+    fs::remove_file(f.base.path().join(file)).unwrap();
+    f.restore("v", None).unwrap();
+}
+
+#[test]
+fn a_terabyte_of_holes_is_refused() {
+    let f = Fixture::new();
+    File::create(f.path("holes")).unwrap().set_len(1 << 40).unwrap();
+    assert!(matches!(f.save(&f.engine("v"), 1), Err(Error::TooSparse(1024))));
 }
 
 #[test]
