@@ -48,7 +48,10 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
         let effect = if SETTING_KEYS.contains(&key)
             || (is_claim && [REQUEST, SNAPSHOT, RESTORE_FROM].contains(&key))
         {
-            if let Some(problem) = problem(object, key, value) {
+            let is_new_restore = key == RESTORE_FROM && old.is_null();
+            if let Some(problem) = problem(object, key, value)
+                .or_else(|| why_not_restored(storage, object).filter(|_| is_new_restore))
+            {
                 errors.invalid(&Path::root(field).key(key), value, &problem);
             }
             why_ignored(storage, object, is_claim, key).filter(|_| is_on(value))
@@ -113,6 +116,15 @@ fn problem(object: &Value, key: &str, value: &str) -> Option<String> {
             },
         },
     }
+}
+
+/// Tells why a new claim would get a volume without the data of its backup.
+fn why_not_restored(storage: &Storage, claim: &Value) -> Option<String> {
+    if !text(claim, "spec.volumeName").is_empty() {
+        return Some("cannot be combined with spec.volumeName".into());
+    }
+    let class = storage.peek("storage.k8s.io", "storageclasses", "", class(claim))?;
+    (class["provisioner"] != PROVISIONER).then(|| format!("needs a class of the provisioner {PROVISIONER}"))
 }
 
 fn why_ignored(storage: &Storage, object: &Value, is_claim: bool, key: &str) -> Option<String> {

@@ -135,6 +135,19 @@ async fn invalid_settings_are_refused_and_idle_ones_get_a_warning() -> anyhow::R
             .warnings()
             .contains(PROVISIONER)
     );
+    for (class, volume, code) in [("c", "", 422), ("local", "v", 422), ("local", "", 201)] {
+        let mut restore = claim();
+        restore["metadata"] = json!({"name": "r", "annotations": {RESTORE_FROM: "c"}});
+        restore["spec"]["storageClassName"] = json!(class);
+        restore["spec"]["volumeName"] = json!(volume);
+        assert_eq!(
+            admin
+                .post(&format!("{DEFAULT}/persistentvolumeclaims"), &restore)
+                .await?
+                .code,
+            code
+        );
+    }
     cluster.stop().await;
     Ok(())
 }

@@ -78,7 +78,7 @@ impl Pass<'_> {
             return;
         }
         let group = self.with_peers(index);
-        let is_due = (is_drained || self.is_stranded(&group)) && self.may_search(index);
+        let is_due = (is_drained || self.is_stranded(&group)) && self.may_search(&group);
         if (is_due || is_new_drain)
             && let Err(obstacle) = self.find_node(&group, is_drained)
         {
@@ -109,8 +109,14 @@ impl Pass<'_> {
     }
 
     /// The second attempt follows at once, so that a drain goes on waiting while another node is tried.
-    fn may_search(&mut self, index: usize) -> bool {
-        let volume = &self.volumes[index];
+    fn may_search(&mut self, group: &[usize]) -> bool {
+        let volume = &self.volumes[group[0]];
+        // A relaxed budget lets the drain's next eviction pass, so the search must not wait for its period then.
+        let situation = (
+            volume.notes.group,
+            self.check_stoppable(group).is_ok(),
+            self.candidates(group).len(),
+        );
         let setback = volume.notes.setback.as_ref().filter(|setback| setback.count > 1);
         setback.is_none_or(|setback| {
             self.timers.has_passed(
@@ -118,11 +124,7 @@ impl Pass<'_> {
                 skiff_backoff::delay(FIRST_RETRY, LONGEST_RETRY, setback.count - 2),
             )
         }) && self.timers.every(
-            format!(
-                "{} needs a node after {:?}",
-                volume.stored.name(),
-                volume.notes.group
-            ),
+            format!("{} needs a node in {situation:?}", volume.stored.name()),
             SEARCH_PERIOD,
         )
     }

@@ -10,13 +10,15 @@ use skiff_volume_protocol::{Fill, Handover, Id, Origin, Phase, Task};
 
 use super::{obstacle::Obstacle, pass::Pass, volume::Volume};
 use crate::{
-    machinery::Object,
+    machinery::{Object, pods},
     scheduler::trial::Trial,
     storage::record::{self, new_id},
 };
 
 /// How long pods or a drain wait for a target that is not ready, or for a copy that fails without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How long stopped pods wait for nodes that report neither progress nor a failure. A sync shows no progress.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long an eviction is retried. Other pods of the volume may be down meanwhile.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -223,16 +225,50 @@ impl Pass<'_> {
         if !volume.is_claimed() {
             return Err(Obstacle::Deleted);
         }
-        for report in volume.status.reports.values().filter(|_| is_urgent) {
-            if let Some(failure) = report.failures.get(&Task::Handover)
-                && volume.moving().is_some_and(|moving| moving.id == failure.id)
-                && self.timers.has_lasted(
-                    format!("{} fails at {:?}", failure.id, report.progress),
-                    STALL_TIMEOUT,
-                )
-            {
-                return Err(Obstacle::Stalled(failure.message.clone()));
-            }
+        if is_urgent {
+            self.check_stall(index)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_stall(&mut self, index: usize) -> Result<(), Obstacle> {
+        let volume = &self.volumes[index];
+        let owner = &volume.status.owner;
+        let Some(Handover { id, to, phase, .. }) = volume.moving().filter(|_| self.is_ready(owner)) else {
+            return Ok(());
+        };
+        let reports = || {
+            [owner, to]
+                .into_iter()
+                .filter_map(|node| volume.status.reports.get(node))
+        };
+        let bytes = reports()
+            .find_map(|report| report.progress.as_ref())
+            .map_or(0, |progress| progress.bytes);
+        if let Some(failure) = reports()
+            .filter_map(|report| report.failures.get(&Task::Handover))
+            .find(|failure| failure.id == *id)
+            && self
+                .timers
+                .has_stalled(format!("{id} fails in {phase:?}"), bytes, STALL_TIMEOUT)
+        {
+            return Err(Obstacle::Stalled(failure.message.clone()));
+        }
+        // Neither a pod's grace period nor the wait for a peer counts.
+        let is_working = matches!(
+            (phase, reachable_step(&volume.status)),
+            (Phase::Stop, Some(Step::Stop)) | (Phase::Install, Some(Step::Install))
+        ) && volume
+            .pods
+            .iter()
+            .all(|pod| pods::node_name(pod) != owner || pods::is_terminal(pod));
+        if is_working
+            && self
+                .timers
+                .has_stalled(format!("{id} is in {phase:?}"), bytes, SILENCE_TIMEOUT)
+        {
+            return Err(Obstacle::Silent);
         }
         Ok(())
     }

@@ -42,6 +42,8 @@ pub enum Obstacle {
     NotEvicted(String),
     #[error("the copy keeps failing: {0}")]
     Stalled(String),
+    #[error("the nodes report no progress; check their disks")]
+    Silent,
     #[error("claim {0} is to be filled from this volume, and that fails; repair or delete it")]
     Source(String),
     #[error("the claim or its volume is being deleted")]

@@ -128,9 +128,15 @@ impl<'a> Pass<'a> {
         self.note_backup(index);
         let volume = &mut self.volumes[index];
         volume.transit(self.now, |status| controller::advance(status, Step::Copy));
+        let (owner, target) = (
+            volume.status.owner.clone(),
+            volume.handover().map(|handover| handover.to.clone()),
+        );
         for (node, report) in volume.status.reports.clone() {
             for (task, failure) in report.failures {
                 let reason = match task {
+                    Task::Fill | Task::Backup if node != owner => continue,
+                    Task::Handover if node != owner && Some(&node) != target.as_ref() => continue,
                     Task::Handover => "VolumeTransferFailed",
                     Task::Fill => "VolumeFillFailed",
                     Task::Standby => "StandbyFailed",

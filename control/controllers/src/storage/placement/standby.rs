@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skiff_volume_plan::controller::{self, Refusal};
-use skiff_volume_protocol::Id;
+use skiff_volume_protocol::{Id, Task};
 
 use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
 use crate::{
@@ -27,7 +27,7 @@ impl Pass<'_> {
         let may_change = self.working(&volume.status.owner).is_ok() && placement.handover.is_none();
         let Some(interval) = placement.settings.standby_millis.map(Duration::from_millis) else {
             if may_change {
-                controller::set_standby(&mut self.volumes[index].status, None, Id::default());
+                self.end_standby(index);
             }
             return;
         };
@@ -65,6 +65,35 @@ impl Pass<'_> {
                 format!("Cannot place the standby copy: {obstacle}"),
             ),
         }
+    }
+
+    /// An owner that cannot update the copy may have lost its own data. The copy is then forgotten, and not deleted.
+    fn end_standby(&mut self, index: usize) {
+        let volume = &mut self.volumes[index];
+        let failure = volume
+            .status
+            .placement
+            .standbys
+            .last()
+            .and_then(|last| volume.failure(Task::Standby, last.id));
+        if let Some(kept) = failure
+            .and(volume.status.newest_standby())
+            .map(|(standby, _)| standby.clone())
+        {
+            volume
+                .status
+                .placement
+                .standbys
+                .retain(|standby| *standby != kept);
+            let message = format!(
+                "The copy {}-standby-{} stays on node {}, because its latest update failed; `skiff volume delete` removes it there",
+                volume.stored.name(),
+                kept.id,
+                kept.node
+            );
+            volume.events.push((EventType::Warning, "StandbyKept", message));
+        }
+        controller::set_standby(&mut volume.status, None, Id::default());
     }
 
     /// Chooses the node that the settings name, or else the same for all volumes that share a pod, and keeps to it.

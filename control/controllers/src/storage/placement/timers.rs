@@ -4,12 +4,12 @@ use std::{collections::HashMap, time::Duration};
 
 use jiff::Timestamp;
 
-/// The start of each condition, by a text that names it. A condition that a pass does not ask about has ended.
+/// The start and furthest progress of each condition, by a text that names it. A condition that a pass does not ask about has ended.
 #[derive(Default)]
 pub struct Timers {
     now: Timestamp,
-    previous: HashMap<String, Timestamp>,
-    current: HashMap<String, Timestamp>,
+    previous: HashMap<String, (Timestamp, u64)>,
+    current: HashMap<String, (Timestamp, u64)>,
     /// The delay until a question of this pass gets another answer.
     pub wake: Option<Duration>,
 }
@@ -40,8 +40,20 @@ impl Timers {
 
     /// Whether a condition has held for `limit`.
     pub fn has_lasted(&mut self, condition: String, limit: Duration) -> bool {
-        let since = self.previous.get(&condition).copied().unwrap_or(self.now);
-        let since = *self.current.entry(condition).or_insert(since);
+        self.has_stalled(condition, 0, limit)
+    }
+
+    /// Whether a condition has held for `limit` without a new maximum of `progress`.
+    pub fn has_stalled(&mut self, condition: String, progress: u64, limit: Duration) -> bool {
+        let known = self
+            .previous
+            .get(&condition)
+            .copied()
+            .filter(|(_, furthest)| progress <= *furthest);
+        let (since, _) = *self
+            .current
+            .entry(condition)
+            .or_insert(known.unwrap_or((self.now, progress)));
         self.has_passed(since, limit)
     }
 
@@ -49,7 +61,7 @@ impl Timers {
     pub fn every(&mut self, condition: String, period: Duration) -> bool {
         let is_due = !self.previous.contains_key(&condition) || self.has_lasted(condition.clone(), period);
         if is_due {
-            self.current.insert(condition, self.now);
+            self.current.insert(condition, (self.now, 0));
             self.has_passed(self.now, period);
         }
         is_due

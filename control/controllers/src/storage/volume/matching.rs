@@ -207,6 +207,14 @@ pub fn best_match<'a>(
     if let Some(volume) = reserved_match(claim, volumes) {
         return usable(volume).then_some(volume);
     }
+    // No existing volume has the content that such a claim asks for.
+    let is_snapshot = claim
+        .annotations()
+        .get(skiff_volume_protocol::SNAPSHOT)
+        .is_some_and(|value| value == "true");
+    if is_snapshot || is_restore(claim) {
+        return None;
+    }
     let wanted = claim.spec.as_ref().and_then(|s| s.selector.as_ref());
     volumes
         .iter()
@@ -258,4 +266,11 @@ pub fn claim_keys(pod: &Pod) -> Vec<Key> {
     claims
         .map(|claim| Key::new(pod.namespace(), claim.name))
         .collect()
+}
+
+/// Whether the claim is to start from a backup.
+pub fn is_restore(claim: &PersistentVolumeClaim) -> bool {
+    claim
+        .annotations()
+        .contains_key(skiff_volume_protocol::RESTORE_FROM)
 }

@@ -434,3 +434,86 @@ async fn a_claim_without_a_usable_origin_gets_no_empty_volume() {
         [false, false, false, true]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_takes_no_existing_volume() {
+    let world = World::new(json!({BACKUP_REPOSITORY: "r"})).await;
+    let spec = json!({"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
+    world
+        .cluster
+        .api
+        .put::<PersistentVolume>(json!({"metadata": {"name": "static"}, "spec": spec}));
+    world.add_claim("c", json!({RESTORE_FROM: "a"}), None);
+    world.run(1).await;
+    world.add_pod("reader", pod_spec(&["c"]));
+    world.run(1).await;
+    assert!(record::is_ours(&world.volume("c").unwrap()) && pods::is_ready(&world.get("reader")));
+}
+
+fn fail(report: &mut Report, task: Task, id: Option<Id>) {
+    report.failures.extend(id.map(|id| {
+        (
+            task,
+            Failure {
+                id,
+                message: "broken".into(),
+                is_permanent: false,
+            },
+        )
+    }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_move_that_is_silent_or_fails_in_circles_lets_the_pods_return() {
+    let mut world = stopped().await;
+    world.run(620).await;
+    world.assert_answer(false, "no progress");
+    world.tamper = |status, report| {
+        let id = status.placement.handover.as_ref().map(|handover| handover.id);
+        fail(report, Task::Handover, id);
+        report.sealed.clear();
+        report.progress = id.filter(|_| report.progress.is_none()).map(|id| Progress {
+            id,
+            bytes: 1,
+            total_bytes: 2,
+        });
+    };
+    world.ask(to("n2")).await;
+    world.run(200).await;
+    world.assert_answer(false, "keeps failing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_that_is_turned_off_stays_if_its_owner_may_have_lost_the_data() {
+    let mut world = with_standby().await;
+    world.tamper = |_, report| report.cleared.clear();
+    for (claim, retired) in [("a", 1), ("b", 0)] {
+        world.run(1).await;
+        world.annotate::<PersistentVolumeClaim>(claim, STANDBY, "off");
+        world.run(1).await;
+        let placement = world.status(claim).placement;
+        assert_eq!((placement.standbys.len(), placement.retired.len()), (0, retired));
+        world.tamper = |status, report| {
+            report.cleared.clear();
+            fail(
+                report,
+                Task::Standby,
+                status.placement.standbys.last().map(|standby| standby.id),
+            );
+        };
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_that_a_budget_has_blocked_starts_its_move_as_soon_as_that_is_gone() {
+    let mut world = World::new(json!({FOLLOW_POD: "true"})).await;
+    add_budget(&mut world);
+    start_drain(&world);
+    world.run(1).await;
+    world.annotate_volume("a", DRAIN, &world.cluster.time());
+    world.run(1).await;
+    assert_eq!(world.phases(), [None; 2]);
+    world.delete::<PodDisruptionBudget>("p");
+    world.run(1).await;
+    assert_eq!(world.phases(), [Some(Phase::Copy); 2]);
+}

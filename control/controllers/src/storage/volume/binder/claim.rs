@@ -161,6 +161,13 @@ fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
         let message = format!("no volume plugin matched name: {provisioner}");
         return Event::warning("ProvisioningFailed", message).into();
     }
+    if matching::is_restore(claim) && provisioner != skiff_names::local_volume::PROVISIONER {
+        return Event::warning(
+            "ProvisioningFailed",
+            format!("{provisioner} cannot restore a backup of skiff"),
+        )
+        .into();
+    }
     let mut new = Box::new(claim.clone());
     for key in [STORAGE_PROVISIONER, BETA_STORAGE_PROVISIONER] {
         let annotations = new.metadata.annotations.get_or_insert_default();
