@@ -149,7 +149,7 @@ pub struct CopyArgs {
     /// How to pause the pods that write to the source [default: the source's setting, or else freeze]
     #[arg(long, value_name = "METHOD", value_parser = ["freeze", "stop", "hook"])]
     pub quiesce: Option<String>,
-    /// Fail rather than pause them for longer [default: the source's setting, or else 10s]
+    /// Longest pause of one attempt [default: the source's setting, or else 10s]
     #[arg(long, value_name = "DURATION")]
     pub max_pause: Option<String>,
 }
