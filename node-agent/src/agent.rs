@@ -101,7 +101,9 @@ pub(crate) async fn run(
         &tasks,
     )
     .context("set up TLS for probes")?;
-    skiff_replication::start(Arc::clone(&node), volumes.clone(), pods.clone(), &tasks);
+    let (thresholds, data_dir) = (config.eviction.hard.clone(), pods.config().dirs.data.clone());
+    let floor = move || thresholds.floor(&data_dir);
+    skiff_replication::start(Arc::clone(&node), volumes.clone(), pods.clone(), floor, &tasks);
     let collector = ImageCollector {
         node: Arc::clone(&node),
         pods: pods.clone(),

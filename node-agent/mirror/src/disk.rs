@@ -1,6 +1,12 @@
 //! Keeps a pass from filling the disk, or the page cache with dirty pages.
 
-use std::{collections::VecDeque, fs::File, io, os::fd::AsFd};
+use std::{
+    collections::VecDeque,
+    fs::File,
+    io,
+    os::fd::AsFd,
+    thread::{self, JoinHandle},
+};
 
 use rustix::fs::{fstatfs, fstatvfs, syncfs};
 use skiff_sys::range::{start_writeback, write_back};
@@ -16,7 +22,7 @@ pub const XFS: u32 = 0x5846_5342;
 pub const BTRFS: u32 = 0x9123_683e;
 pub const TMPFS: u32 = 0x0102_1994;
 
-/// A twentieth of the filesystem stays free, but no more than these.
+/// A twentieth of the filesystem stays free above the [`Floor`], but no more than these.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 const MAX_RESERVE_INODES: u64 = 10_000;
 const CHECK_EVERY_BYTES: u64 = 1 << 20;
@@ -25,39 +31,71 @@ const BATCH_BYTES: u64 = 8 << 20;
 const MAX_BATCHES: usize = 8;
 /// Files with fewer changes are left to a sync of the filesystem, which follows after `MAX_DIRTY_BYTES` of them.
 const MIN_BATCH_BYTES: u64 = 256 << 10;
-const MAX_DIRTY_BYTES: u64 = 256 << 20;
+const MAX_DIRTY_BYTES: u64 = 128 << 20;
 
 /// Returns the magic number of a file's filesystem, or 0.
 pub fn filesystem(file: impl AsFd) -> u32 {
     fstatfs(file).map_or(0, |stat| stat.f_type as u32)
 }
 
-/// Fails unless the reserve is left after an allocation.
-pub fn check_space(dir: &File, bytes: u64, inodes: u64) -> Result<()> {
-    let stat = fstatvfs(dir).at("measure the free space of", b"")?;
-    let [size, free] = [stat.f_blocks, stat.f_bavail].map(|blocks| blocks.saturating_mul(stat.f_frsize));
-    for (wanted, size, free, max_reserve, unit) in [
-        (bytes, size, free, MAX_RESERVE_BYTES, "bytes"),
-        (inodes, stat.f_files, stat.f_favail, MAX_RESERVE_INODES, "inodes"),
-    ] {
-        let needed = wanted.saturating_add(max_reserve.min(size / 20));
-        // A filesystem without a limit has the size 0.
-        if wanted > 0 && size > 0 && needed > free {
-            return Err(Error::NoSpace { needed, free, unit });
+/// The free space below which the node evicts pods.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Floor {
+    /// The size in bytes of the filesystem to which it applies. A device number would miss the subvolumes of Btrfs.
+    pub capacity: u64,
+    /// Free bytes.
+    pub bytes: u64,
+    /// Free inodes.
+    pub inodes: u64,
+}
+
+impl Floor {
+    /// Fails unless an allocation in `dir` leaves the floor and a reserve free.
+    pub fn check_space(self, dir: &File, bytes: u64, inodes: u64) -> Result<(), Error> {
+        let stat = fstatvfs(dir).at("measure the free space of", b"")?;
+        let [size, free] = [stat.f_blocks, stat.f_bavail].map(|blocks| blocks.saturating_mul(stat.f_frsize));
+        let floor = if size == self.capacity {
+            self
+        } else {
+            Self::default()
+        };
+        for (wanted, floor, size, free, max_reserve, unit) in [
+            (bytes, floor.bytes, size, free, MAX_RESERVE_BYTES, "bytes"),
+            (
+                inodes,
+                floor.inodes,
+                stat.f_files,
+                stat.f_favail,
+                MAX_RESERVE_INODES,
+                "inodes",
+            ),
+        ] {
+            let needed = wanted
+                .saturating_add(floor)
+                .saturating_add(max_reserve.min(size / 20));
+            // A filesystem without a limit has the size 0.
+            if wanted > 0 && size > 0 && needed > free {
+                return Err(Error::NoSpace { needed, free, unit });
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Checks the reserve during a pass, because others write too and a peer's figures may be false.
 pub struct Meter<'a> {
     dir: &'a File,
+    floor: Floor,
     unchecked: u64,
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(dir: &'a File) -> Self {
-        Self { dir, unchecked: 0 }
+    pub fn new(dir: &'a File, floor: Floor) -> Self {
+        Self {
+            dir,
+            floor,
+            unchecked: 0,
+        }
     }
 
     /// Accounts for bytes that are about to be allocated.
@@ -67,7 +105,7 @@ impl<'a> Meter<'a> {
             return Ok(());
         }
         self.unchecked = 0;
-        check_space(self.dir, bytes, 0)
+        self.floor.check_space(self.dir, bytes, 0)
     }
 }
 
@@ -79,6 +117,7 @@ pub struct Flusher<'a> {
     batches: VecDeque<(File, u64)>,
     batch_bytes: u64,
     dirty_bytes: u64,
+    syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl<'a> Flusher<'a> {
@@ -88,6 +127,7 @@ impl<'a> Flusher<'a> {
             batches: VecDeque::new(),
             batch_bytes: 0,
             dirty_bytes: 0,
+            syncing: None,
         }
     }
 
@@ -102,6 +142,14 @@ impl<'a> Flusher<'a> {
 
     pub fn end_file(&mut self, file: &File) -> io::Result<()> {
         self.end_batch(file, 0)
+    }
+
+    /// Waits for the sync in the background. If nobody does, the replica's own sync still reports its failure.
+    fn await_sync(&mut self) -> io::Result<()> {
+        self.syncing
+            .take()
+            .and_then(|thread| thread.join().ok())
+            .unwrap_or(Ok(()))
     }
 
     fn end_batch(&mut self, file: &File, end: u64) -> io::Result<()> {
@@ -120,7 +168,9 @@ impl<'a> Flusher<'a> {
         }
         if self.dirty_bytes >= MAX_DIRTY_BYTES {
             self.dirty_bytes = 0;
-            syncfs(dir)?;
+            self.await_sync()?;
+            let dir = dir.try_clone()?;
+            self.syncing = Some(thread::Builder::new().spawn(move || Ok(syncfs(dir)?))?);
         }
         Ok(())
     }

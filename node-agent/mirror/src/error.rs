@@ -15,6 +15,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error("the copy is in use by another transfer")]
     Busy,
+    #[error("other transfers of very large directories use up the memory for copies")]
+    NoMemory,
     #[error("the transfer was cancelled")]
     Cancelled,
     #[error("the files changed while they were copied")]
@@ -71,6 +73,12 @@ impl Error {
             ),
             _ => false,
         }
+    }
+
+    /// Whether this node's disk is too full.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::NoSpace { .. })
+            || matches!(self, Self::Io { source, .. } if source.kind() == ErrorKind::StorageFull)
     }
 
     pub(crate) fn unsupported(path: &[u8], reason: impl Into<String>) -> Self {

@@ -37,7 +37,7 @@ impl<'a> Filler<'a> {
             control,
             plan: work.reader(PLAN)?,
             journal: work.writer(JOURNAL)?,
-            meter: Meter::new(&work.stage),
+            meter: Meter::new(&work.stage, control.floor),
             flusher: Flusher::new(writes_back.then_some(&work.stage)),
             summary: Summary {
                 total_bytes: plan.total_bytes,
@@ -69,17 +69,19 @@ impl<'a> Filler<'a> {
                 } else {
                     cursor.node(&entry.path)?
                 };
-                // A staged file stays, because the plan has its hashes.
-                if if work.is_atomic { !is_file } else { step.is_new } {
-                    self.meter.spend(PAGE)?;
-                    node.create(&entry.kind)?;
-                }
+                self.meter.spend(u64::from(step.is_new) * PAGE)?;
                 if is_file {
-                    let file =
-                        Blocks::new(node.open(OFlags::WRONLY | OFlags::CREATE)?, entry.attributes.size);
+                    // A staged file stays, because the plan has its hashes.
+                    let file = match step.is_new && !work.is_atomic {
+                        true => node.create_file()?,
+                        false => node.open(OFlags::WRONLY | OFlags::CREATE)?,
+                    };
+                    let file = Blocks::new(file, entry.attributes.size);
                     let mut patch = Patch::new(&mut self, &step, file)?;
                     let content = supply(&mut patch)?;
                     is_changed |= patch.finish(content)?;
+                } else if step.is_new || work.is_atomic {
+                    node.create(&entry.kind)?;
                 }
                 if work.is_atomic && !is_changed {
                     node.remove()?;
@@ -121,10 +123,12 @@ pub struct Patch<'a, 'b> {
 
 impl<'a, 'b> Patch<'a, 'b> {
     fn new(filler: &'a mut Filler<'b>, step: &'a Step, file: Blocks) -> Result<Self> {
-        file.resize().at("resize", &step.entry.path)?;
-        let hashes = (file.size > SMALL_FILE_BLOCKS * BLOCK)
-            .then(|| filler.work.writer(SCRATCH))
-            .transpose()?;
+        let mut hashes = None;
+        // A small file mostly gets its size from its one write, and otherwise at the end.
+        if file.size > SMALL_FILE_BLOCKS * BLOCK {
+            file.resize().at("resize", &step.entry.path)?;
+            hashes = Some(filler.work.writer(SCRATCH)?);
+        }
         Ok(Self {
             filler,
             step,
@@ -264,6 +268,7 @@ impl<'a, 'b> Patch<'a, 'b> {
         if self.digest != content.digest {
             return Err(Error::Mismatch(shown(&entry.path)));
         }
+        self.file.resize().at("resize", &entry.path)?;
         if let Some(hashes) = self.hashes
             && self.blocks > 0
         {

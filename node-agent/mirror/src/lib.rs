@@ -17,6 +17,7 @@ mod index;
 mod link;
 mod listing;
 mod local;
+mod memory;
 mod node;
 mod plan;
 mod receive;
@@ -32,7 +33,9 @@ pub mod xattr;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-pub use self::{blocks::next_extent, disk::check_space, error::Error, replica::Replica, send::send};
+pub use self::{
+    blocks::next_extent, disk::Floor, error::Error, replica::Replica, send::send, source::has_unmapped_owner,
+};
 
 /// The caller's promise about the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,12 +49,21 @@ pub enum Pass {
 /// Observes and cancels passes from another thread.
 #[derive(Debug, Default)]
 pub struct Control {
+    floor: Floor,
     is_cancelled: AtomicBool,
     bytes: AtomicU64,
     total_bytes: AtomicU64,
 }
 
 impl Control {
+    /// Returns a control whose passes stay clear of `floor`.
+    pub fn above(floor: Floor) -> Self {
+        Self {
+            floor,
+            ..Self::default()
+        }
+    }
+
     /// Fails this pass and all later ones. It does not interrupt a stream that blocks, or an update that is committed.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);

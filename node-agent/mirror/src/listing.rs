@@ -6,6 +6,7 @@ use crate::{
     Error,
     entry::{Entry, Kind, MAX_OPEN_LINKS, MAX_PATH_BYTES, Seed, is_within, order, split},
     error::Result,
+    memory::Share,
     record::{Field as _, Reader, Record},
     workspace::{LISTING, Workspace},
     xattr,
@@ -13,6 +14,7 @@ use crate::{
 
 /// The limit of ext4, which an update must not meet after it is committed.
 const MAX_LINKS: u32 = 65_000;
+const LINK_BYTES: usize = 40;
 
 pub struct Listing {
     reader: Reader,
@@ -23,6 +25,7 @@ pub struct Listing {
     previous: Option<(Vec<u8>, bool)>,
     /// By the hash of a path, the number of links that may still refer to it.
     links: BTreeMap<u128, u32>,
+    share: Share,
 }
 
 impl Listing {
@@ -34,6 +37,7 @@ impl Listing {
             offset: 0,
             previous: None,
             links: BTreeMap::new(),
+            share: Share::default(),
         })
     }
 
@@ -57,6 +61,7 @@ impl Listing {
         if !(self.is_in_place(&entry) && self.count_links(&entry) && has_valid_attributes(&entry)) {
             return Err(Error::Malformed);
         }
+        self.share.grow_to(self.links.len() * LINK_BYTES)?;
         self.previous = Some((entry.path.clone(), entry.kind == Kind::Dir));
         Ok(Some(entry))
     }

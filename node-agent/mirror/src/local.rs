@@ -25,7 +25,7 @@ impl Replica {
         control.start(0);
         let summary = self.pass(false, |replica, work| {
             let mut source = Source::open(source, work.seed, pass, control)?;
-            let (mut listing, mut meter) = (work.writer(LISTING)?, Meter::new(&work.stage));
+            let (mut listing, mut meter) = (work.writer(LISTING)?, Meter::new(&work.stage, control.floor));
             let (digest, listed) = source.list(&mut |page| {
                 meter.spend(page.len() as u64)?;
                 listing.write(&Record::Page(page))
@@ -33,6 +33,7 @@ impl Replica {
             listing.finish()?;
             let can_clone = can_clone(&source, work)?;
             let plan = plan::make(work, digest, can_clone, control)?;
+            replica.is_synced = !plan.has_work && (replica.is_synced || replica.label().is_some());
             replica.save(None, false)?;
             let mut hashes = work.reader(PLAN)?;
             let (summary, _) = Filler::new(work, &plan, pass == Pass::Live, control)?.run(&mut |patch| {
@@ -57,10 +58,16 @@ impl Replica {
             })?;
             if plan.has_work {
                 apply::finish_tree(work, control)?;
-                index::rebuild(work, control)?;
             }
             source.check_still()?;
-            work.remove(&[LISTING])?;
+            match (plan.has_work, pass) {
+                (true, Pass::Live) => index::rebuild(work, control)?,
+                (true, Pass::Still) => replica.needs_index = true,
+                (false, _) => {}
+            }
+            if !replica.needs_index {
+                work.remove(&[LISTING])?;
+            }
             Ok(Summary {
                 skipped: listed.skipped,
                 ..summary

@@ -99,12 +99,18 @@ impl Node<'_> {
         }
     }
 
-    /// Replaces whatever has the name by a new, empty inode.
+    /// Replaces whatever has the name by a new regular file.
+    pub fn create_file(self) -> Result<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        self.replace(|| fs::openat(self.dir, self.name, flags, Mode::RUSR | Mode::WUSR).map(File::from))
+    }
+
+    /// As [`Self::create_file`], for the other kinds.
     pub fn create(self, kind: &Kind) -> Result<()> {
         let make = |kind| fs::mknodat(self.dir, self.name, kind, Mode::RUSR | Mode::WUSR, 0);
         self.replace(|| match kind {
             Kind::Dir => fs::mkdirat(self.dir, self.name, Mode::RWXU),
-            Kind::File => make(FileType::RegularFile),
+
             Kind::Fifo => make(FileType::Fifo),
             Kind::Whiteout => make(FileType::CharacterDevice),
             Kind::Symlink(target) => fs::symlinkat(&target[..], self.dir, self.name),
@@ -120,7 +126,7 @@ impl Node<'_> {
         self.replace(|| fs::linkat(first.dir, first.name, self.dir, self.name, AtFlags::empty()))
     }
 
-    fn replace(self, create: impl Fn() -> Result<(), Errno>) -> Result<()> {
+    fn replace<T>(self, create: impl Fn() -> Result<T, Errno>) -> Result<T> {
         match create() {
             Err(Errno::EXIST) => self.remove()?,
             created => return created.at("create", self.path),

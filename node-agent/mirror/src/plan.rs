@@ -62,7 +62,8 @@ pub fn make(work: &Workspace, digest: u128, can_clone: bool, control: &Control) 
         buffer: Vec::new(),
         plan: Plan::default(),
     };
-    let (mut listing, mut listed, mut meter) = (Listing::open(work)?, 0, Meter::new(&work.stage));
+    let (mut listing, mut listed, mut meter) =
+        (Listing::open(work)?, 0, Meter::new(&work.stage, control.floor));
     let (mut wanted, mut found) = (listing.next()?, planner.walk.next()?);
     while wanted.is_some() || found.is_some() {
         control.check()?;
@@ -92,7 +93,7 @@ pub fn make(work: &Workspace, digest: u128, can_clone: bool, control: &Control) 
     planner.out.finish()?;
     let [bytes, inodes] =
         [planner.needed_bytes, planner.needed_inodes].map(|count| count.clamp(0, u64::MAX.into()) as u64);
-    disk::check_space(&work.stage, bytes, inodes)?;
+    control.floor.check_space(&work.stage, bytes, inodes)?;
     control.start(planner.plan.total_bytes);
     control.set_bytes(planner.plan.kept_bytes);
     Ok(planner.plan)

@@ -44,6 +44,7 @@ impl Replica {
         label: Option<&str>,
     ) -> Result<(u128, Summary)> {
         let control = link.control;
+        self.is_synced = false;
         match link.read()? {
             Record::Hello(VERSION, false) if label.is_some() => return Err(Error::NotStill),
             Record::Hello(VERSION, _) => link.await_turn()?,
@@ -88,8 +89,11 @@ fn receive_listing(work: &Workspace, link: &mut Link<'_>) -> Result<u128> {
         link.output.write(&Record::Known(hash))?;
     }
     link.end_turn()?;
-    let (mut stored, mut listing, mut meter) =
-        (stored_pages(work), work.writer(SCRATCH)?, Meter::new(&work.stage));
+    let (mut stored, mut listing, mut meter) = (
+        stored_pages(work),
+        work.writer(SCRATCH)?,
+        Meter::new(&work.stage, link.control.floor),
+    );
     loop {
         let page = match link.receive()? {
             Record::Page(page) => page,

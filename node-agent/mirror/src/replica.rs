@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
 
 use crate::{
-    Control, Error, apply, crash_point, disk,
+    Control, Error, apply, crash_point,
     entry::Seed,
     error::{Context as _, Result},
     index,
@@ -64,6 +64,10 @@ pub struct Replica {
     state: State,
     /// The latest pass was a still [`Self::copy_from`] that succeeded.
     pub(crate) can_seal: bool,
+    /// That pass has left the check of the tree and the index to [`Self::seal`], which runs after the pause.
+    pub(crate) needs_index: bool,
+    /// Nothing was written since the tree had a label.
+    pub(crate) is_synced: bool,
 }
 
 impl Replica {
@@ -81,6 +85,8 @@ impl Replica {
             lock,
             state: State::default(),
             can_seal: false,
+            needs_index: false,
+            is_synced: false,
         };
         // A killed process may have renamed the state file without syncing it.
         replica.lock.sync_all().on("sync", &mirror)?;
@@ -99,13 +105,29 @@ impl Replica {
         self.state.label.as_deref().filter(|_| !self.state.is_committed)
     }
 
-    /// Syncs and labels the result of a still [`Self::copy_from`] on this value.
+    /// Verifies, syncs and labels the result of a still [`Self::copy_from`] on this value.
     pub fn seal(&mut self, label: &str) -> Result<(), Error> {
         if !std::mem::take(&mut self.can_seal) {
             return Err(Error::NotStill);
         }
-        self.sync()?;
+        if self.needs_index {
+            let work = Workspace::open(&self.dir, Seed(self.state.seed), false)?;
+            let indexed = index::rebuild(&work, &Control::default());
+            clean(&work, indexed.as_ref().err())?;
+            indexed.and_then(|()| work.remove(&[LISTING]))?;
+        }
+        if !self.is_synced {
+            self.sync()?;
+        }
         self.save(Some(label), false)
+    }
+
+    /// Removes the tree, unless it has a label.
+    pub fn discard_unlabelled(self) -> Result<(), Error> {
+        match self.state.label {
+            Some(_) => Ok(()),
+            None => skiff_sys::tree::remove(self.dir.join(DATA)).on("clean", &self.dir),
+        }
     }
 
     /// Loads the state, and makes the tree agree with it.
@@ -133,7 +155,7 @@ impl Replica {
         keeps_label: bool,
         run: impl FnOnce(&mut Self, &Workspace) -> Result<T>,
     ) -> Result<T> {
-        self.can_seal = false;
+        (self.can_seal, self.needs_index) = (false, false);
         self.recover()?;
         let work = Workspace::open(
             &self.dir,
@@ -145,7 +167,7 @@ impl Replica {
         let result = run(self, &work);
         // A write of the state that failed may still have taken effect. If this fails, the next pass or open repeats it.
         let is_settled = result.is_ok() || (work.remove(&[SCRATCH]).is_ok() && self.recover().is_ok());
-        if is_settled {
+        if is_settled && !self.needs_index {
             let _ = clean(&work, result.as_ref().err());
         }
         result
@@ -160,7 +182,7 @@ impl Replica {
         control: &Control,
     ) -> Result<()> {
         let (path, bytes) = (work.path(BALLAST), growth + MIN_BALLAST_BYTES);
-        disk::check_space(&self.lock, bytes, 1)?;
+        control.floor.check_space(&self.lock, bytes, 1)?;
         match fallocate(
             File::create(&path).on("create", &path)?,
             FallocateFlags::empty(),

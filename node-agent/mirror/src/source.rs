@@ -8,6 +8,7 @@ use std::{
         unix::fs::FileExt as _,
     },
     path::{Path, PathBuf},
+    sync::OnceLock,
     thread,
     time::Duration,
 };
@@ -25,7 +26,7 @@ use crate::{
     disk::{self, BTRFS, EXT4, XFS},
     entry::{Entry, Kind, Seed},
     error::{Context as _, Result, shown},
-    node::{self, Node},
+    node,
     record::{BlockHash, Content, Field as _, Record},
     tree::Tree,
 };
@@ -86,7 +87,7 @@ impl<'a> Source<'a> {
 
     /// Emits the listing, and returns its digest. Paths decide where a page ends, so that a change alters only its own page.
     pub fn list(&mut self, emit: &mut dyn FnMut(Vec<u8>) -> Result<()>) -> Result<(u128, Summary)> {
-        let (seed, mut walk, overflow) = (self.tree.seed, self.tree.walk(), overflow_ids());
+        let (seed, mut walk) = (self.tree.seed, self.tree.walk());
         let (mut page, mut digest, mut summary) = (Vec::new(), 0, Summary::default());
         while let Some(mut entry) = walk.next()? {
             self.control.check()?;
@@ -95,11 +96,14 @@ impl<'a> Source<'a> {
             if is_skipped(&entry, &mut summary.skipped)? {
                 continue;
             }
-            let (uid, gid) = entry.attributes.owner;
-            if overflow.is_some_and(|ids| ids.0 == uid || ids.1 == gid)
+            if is_overflow(entry.attributes.owner)
                 && let Some(node) = walk.cursor.find(&entry.path)?
+                && has_unmapped_owner(&node.pinned(), entry.attributes.owner, false)
+                    .at("check the owner of", &entry.path)?
             {
-                check_mapped(node)?;
+                let reason =
+                    "its owner or group is outside this node's ranges in /etc/subuid and /etc/subgid";
+                return Err(Error::unsupported(&entry.path, reason));
             }
             walk.cursor.read_xattrs(&mut entry)?;
             seed.extend(&mut digest, &[entry.digest(seed)]);
@@ -329,21 +333,28 @@ fn overflow_ids() -> Option<(u32, u32)> {
     (!is_whole("uid") || !is_whole("gid")).then(|| (id("uid"), id("gid")))
 }
 
+fn is_overflow((uid, gid): (u32, u32)) -> bool {
+    static IDS: OnceLock<Option<(u32, u32)>> = OnceLock::new();
+    IDS.get_or_init(overflow_ids)
+        .is_some_and(|ids| ids.0 == uid || ids.1 == gid)
+}
+
 /// Tells a file of the user `nobody` from one whose owner is unmapped. The kernel never stores a capability whose root is -1, but it
 /// first checks that both of the file's IDs are mapped. Source: `cap_convert_nscap` in security/commoncap.c.
-fn check_mapped(node: Node<'_>) -> Result<()> {
+pub fn has_unmapped_owner(path: &Path, owner: (u32, u32), follow: bool) -> io::Result<bool> {
+    if !is_overflow(owner) {
+        return Ok(false);
+    }
     let invalid = [0x0300_0000, 0, 0, 0, 0, u32::MAX].map(u32::to_le_bytes);
-    match fs::lsetxattr(
-        node.pinned(),
+    let set = if follow { fs::setxattr } else { fs::lsetxattr };
+    match set(
+        path,
         "security.capability",
         invalid.as_flattened(),
         XattrFlags::REPLACE,
     ) {
-        Err(Errno::INVAL | Errno::NOENT) => Ok(()),
-        Err(Errno::PERM) => Err(Error::unsupported(
-            node.path,
-            "its owner or group is outside this node's ranges in /etc/subuid and /etc/subgid",
-        )),
-        other => other.at("check the owner of", node.path),
+        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(false),
+        Err(Errno::PERM) => Ok(true),
+        Err(errno) => Err(errno.into()),
     }
 }

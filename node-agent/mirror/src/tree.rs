@@ -17,6 +17,7 @@ use crate::{
     Error,
     entry::{Entry, Kind, MAX_OPEN_LINKS, MAX_PATH_BYTES, Seed, split},
     error::{Context as _, Result, shown},
+    memory::Share,
     node::{self, Node},
     xattr,
 };
@@ -99,6 +100,7 @@ impl Tree {
             levels: vec![root],
             links: BTreeMap::new(),
             memory: 0,
+            share: Share::default(),
         }
     }
 }
@@ -162,6 +164,7 @@ pub struct Walk<'a> {
     /// The first path of an inode, and the number of its names that are yet to come.
     links: BTreeMap<Identity, (Box<[u8]>, u32)>,
     memory: usize,
+    share: Share,
 }
 
 struct Level {
@@ -304,6 +307,6 @@ impl Walk<'_> {
                 "there are too many names in one directory, or too many hard links",
             ));
         }
-        Ok(())
+        self.share.grow_to(self.memory)
     }
 }

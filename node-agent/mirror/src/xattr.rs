@@ -20,7 +20,8 @@ const KERNEL_MAX_BYTES: usize = 64 << 10;
 pub fn is_portable(name: &[u8]) -> bool {
     !matches!(name, b"security.selinux" | b"security.ima" | b"security.evm")
         && !name.starts_with(b"security.SMACK64")
-        // XFS shows ACLs to root under a second name.
+        && !name.starts_with(b"btrfs.")
+// XFS shows ACLs to root under a second name.
         && !name.starts_with(b"trusted.SGI_ACL_")
 }
 

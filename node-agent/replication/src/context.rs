@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use k8s_openapi::{api::core::v1::PersistentVolume, apimachinery::pkg::api::resource::Quantity};
 use kube::{Api, ResourceExt as _};
 use parking_lot::Mutex;
-use skiff_mirror::Control;
+use skiff_mirror::{Control, Floor};
 use skiff_names::local_volume::NODE_LABEL;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
@@ -36,6 +36,7 @@ pub(crate) struct Context {
     pub volumes: Volumes,
     pub pods: Pods,
     pub store: Store,
+    pub floor: Box<dyn Fn() -> Floor + Send + Sync>,
     /// By volume: whether this node is a member. A worker removes its own entry, so two never run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
     pub outgoing: Arc<Pacer>,
@@ -45,7 +46,12 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub fn new(node: Arc<NodeContext>, volumes: Volumes, pods: Pods) -> Self {
+    pub fn new(
+        node: Arc<NodeContext>,
+        volumes: Volumes,
+        pods: Pods,
+        floor: Box<dyn Fn() -> Floor + Send + Sync>,
+    ) -> Self {
         let slots = Slots::default();
         let pacer = || {
             let (node, slots) = (Arc::clone(&node), slots.clone());
@@ -55,6 +61,7 @@ impl Context {
         };
         Self {
             store: volumes.store(),
+            floor,
             workers: Mutex::default(),
             outgoing: pacer(),
             incoming: pacer(),
@@ -64,6 +71,10 @@ impl Context {
             volumes,
             pods,
         }
+    }
+
+    pub fn control(&self) -> Arc<Control> {
+        Arc::new(Control::above((self.floor)()))
     }
 
     pub fn api(&self) -> Api<PersistentVolume> {
@@ -120,7 +131,6 @@ pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send +
 }
 
 /// Cancels a copy's threads when their task is dropped.
-#[derive(Default)]
 pub(crate) struct CancelOnDrop(pub Arc<Control>);
 
 impl Drop for CancelOnDrop {

@@ -31,7 +31,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Quiesce(#[from] skiff_pod::QuiesceError),
     #[error(
-        "the latest changes could not be copied within a pause of {0:?}; raise {MAX_PAUSE}, or use a filesystem with reflinks"
+        "the latest changes could not be copied within a pause of {0:?}; raise {MAX_PAUSE}, or use XFS or Btrfs. On ext4 changed files are read whole, and on other filesystems all files"
     )]
     PauseExceeded(Duration),
     #[error(transparent)]

@@ -27,6 +27,7 @@ use crate::{
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Shorter, because pods are down.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
+const SPACE_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) struct Attempt {
     pub context: Arc<Context>,
@@ -124,10 +125,15 @@ impl Attempt {
 
     async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Seal), Error> {
         let pinned = self.pin(&self.object).await?;
-        let (replica, seal) = self
-            .source(&pinned, &self.placement)
-            .capture(checkpoint_dir(&pinned.volume))
-            .await?;
+        let dir = checkpoint_dir(&pinned.volume);
+        let captured = self.source(&pinned, &self.placement).capture(dir.clone()).await;
+        if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
+            // Half a checkpoint would keep the disk full.
+            unblock(move || Replica::open(&dir)?.discard_unlabelled())
+                .await
+                .ok();
+        }
+        let (replica, seal) = captured?;
         Ok((pinned, replica, seal))
     }
 
@@ -164,20 +170,18 @@ impl Attempt {
             Origin::Volume(source) => self.clone_volume(source, &staging).await,
             Origin::Backup { backup, .. } => {
                 let (node, data) = (&self.context.node, staging.data());
-                let restored = skiff_volume_backup::restore(
+                let restore = skiff_volume_backup::restore(
                     node,
                     &name,
                     backup.as_deref(),
                     &data,
                     context::rate_share(node),
-                )
-                .await;
-                restored
-                    .map(|time| Seal {
-                        epoch: self.placement.epoch,
-                        time,
-                    })
-                    .map_err(Error::from)
+                );
+                let epoch = self.placement.epoch;
+                tokio::select! {
+                    restored = restore => restored.map(|time| Seal { epoch, time }).map_err(Error::from),
+                    error = self.shortage(&staging) => Err(error),
+                }
             }
         };
         // A pass that outlasted its pause may still run.
@@ -190,6 +194,19 @@ impl Attempt {
             installed
         })
         .await
+    }
+
+    /// Resolves when a restore, which runs in another process, has left as little space as a copy may.
+    async fn shortage(&self, staging: &Staging) -> Error {
+        loop {
+            let (dir, floor) = (staging.dir.clone(), (self.context.floor)());
+            if let Some(error) =
+                unblock(move || floor.check_space(&std::fs::File::open(dir).ok()?, 1, 1).err()).await
+            {
+                return error.into();
+            }
+            tokio::time::sleep(SPACE_CHECK_PERIOD).await;
+        }
     }
 
     async fn clone_volume(&self, source: &str, staging: &Staging) -> Result<Seal, Error> {

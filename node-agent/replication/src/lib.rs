@@ -24,6 +24,7 @@ use kube::{
     ResourceExt as _,
     runtime::watcher::{self, Event},
 };
+pub use skiff_mirror::Floor;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_streaming::transfer::Handler;
@@ -34,9 +35,16 @@ use tokio::sync::watch;
 
 use self::context::{Context, unblock};
 
-/// Serves other nodes' offers, and follows this node's volumes from the time that one of them is moved or copied.
-pub fn start(node: Arc<NodeContext>, volumes: Volumes, pods: Pods, tasks: &Tasks) {
-    let context = Arc::new(Context::new(node, volumes, pods));
+/// Serves other nodes' offers, and follows this node's volumes from the time that one of them is moved or copied. Copies leave more
+/// free space than `floor` returns.
+pub fn start(
+    node: Arc<NodeContext>,
+    volumes: Volumes,
+    pods: Pods,
+    floor: impl Fn() -> Floor + Send + Sync + 'static,
+    tasks: &Tasks,
+) {
+    let context = Arc::new(Context::new(node, volumes, pods, Box::new(floor)));
     let receiver: Arc<dyn Handler> = Arc::new(receive::Receiver(Arc::clone(&context)));
     context
         .node

@@ -87,7 +87,7 @@ async fn receive(
     .await?;
     let input = Reader::new(request.into_body(), &context.incoming, &stop);
     let (output, body) = Writer::new(&context.outgoing, &stop);
-    let (context, cancel) = (Arc::clone(context), CancelOnDrop::default());
+    let (context, cancel) = (Arc::clone(context), CancelOnDrop(context.control()));
     let (label, control) = (offer.seal().as_ref().map(encode), Arc::clone(&cancel.0));
     let stop_on_drop = stop.clone().drop_guard();
     tokio::spawn(async move {

@@ -300,7 +300,7 @@ impl Worker {
                 placement: status.placement.clone(),
                 job,
                 _slot: slot,
-                control: Arc::default(),
+                control: self.context.control(),
                 pause: Default::default(),
             });
             let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run()));

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
 use rustix::fs::{CWD, FileType, Mode};
 use skiff_backup_repository::catalog::{self, Backup};
-use skiff_mirror::check_space;
+use skiff_mirror::Floor;
 
 use super::{
     At as _, Engine, Error, Indexed, attributes,
@@ -49,11 +49,11 @@ impl Engine {
         let repository = self.repository()?.to_indexed()?;
         let snapshot: SnapshotFile = repository.get_file(&backup.id.parse()?)?;
         let disk = File::open(into).at("open", into)?;
-        check_space(&disk, backup.bytes, self.verify(&repository, snapshot.tree)?)?;
+        Floor::default().check_space(&disk, backup.bytes, self.verify(&repository, snapshot.tree)?)?;
         let mut linked = HashMap::new();
         self.walk(&repository, snapshot.tree, into, &mut |step, path, node| {
             // Others write too, and the recorded size may be false.
-            check_space(&disk, 1, 1)?;
+            Floor::default().check_space(&disk, 1, 1)?;
             if node.meta.links > 1 && !node.is_dir() {
                 let first = linked
                     .entry((node.meta.device_id, node.meta.inode))
@@ -92,7 +92,7 @@ impl Engine {
                 write_sparse(&file, offset, &bytes).at("write", path)?;
                 offset += bytes.len() as u64;
             }
-            check_space(&file, 1, 0)?;
+            Floor::default().check_space(&file, 1, 0)?;
         }
         Ok(())
     }

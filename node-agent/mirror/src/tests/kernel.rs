@@ -308,3 +308,22 @@ fn ids_are_those_of_the_user_namespace_and_unmapped_ones_are_errors() {
     shell(&rootless.data(), "chown 5 d");
     assert_permanent(back(), "Permission denied");
 }
+
+#[test]
+fn a_copy_stays_clear_of_the_eviction_threshold_of_its_own_disk() {
+    let Some(dir) = isolated() else { return };
+    shell(&dir, "mkdir small; mount -t tmpfs -o size=20m none small");
+    let pair = Pair::within(&dir, &dir.join("small"));
+    pair.write("file", 0, 2 * MIB);
+    let copy = |capacity| {
+        let control = Control::above(crate::Floor {
+            capacity,
+            bytes: 17 * MIB,
+            inodes: 0,
+        });
+        Replica::open(&pair.dir)?.copy_from(&pair.source, Pass::Live, &control)
+    };
+    assert_permanent(copy(20 * MIB), "not enough space");
+    assert!(!pair.data().join("file").exists());
+    copy(500 * MIB).unwrap();
+}

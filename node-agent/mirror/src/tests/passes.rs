@@ -217,3 +217,16 @@ fn a_pass_shows_progress_and_stops_when_cancelled() {
     assert_eq!((control.bytes(), control.total_bytes()), (MIB, 4 * MIB));
     assert_eq!(pair.checkpoint("1").unwrap().changed_bytes, 3 * MIB);
 }
+
+#[test]
+fn only_an_unlabelled_tree_is_discarded() {
+    let pair = Pair::new();
+    let discard = || Replica::open(&pair.dir).unwrap().discard_unlabelled().unwrap();
+    pair.write("file", 0, 10);
+    pair.copy(Pass::Live).unwrap();
+    discard();
+    assert!(!pair.data().exists());
+    pair.checkpoint("1").unwrap();
+    discard();
+    pair.assert_equal();
+}

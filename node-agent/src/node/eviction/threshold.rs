@@ -1,10 +1,11 @@
 //! Eviction signals and thresholds, in the syntax of the kubelet's `--eviction-hard`.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, path::Path, str::FromStr};
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use skiff_pod::pressure::Condition;
 use skiff_pod_spec::quantity;
+use skiff_replication::Floor;
 
 /// A measured quantity, in the order in which shortages are dealt with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +116,28 @@ pub struct Thresholds(Vec<Threshold>);
 impl Thresholds {
     pub(super) fn iter(&self) -> impl Iterator<Item = Threshold> {
         self.0.iter().copied()
+    }
+
+    /// Returns the levels for the filesystem of the data directory.
+    pub(crate) fn floor(&self, data_dir: &Path) -> Floor {
+        let Ok(disk) = nix::sys::statvfs::statvfs(data_dir) else {
+            return Floor::default();
+        };
+        let capacity = disk.blocks() * disk.fragment_size();
+        let level = |signals: [Signal; 2], capacity| {
+            let named = self
+                .iter()
+                .filter(|threshold| signals.contains(&threshold.signal));
+            named
+                .map(|threshold| threshold.amount(capacity))
+                .max()
+                .unwrap_or(0)
+        };
+        Floor {
+            capacity,
+            bytes: level([Signal::NodeBytes, Signal::ImageBytes], capacity),
+            inodes: level([Signal::NodeInodes, Signal::ImageInodes], disk.files()),
+        }
     }
 
     /// Returns the signals with their levels, except the default levels that the kubelet's syntax cannot express.
