@@ -49,6 +49,9 @@ pub enum LocalVolumeCommand {
         /// Discard the files that the volume has
         #[arg(long)]
         replace: bool,
+        /// Leave out extended attributes and ACLs
+        #[arg(long)]
+        no_xattrs: bool,
     },
     /// Delete the files of a volume that no pod uses, whatever its reclaim policy
     #[command(alias = "rm")]

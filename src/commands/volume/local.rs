@@ -48,7 +48,8 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
             volume,
             file,
             replace,
-        } => import(&store, volume, file, *replace),
+            no_xattrs,
+        } => import(&store, volume, file, *replace, *no_xattrs),
         LocalVolumeCommand::Delete { volume, yes } => delete(&store, volume, *yes),
         LocalVolumeCommand::Adopt { dir, yes } => adopt(&store, dir, *yes),
     }
@@ -240,7 +241,7 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
     Ok(())
 }
 
-fn import(store: &Store, given: &str, file: &Path, replace: bool) -> Result<()> {
+fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: bool) -> Result<()> {
     let name = resolve(store, given)?;
     let input: Box<dyn Read> = if file == "-" {
         ensure!(
@@ -252,7 +253,12 @@ fn import(store: &Store, given: &str, file: &Path, replace: bool) -> Result<()> 
         Box::new(File::open(file).with_context(|| format!("open {file:?}"))?)
     };
     let is_new = store.find(&name)?.is_none();
-    store.import(&name, BufReader::with_capacity(BUFFER, input), replace)?;
+    let import = if no_xattrs {
+        Store::import_without_xattrs
+    } else {
+        Store::import
+    };
+    import(store, &name, BufReader::with_capacity(BUFFER, input), replace)?;
     say!(
         "imported {name}{}",
         if is_new {

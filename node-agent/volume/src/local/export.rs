@@ -13,7 +13,7 @@ use std::{
 };
 
 use rustix::fs::{FileType, Timespec, fstat, readlinkat};
-use skiff_mirror::{next_extent, xattr};
+use skiff_mirror::{has_unmapped_owner, next_extent, xattr};
 use tar::{Builder, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{
@@ -23,7 +23,7 @@ use super::{
 use crate::walk::{Entry, at, walk};
 
 impl Volume {
-    /// Writes the archive to `out`. Returns one warning for each file that was left out or changed meanwhile.
+    /// Writes the archive to `out`. Returns one warning for each file that was left out, lost its owner or changed meanwhile.
     ///
     /// # Errors
     /// If a file cannot be read or `out` fails. The archive then lacks its end marker, so an import refuses it.
@@ -37,9 +37,16 @@ fn export(dir: &Path, mut out: impl Write) -> io::Result<Vec<String>> {
     // Dropping a builder would write the end marker.
     let mut builder = ManuallyDrop::new(Builder::new(&mut out));
     let (mut linked, mut warnings) = (HashMap::new(), Vec::new());
-    append(&mut builder, &root, &mut linked)?;
-    for entry in walk(&root)? {
+    for entry in [Entry::root(dir)].into_iter().chain(walk(&root)?) {
         let entry = entry?;
+        // A read-only filesystem cannot tell, and must still be exported.
+        if has_unmapped_owner(&entry.pinned(), (entry.stat.st_uid, entry.stat.st_gid), true).unwrap_or(false)
+        {
+            warnings.push(format!(
+                "{:?} has an owner or group outside your ranges, which is stored as nobody",
+                entry.path
+            ));
+        }
         let warning = append(&mut builder, &entry, &mut linked).map_err(|error| at(&entry.path, &error))?;
         warnings.extend(warning.map(|text| format!("{:?} {text}", entry.path)));
     }
@@ -60,6 +67,8 @@ fn append(
         FileType::RegularFile => EntryType::Regular,
         FileType::Symlink => EntryType::Symlink,
         FileType::Fifo => EntryType::Fifo,
+        // A whiteout of overlayfs.
+        FileType::CharacterDevice if stat.st_rdev == 0 => EntryType::Char,
         _ => return Ok(Some("is a socket or device and was left out")),
     };
     let mut header = Header::new_gnu();
@@ -69,6 +78,8 @@ fn append(
     header.set_gid(stat.st_gid.into());
     header.set_mtime(stat.st_mtime.try_into().unwrap_or(0));
     header.set_size(0);
+    header.set_device_major(0)?;
+    header.set_device_minor(0)?;
     if stat.st_nlink > 1 && kind != EntryType::Directory {
         match linked.entry(stat.st_ino) {
             hash_map::Entry::Occupied(first) => {

@@ -28,6 +28,25 @@ impl Store {
     /// If the archive is damaged or unsafe, the volume is in use or not provably this node's, or it has files and `replace` is
     /// false. The volume is then unchanged.
     pub fn import(&self, name: &str, archive: impl Read, replace: bool) -> Result<Volume, StoreError> {
+        self.import_from(name, Reader::new(archive, true), replace)
+    }
+
+    /// As [`Self::import`], but ignores extended attributes and ACLs.
+    pub fn import_without_xattrs(
+        &self,
+        name: &str,
+        archive: impl Read,
+        replace: bool,
+    ) -> Result<Volume, StoreError> {
+        self.import_from(name, Reader::new(archive, false), replace)
+    }
+
+    fn import_from(
+        &self,
+        name: &str,
+        archive: Reader<impl Read>,
+        replace: bool,
+    ) -> Result<Volume, StoreError> {
         let parent = match self.import_target(name, replace)? {
             Some(volume) => volume.dir.with_file_name(""),
             None => self.current_dir()?,
@@ -88,9 +107,9 @@ impl Store {
 }
 
 /// Creates `root` with the archive's files. No other process writes there, so a path that was checked stays safe.
-fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
+fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<()> {
     make_dir(root, 0o777)?;
-    let (mut archive, mut dirs) = (Reader::new(input), Vec::new());
+    let mut dirs = Vec::new();
     while let Some(member) = archive.next()? {
         let name = member.path.clone();
         let unpacked = resolve(root, &name).and_then(|path| {
@@ -144,6 +163,13 @@ fn create(root: &Path, path: &Path, member: &Member, archive: &mut Reader<impl R
         EntryType::Symlink => symlink(target, path),
         EntryType::Link => fs::hard_link(resolve(root, target)?, path),
         EntryType::Fifo => Ok(rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::empty(), 0)?),
+        _ if member.is_whiteout => Ok(rustix::fs::mknodat(
+            CWD,
+            path,
+            FileType::CharacterDevice,
+            Mode::empty(),
+            0,
+        )?),
         _ => Err(invalid("devices and unknown kinds of entry are not imported")),
     }
 }
@@ -167,7 +193,11 @@ fn set_attributes(path: &Path, member: &Member) -> io::Result<()> {
         changed => changed?,
     }
     // After the owner, whose change clears capabilities and the setuid and setgid bits.
-    xattr::replace(path, &member.xattrs)?;
+    xattr::replace(path, &member.xattrs).map_err(|error| {
+        invalid(&format!(
+            "{error}; pass --no-xattrs to import without extended attributes"
+        ))
+    })?;
     if member.kind != EntryType::Symlink {
         fs::set_permissions(path, fs::Permissions::from_mode(member.mode))?;
     }

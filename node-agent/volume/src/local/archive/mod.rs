@@ -28,6 +28,8 @@ const MAX_EXTENSION_BYTES: u64 = 16 << 20;
 /// An entry, with its extension headers applied.
 pub struct Member {
     pub kind: EntryType,
+    /// It is the character device 0:0 of overlayfs.
+    pub is_whiteout: bool,
     pub path: PathBuf,
     pub target: PathBuf,
     pub owner: (u64, u64),
@@ -40,6 +42,7 @@ pub struct Reader<R> {
     /// Limited to the rest of the current member's data.
     input: io::Take<R>,
     padding: u64,
+    reads_xattrs: bool,
     /// The current member's size with holes.
     size: u64,
     /// Alternating offsets and lengths of its data.
@@ -47,10 +50,11 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    pub fn new(input: R) -> Self {
+    pub fn new(input: R, reads_xattrs: bool) -> Self {
         Self {
             input: input.take(0),
             padding: 0,
+            reads_xattrs,
             size: 0,
             map: Vec::new(),
         }
@@ -146,12 +150,21 @@ impl<R: Read> Reader<R> {
         });
         Ok(Member {
             kind: header.entry_type(),
+            is_whiteout: header.entry_type() == EntryType::Char
+                && matches!(
+                    (header.device_major(), header.device_minor()),
+                    (Ok(Some(0)), Ok(Some(0)))
+                ),
             path,
             target,
             owner: (field("uid", header.uid())?, field("gid", header.gid())?),
             mode: header.mode()? & 0o7777,
             mtime: records.get("mtime").map_or(seconds, pax::parse_time)?,
-            xattrs: records.xattrs()?,
+            xattrs: if self.reads_xattrs {
+                records.xattrs()?
+            } else {
+                Xattrs::new()
+            },
         })
     }
 

@@ -9,7 +9,7 @@ use super::invalid;
 
 const XATTR: &str = "SCHILY.xattr.";
 /// Attributes of other systems, such as `com.apple.provenance`, are ignored.
-const NAMESPACES: [&[u8]; 5] = [b"user.", b"security.", b"system.", b"trusted.", b"btrfs."];
+const NAMESPACES: [&[u8]; 4] = [b"user.", b"security.", b"system.", b"trusted."];
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the records for all that a plain header cannot hold.
@@ -90,7 +90,7 @@ impl<'a> Records<'a> {
             {
                 let refusal = || {
                     invalid(
-                        "its ACL has names instead of IDs; create the archive with `tar --xattrs` and without `--acls`",
+                        "its ACL has names instead of IDs; create the archive with `tar --xattrs` and without `--acls`, or pass --no-xattrs",
                     )
                 };
                 xattrs.insert(name, parse_acl(text).ok_or_else(refusal)?);

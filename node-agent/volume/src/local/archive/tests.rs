@@ -42,7 +42,7 @@ fn fixture() -> (TempDir, Store, Volume) {
     shell(
         &volume.path(),
         r#"long=$(printf 'a\n\377%0120d' 0); mkdir dir; echo 1 | tee file dir/plain >"$long"
-        truncate -s 1M hole "$long"; ln "$long" hard; ln -s "$long" soft; mkfifo fifo; ln fifo fifo2
+        truncate -s 1M hole "$long"; ln "$long" hard; ln -s "$long" soft; mknod whiteout c 0 0; mkfifo fifo; ln fifo fifo2
         setfattr -n 'user.a=%3D' -v 0x0a0a00ff file sparse .; setfattr -n user.empty dir
         setfacl -m u:54321:rw,m::r file; setfacl -dm g:54321:rx dir; touch -hd @-1.25 soft hole
         if [ "$(id -u)" = 0 ]; then
@@ -108,7 +108,7 @@ fn every_format_of_gnu_tar_is_imported() {
 #[test]
 fn archives_pass_to_and_from_release_0_2_0() {
     let (dir, store, volume) = fixture();
-    shell(&volume.path(), "rm fifo* hard; touch -h soft hole");
+    shell(&volume.path(), "rm fifo* hard whiteout; touch -h soft hole");
     let mut builder = Builder::new(Vec::new());
     builder.sparse(false);
     builder.follow_symlinks(false);
@@ -164,11 +164,12 @@ fn records_that_cannot_be_honoured_are_refused() {
         header.set_entry_type(tar::EntryType::Regular);
         header.set_size(4);
         builder.append_data(&mut header, "file", &b"data"[..]).unwrap();
-        let error = chain(
-            &store
-                .import("pvc-2", &builder.into_inner().unwrap()[..], true)
-                .unwrap_err(),
-        );
+        let bytes = builder.into_inner().unwrap();
+        let error = chain(&store.import("pvc-2", &bytes[..], true).unwrap_err());
         assert!(error.contains(expected), "{records:?}: {error}");
+        assert_eq!(
+            store.import_without_xattrs("pvc-2", &bytes[..], true).is_ok(),
+            error.contains("--no-xattrs")
+        );
     }
 }
