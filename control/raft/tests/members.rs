@@ -203,6 +203,21 @@ async fn write(groups: &[&Group<usize>], text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_is_lost_with_the_quorum_names_the_missing_leader() {
+    let (members, [first, second, third]) = three_led_by_the_first().await;
+    members[0].unplug();
+    members[2].unplug();
+    first.close(false).await.unwrap();
+    third.close(false).await.unwrap();
+    let notice = async { second.ended(1) };
+    let (refused, ()) = tokio::join!(second.propose(Bytes::from_static(LOST)), notice);
+    assert!(
+        matches!(&refused, Err(Error::Unavailable(reason)) if reason.contains("no leader")),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_join_forward_fail_over_catch_up_and_restart() {
     let wires = Wires::default();
     let [one, two, three] = [1, 2, 3].map(|id| Member::new(id, &wires));
