@@ -13,6 +13,8 @@ const REFRESH: Duration = Duration::from_secs(5);
 const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pods run for at least this multiple of a pause before the same job pauses them again.
 const PAUSE_SPACING: u32 = 4;
+/// From this many failures in a row, one that has paused the pods counts as permanent, so that a command gives up.
+const MAX_FAILED_PAUSES: u32 = 5;
 
 struct Entry {
     job: Job,
@@ -107,6 +109,7 @@ impl Timetable {
         let since = entry.failure.take().map_or(now, |(_, since)| since);
         entry.failure = failure.map(|mut failure| {
             failure.is_permanent |= matches!(job, Job::FinalCopy(..)) && now - since >= FINAL_COPY_TIMEOUT;
+            failure.is_permanent |= !pause.is_zero() && entry.failures >= MAX_FAILED_PAUSES;
             (failure, since)
         });
     }
@@ -165,6 +168,13 @@ mod tests {
         table.set(vec![standby.clone()], &Settings::default(), now);
         table.finish(&standby, failure(), 10 * SECOND, now);
         assert_eq!(table.next_due(now).unwrap(), now + 40 * SECOND);
+        for failures in 2..=MAX_FAILED_PAUSES {
+            table.finish(&standby, failure(), SECOND, now);
+            assert_eq!(
+                table.failures().next().unwrap().1.is_permanent,
+                failures == MAX_FAILED_PAUSES
+            );
+        }
 
         let last = Job::FinalCopy(Id(1), "b".into(), Seal::default());
         table.set(vec![last.clone()], &Settings::default(), now);

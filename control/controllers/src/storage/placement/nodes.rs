@@ -126,21 +126,18 @@ impl Pass<'_> {
             let has_failed = volumes()
                 .flat_map(|volume| &volume.notes.setback)
                 .any(|setback| setback.node == node.name());
-            let has_copy = volumes().any(|volume| {
-                volume.status.owner == node.name()
-                    || volume
-                        .status
-                        .placement
-                        .standbys
-                        .iter()
-                        .any(|standby| standby.node == node.name())
-            });
+            let has_peer = volumes().any(|volume| volume.status.owner == node.name());
+            // A move to the node of the standby copy would leave a single copy for a while.
+            let has_standby = volumes()
+                .flat_map(|volume| &volume.status.placement.standbys)
+                .any(|standby| standby.node == node.name());
             let hash = Sha256::digest([first.stored.name(), node.name()].concat()).to_vec();
             (
                 !suits_pods,
                 has_failed,
-                !has_copy,
+                !has_peer,
                 untolerated(node, &[]).is_some(),
+                has_standby,
                 hash,
             )
         });

@@ -181,7 +181,7 @@ async fn a_complete_copy_is_not_given_up_while_the_owner_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drained_pod_stays_until_its_volumes_are_on_the_standby_node() {
+async fn a_drained_pod_stays_until_its_volumes_have_left_and_the_standby_stays_apart() {
     let mut world = World::new(json!({FOLLOW_POD: "true", STANDBY: "1m"})).await;
     let standby = world.status("a").placement.standbys.remove(0).node;
     assert_eq!(world.status("b").placement.standbys[0].node, standby);
@@ -197,7 +197,8 @@ async fn a_drained_pod_stays_until_its_volumes_are_on_the_standby_node() {
     assert!(world.get::<Pod>("db-0").is_terminating());
     world.tamper = |_, _| {};
     world.run(1).await;
-    assert_eq!(world.places(), [&*standby; 3]);
+    assert_eq!(world.places(), [if standby == "n2" { "n3" } else { "n2" }; 3]);
+    assert_eq!(world.status("a").placement.standbys[0].node, standby);
 }
 
 #[tokio::test(start_paused = true)]
