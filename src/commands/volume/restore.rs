@@ -202,13 +202,16 @@ async fn show_latest(api: &Connection, claim: &Claim) -> Result<Option<Timestamp
 }
 
 async fn follow(api: &Connection, claim: &mut Claim, latest: Option<Timestamp>) -> Result<()> {
+    let order = claim.status.placement.fill.as_ref().map(|fill| fill.id);
     claim.reload(api).await?;
     if let Some(reason) = fill::wait(api, claim).await? {
         bail!("{reason}; the node keeps trying until `skiff volume move {claim} --cancel`");
     }
     let node = &claim.status.owner;
     let installed = claim.status.reports.get(node).and_then(|report| report.installed);
+    let installed = installed.filter(|installed| order.is_none_or(|id| id == installed.id));
     match installed.map(|installed| installed.seal.time) {
+        None => bail!("the recovery was cancelled or replaced; see `skiff volume status {claim}`"),
         // A volume that the node had already is dated now.
         Some(time) if latest.is_none_or(|latest| time <= latest) => {
             say!("recovered {claim} on {}, with {}", printable(node), data_of(time))
