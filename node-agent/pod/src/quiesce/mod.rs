@@ -1,8 +1,8 @@
 //! Pauses pods, so that their volumes can be copied as of one instant.
 //!
-//! A process of its own, the [`watchdog`], pauses each pod. It resumes the pod at the limit or when its socket closes, so it does not
+//! A process of its own, the `watchdog`, pauses each pod. It resumes the pod at the limit or when its socket closes, so it does not
 //! depend on the agent, and it needs nothing new from the supervisor. If it is killed, this agent, the next one or `skiff down` undoes
-//! the steps in its [`journal`].
+//! the steps in its `journal`.
 //!
 //! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each, the pod runs for at least as long.
 
