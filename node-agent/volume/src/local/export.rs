@@ -120,7 +120,8 @@ fn append_pax(builder: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()
         tv_nsec: entry.stat.st_mtime_nsec as _,
     };
     // Following the link in /proc ends at the inode, also if that is a symlink.
-    let records = pax::encode(mtime, &xattr::read(&entry.pinned(), true)?);
+    let xattrs = xattr::read(&entry.pinned(), true)?;
+    let records = pax::encode(mtime, &xattrs, entry.kind() == FileType::CharacterDevice);
     if records.is_empty() {
         return Ok(());
     }

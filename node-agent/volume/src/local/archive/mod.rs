@@ -28,7 +28,7 @@ const MAX_EXTENSION_BYTES: u64 = 16 << 20;
 /// An entry, with its extension headers applied.
 pub struct Member {
     pub kind: EntryType,
-    /// It is the character device 0:0 of overlayfs.
+    /// It is the character device 0:0 of overlayfs, marked by an export.
     pub is_whiteout: bool,
     pub path: PathBuf,
     pub target: PathBuf,
@@ -151,6 +151,7 @@ impl<R: Read> Reader<R> {
         Ok(Member {
             kind: header.entry_type(),
             is_whiteout: header.entry_type() == EntryType::Char
+                && records.get("comment") == Some(pax::WHITEOUT)
                 && matches!(
                     (header.device_major(), header.device_minor()),
                     (Ok(Some(0)), Ok(Some(0)))

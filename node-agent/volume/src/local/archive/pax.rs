@@ -10,10 +10,12 @@ use super::invalid;
 const XATTR: &str = "SCHILY.xattr.";
 /// Attributes of other systems, such as `com.apple.provenance`, are ignored.
 const NAMESPACES: [&[u8]; 4] = [b"user.", b"security.", b"system.", b"trusted."];
+/// The `comment` on a whiteout that was exported from a volume. GNU tar would warn about a key of our own.
+pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the records for all that a plain header cannot hold.
-pub fn encode(mtime: Timespec, xattrs: &Xattrs) -> Vec<u8> {
+pub fn encode(mtime: Timespec, xattrs: &Xattrs, is_whiteout: bool) -> Vec<u8> {
     let mut out = Vec::new();
     let mut add = |key: &[u8], value: &[u8]| {
         // The length counts its own digits.
@@ -23,6 +25,9 @@ pub fn encode(mtime: Timespec, xattrs: &Xattrs) -> Vec<u8> {
         let length = rest + digits(rest + digits(rest));
         out.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
     };
+    if is_whiteout {
+        add(b"comment", WHITEOUT);
+    }
     if mtime.tv_sec < 0 || mtime.tv_nsec != 0 {
         let nanos = (i128::from(mtime.tv_sec) * NANOS + i128::from(mtime.tv_nsec)).abs();
         let sign = if mtime.tv_sec < 0 { "-" } else { "" };

@@ -97,11 +97,24 @@ fn every_format_of_gnu_tar_is_imported() {
         ("--acls", "getfacl -n file dir dir/plain"),
     ] {
         // GNU tar stores a second name of a FIFO as another FIFO.
-        let bytes = shell(&volume.path(), &format!("rm -f fifo2; tar -cS {options} ."));
+        let bytes = shell(
+            &volume.path(),
+            &format!("rm -f fifo2 whiteout; tar -cS {options} ."),
+        );
         let copy = store.import("pvc-2", &bytes[..], true).unwrap().path();
         assert_same(&volume, &copy, &[BASICS, extras]);
         assert!(has_holes(&copy), "{options}");
     }
+}
+
+#[test]
+fn a_device_0_0_that_no_export_has_marked_is_refused() {
+    let (_dir, store, volume) = fixture();
+    let before = shell(&volume.path(), BASICS);
+    let bytes = shell(&volume.path(), "tar -c whiteout");
+    let error = chain(&store.import("pvc-1", &bytes[..], true).unwrap_err());
+    assert!(error.contains("devices"), "{error}");
+    assert_eq!(shell(&volume.path(), BASICS), before);
 }
 
 /// Release 0.2.0 used the writer and the reader of the `tar` crate.
