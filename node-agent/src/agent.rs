@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use skiff_host_paths::HostPaths;
 use skiff_image::ImageStore;
 use skiff_image_pull::Puller;
 use skiff_image_share::{Cluster, Holder};
@@ -79,9 +80,10 @@ pub(crate) async fn run(
     let capacity = host::capacity(&config.data_dir, config.max_pods);
     info!(node = node.name, ip = %node.host_ip(), rootless = entered.rootless, "node agent starting");
 
+    let paths = HostPaths::new(&config.data_dir);
     let puller = Puller::new(Arc::clone(&node), images.clone(), config.dirs());
     let volumes = Volumes::start(
-        config.volumes(entered, capacity),
+        config.volumes(entered, capacity, paths.clone()),
         Arc::clone(&node),
         puller.clone(),
         &tasks,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use skiff_host_paths::HostPaths;
 use skiff_pod::cgroup;
 use skiff_pod_network::{DualRange, EgressMode};
 use skiff_pod_spec::{Capacity, NodeDirs};
@@ -132,9 +133,15 @@ impl Config {
         }
     }
 
-    pub(crate) fn volumes(&self, entered: Entered, capacity: Capacity) -> skiff_volume::Config {
+    pub(crate) fn volumes(
+        &self,
+        entered: Entered,
+        capacity: Capacity,
+        paths: HostPaths,
+    ) -> skiff_volume::Config {
         skiff_volume::Config {
             dirs: self.dirs(),
+            paths,
             rootless: entered.rootless,
             capacity,
         }

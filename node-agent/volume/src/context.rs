@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
+use skiff_host_paths::HostPaths;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{Capacity, NodeDirs};
@@ -21,6 +22,8 @@ use crate::{
 pub struct Config {
     /// The agent's directories.
     pub dirs: NodeDirs,
+    /// The places of the paths that pods name.
+    pub paths: HostPaths,
     /// Whether the agent runs in a user namespace.
     pub rootless: bool,
     /// The machine's resources: the default of the downward API, and the limit of memory volumes.
