@@ -1,0 +1,49 @@
+//! Detects changes to the entries of directories (inotify(7)).
+
+use std::{os::fd::OwnedFd, path::Path, time::Duration};
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use tokio::io::{Interest, unix::AsyncFd};
+
+/// The interval of rescans when the user's inotify instances or watches are used up, or a directory is missing.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A watch for one change. Add each directory before reading it, so that no change is missed.
+#[derive(Debug)]
+pub struct DirWatch(Option<OwnedFd>);
+
+impl Default for DirWatch {
+    fn default() -> Self {
+        Self(inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok())
+    }
+}
+
+impl DirWatch {
+    /// Also watches `dir`. Blocks.
+    pub fn add(&mut self, dir: &Path) {
+        let events = WatchFlags::CREATE
+            | WatchFlags::DELETE
+            | WatchFlags::MOVE
+            | WatchFlags::CLOSE_WRITE
+            | WatchFlags::DELETE_SELF
+            | WatchFlags::MOVE_SELF;
+        self.0
+            .take_if(|fd| inotify::add_watch(&*fd, dir, events).is_err());
+    }
+
+    /// Waits until something may have changed.
+    pub async fn changed(self) {
+        #[expect(
+            deprecated,
+            reason = "its successor is unsafe for types that may close early; OwnedFd does not"
+        )]
+        let fd = self.0.map(|fd| AsyncFd::with_interest(fd, Interest::READABLE));
+        match fd {
+            Some(Ok(fd)) if fd.readable().await.is_ok() => {
+                // Closing an inotify instance takes the kernel several milliseconds.
+                let _ = tokio::task::spawn_blocking(move || drop(fd)).await;
+            }
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
