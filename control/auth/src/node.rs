@@ -14,12 +14,14 @@ use crate::{Attributes, Decision};
 /// The authorizer's view of the cluster.
 pub trait Graph: Send + Sync {
     /// Whether a pod bound to `node` refers to this object (`secrets`, `configmaps`, `persistentvolumeclaims`, …).
-    /// For a PodCertificateRequest: whether it names the node.
+    /// For a PodCertificateRequest or VolumeAttachment: whether it names the node.
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
     /// The node a pod is bound to.
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String>;
     /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name, or this node's member label.
     fn stores(&self, node: &str, volume: &str) -> bool;
+    /// Whether a claim is bound to a CSI volume.
+    fn is_csi_claim(&self, namespace: &str, name: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
     /// Whether an Ingress of the built-in controller names this Secret in an annotation, or in `spec.tls` if it `is_tls`.
@@ -75,6 +77,20 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
                 ));
             }
             read
+        }
+        // NodeRestriction limits the fields to those of an expansion.
+        ("", "persistentvolumeclaims", "status") => {
+            write
+                && graph.is_csi_claim(what.namespace, what.name)
+                && graph.refers(node, what.resource, what.namespace, what.name)
+        }
+        ("storage.k8s.io", "csidrivers", "") => read,
+        // NodeRestriction checks the name of a new one.
+        ("storage.k8s.io", "csinodes", "") => {
+            verb == "create" || (own && (write || matches!(verb, "get" | "delete")))
+        }
+        ("storage.k8s.io", "volumeattachments", "") => {
+            verb == "get" && graph.refers(node, what.resource, "", what.name)
         }
         ("", "persistentvolumes", "") => match verb {
             "get" => graph.stores(node, what.name) || graph.refers(node, what.resource, "", what.name),
@@ -156,6 +172,9 @@ mod tests {
         }
         fn stores(&self, node: &str, volume: &str) -> bool {
             (node, volume) == ("n1", "v1")
+        }
+        fn is_csi_claim(&self, _: &str, _: &str) -> bool {
+            false
         }
         fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
             (node, namespace, service_account) == ("n1", "default", "web")

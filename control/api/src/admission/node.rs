@@ -62,7 +62,7 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
     if resource.is("", "pods") {
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
-    check_lease(node, resource, object)
+    check_name(node, resource, object)
 }
 
 /// A node asks for certificates only for its own pods, with their true identity, and from the signers that they name.
@@ -123,9 +123,13 @@ fn is_pod_certificate(resource: &Resource) -> bool {
     resource.is("certificates.k8s.io", "podcertificaterequests")
 }
 
-/// A node writes its own lease and those of load balancers.
-fn check_lease(node: &str, resource: &Resource, object: &Value) -> Result<(), Status> {
+/// A node writes its own CSINode, its own lease and the leases of load balancers.
+fn check_name(node: &str, resource: &Resource, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
+    if resource.is("storage.k8s.io", "csinodes") && name != node {
+        let why = "can only access CSINode with the same name as the requesting node";
+        return Err(Status::forbidden(resource, name_or_prefix(object), why));
+    }
     let is_allowed = match meta::namespace(object) {
         "kube-node-lease" => name == node,
         "kube-system" => name.starts_with(BALANCER_LEASES),
@@ -214,6 +218,11 @@ pub(super) fn check_update(
             return refuse(format!("node \"{node}\" is not allowed to modify {field}"));
         }
     }
+    if resource.is("", "persistentvolumeclaims") && !super::node_volume::is_expansion(new, old) {
+        return refuse(format!(
+            "node \"{node}\" can only report an expansion in the status of a claim"
+        ));
+    }
     if resource.is("", "persistentvolumes") {
         return super::node_volume::check_update(node, new, old).or_else(refuse);
     }
@@ -234,7 +243,7 @@ pub(super) fn check_update(
             return refuse(format!("node \"{node}\" cannot update {field}"));
         }
     }
-    check_lease(node, resource, old)
+    check_name(node, resource, old)
 }
 
 pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Value) -> Result<(), Status> {
@@ -256,7 +265,7 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
         let why = format!("node \"{node}\" is not allowed to delete another node");
         return Err(Status::forbidden(resource, meta::name(old), &why));
     }
-    check_lease(node, resource, old)
+    check_name(node, resource, old)
 }
 
 /// Returns the changed labels that a node may not set on itself.

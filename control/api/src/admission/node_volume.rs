@@ -1,6 +1,7 @@
-//! NodeRestriction for PersistentVolumes: a node reports on the directories of its own volumes and changes nothing else.
+//! NodeRestriction for volumes and claims: a node reports on the directories of its own volumes and on expansions, and changes nothing else.
 
 use serde_json::Value;
+use skiff_json_path::carry;
 use skiff_resources::local_volume::{CREATED, FINALIZER, NODE_LABEL};
 use skiff_volume_protocol::{MAX_REPORT_BYTES, MEMBER_PREFIX, REPORT_PREFIX, Report};
 
@@ -65,6 +66,22 @@ fn protected(volume: &Value) -> Value {
         meta::metadata(&mut volume).remove(field);
     }
     volume
+}
+
+/// Whether a claim changes only in the fields that report an expansion.
+pub(super) fn is_expansion(new: &Value, old: &Value) -> bool {
+    let mut rest = new.clone();
+    for field in [
+        "metadata.managedFields",
+        "metadata.resourceVersion",
+        "status.allocatedResourceStatuses",
+        "status.allocatedResources",
+        "status.capacity",
+        "status.conditions",
+    ] {
+        carry(field, old, &mut rest);
+    }
+    rest == *old
 }
 
 #[cfg(test)]

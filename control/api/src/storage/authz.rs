@@ -140,6 +140,10 @@ impl Graph for Storage {
             let request = self.peek("certificates.k8s.io", resource, namespace, name);
             return request.is_some_and(|request| request["spec"]["nodeName"] == node);
         }
+        if resource == "volumeattachments" {
+            let attachment = self.peek("storage.k8s.io", resource, "", name);
+            return attachment.is_some_and(|attachment| attachment["spec"]["nodeName"] == node);
+        }
         if resource == "persistentvolumes" {
             let volume = self.peek("", resource, "", name).unwrap_or_default();
             let claim = |field| meta::text(&volume["spec"]["claimRef"], field);
@@ -149,6 +153,11 @@ impl Graph for Storage {
         }
         self.pods_on(node, namespace)
             .any(|pod| refers(&pod, resource, name))
+            || (resource == "secrets" && self.is_csi_secret(node, namespace, name))
+    }
+
+    fn is_csi_claim(&self, namespace: &str, name: &str) -> bool {
+        self.csi_volume(namespace, name).is_some()
     }
 
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String> {
@@ -235,13 +244,10 @@ fn refers(pod: &Value, resource: &str, name: &str) -> bool {
             in_volumes("secret", "secretName")
                 || in_env("secretRef", "secretKeyRef")
                 || items(&spec["imagePullSecrets"]).any(|s| s["name"] == name)
+                || items(&spec["volumes"]).any(|v| v["csi"]["nodePublishSecretRef"]["name"] == name)
         }
         "configmaps" => in_volumes("configMap", "name") || in_env("configMapRef", "configMapKeyRef"),
-        "persistentvolumeclaims" => items(&spec["volumes"]).any(|v| {
-            v["persistentVolumeClaim"]["claimName"] == name
-                || v["ephemeral"].is_object()
-                    && format!("{}-{}", meta::name(pod), v["name"].as_str().unwrap_or_default()) == name
-        }),
+        "persistentvolumeclaims" => super::csi::claim_names(pod).any(|claim| claim == name),
         _ => false,
     }
 }

@@ -6,6 +6,7 @@
 pub(crate) mod authz;
 mod catalog;
 mod codec;
+mod csi;
 mod custom;
 mod derived;
 mod file_key;

@@ -77,19 +77,6 @@ const CLUSTER_ROLES: Roles = &[
 /// The roles of controllers that skiff lacks, for a kube-controller-manager that runs them.
 const OTHER_CONTROLLERS: Roles = &[
     (
-        "attachdetach-controller",
-        &[
-            "list watch @ core : persistentvolumeclaims persistentvolumes",
-            "R @ core : nodes",
-            "patch update @ core : nodes/status",
-            "list watch @ core : pods",
-            "create patch update @ core events.k8s.io : events",
-            "R create delete @ storage.k8s.io : volumeattachments",
-            "R @ storage.k8s.io : csidrivers",
-            "R @ storage.k8s.io : csinodes",
-        ],
-    ),
-    (
         "expand-controller",
         &[
             "R patch update @ core : persistentvolumes",

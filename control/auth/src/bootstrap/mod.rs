@@ -292,6 +292,18 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "attachdetach-controller",
+        &[
+            "list watch @ core : persistentvolumeclaims persistentvolumes",
+            "R @ core : nodes",
+            "patch update @ core : nodes/status",
+            "list watch @ core : pods",
+            "R create delete @ storage.k8s.io : volumeattachments",
+            "R @ storage.k8s.io : csidrivers",
+            "R @ storage.k8s.io : csinodes",
+        ],
+    ),
+    (
         "pvc-protection-controller",
         &[
             "R patch update @ core : persistentvolumeclaims",

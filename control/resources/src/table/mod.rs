@@ -26,6 +26,7 @@ static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
         .into_iter()
         .chain(autoscaling_rows())
         .chain(flow_control_rows())
+        .chain(csi_rows())
         .chain(rows_without_effect())
         .map(Arc::new)
         .collect()
@@ -490,24 +491,9 @@ fn flow_control_rows() -> [Resource; 2] {
     .map(|row| row.cluster().subs(&[STATUS]))
 }
 
-/// The kinds that are stored although the feature that would act on them is missing.
-fn rows_without_effect() -> impl Iterator<Item = Resource> {
-    use kinds::{csi, device, service_cidr};
-    let ranges = vec![
-        row(NETWORKING, "IPAddress", "ipaddresses", service_cidr::IP_ADDRESS)
-            .cluster()
-            .short(&["ip"]),
-        row(
-            NETWORKING,
-            "ServiceCIDR",
-            "servicecidrs",
-            service_cidr::SERVICE_CIDR,
-        )
-        .update_skips_name_rule()
-        .cluster()
-        .subs(&[STATUS]),
-    ];
-    let volumes = vec![
+fn csi_rows() -> [Resource; 5] {
+    use kinds::csi;
+    [
         row(STORAGE, "CSIDriver", "csidrivers", csi::DRIVER)
             .update_skips_name_rule()
             .delete_returns_object()
@@ -543,6 +529,25 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
         .delete_returns_object()
         .cluster()
         .short(&["vac"]),
+    ]
+}
+
+/// The kinds that are stored although the feature that would act on them is missing.
+fn rows_without_effect() -> impl Iterator<Item = Resource> {
+    use kinds::{device, service_cidr};
+    let ranges = vec![
+        row(NETWORKING, "IPAddress", "ipaddresses", service_cidr::IP_ADDRESS)
+            .cluster()
+            .short(&["ip"]),
+        row(
+            NETWORKING,
+            "ServiceCIDR",
+            "servicecidrs",
+            service_cidr::SERVICE_CIDR,
+        )
+        .update_skips_name_rule()
+        .cluster()
+        .subs(&[STATUS]),
     ];
     let devices = [
         row(DEVICES, "DeviceClass", "deviceclasses", device::CLASS).cluster(),
@@ -563,7 +568,6 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
     .map(Resource::delete_returns_object);
     let features = [
         ("Service IP allocation through API objects", ranges),
-        ("CSI", volumes),
         ("dynamic resource allocation", Vec::from(devices)),
     ];
     features

@@ -140,7 +140,7 @@ pub(crate) fn request(
     Ok(object)
 }
 
-/// A node gets a token only for an audience that the pod projects, or that RBAC grants the node (Kubernetes,
+/// A node gets a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node (Kubernetes,
 /// `ServiceAccountNodeAudienceRestriction`).
 fn check_audiences(
     registry: &Registry,
@@ -160,10 +160,11 @@ fn check_audiences(
         .iter()
         .flat_map(|volume| list(volume, "projected.sources"));
     let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    let is_projected = tokens.any(|token| match meta::text(token, "audience") {
+    let has_audience = |token: &Value| match meta::text(token, "audience") {
         "" => audience == issuer,
         named => audience == named,
-    });
+    };
+    let is_needed = tokens.any(has_audience) || registry.csi_token_requests(pod).iter().any(has_audience);
     let what = Attributes {
         verb: "request-serviceaccounts-token-audience",
         resource: audience,
@@ -171,7 +172,7 @@ fn check_audiences(
         name: target.name,
         ..Attributes::default()
     };
-    if is_projected || registry.authorize(user, &what).is_allowed() {
+    if is_needed || registry.authorize(user, &what).is_allowed() {
         return Ok(());
     }
     refuse(&format!("audience {audience:?} not found in pod spec volume"))

@@ -3,6 +3,7 @@
 mod bounds;
 mod budgets;
 mod controllers;
+mod csi;
 mod flow;
 mod golden;
 mod node_index;
