@@ -43,6 +43,7 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     let pods: Vec<_> = parents.iter().flat_map(|parent| entries(parent)).collect();
     block_on(volume::remove(&config.dirs(), &pods))??;
     volume::unmount(&skiff_pod_network::mount_point(&run.join("network")))?;
+    volume::unmount(&skiff_pod_network::stand_in_files(&run.join("network")).0)?;
     let mut rest = [&parents[..], &entries(run)[..]].concat();
     // Files last: the lock marks the directory as skiff's for the next attempt.
     rest.sort_by_key(|path| !path.is_dir());

@@ -38,6 +38,7 @@
 //!         shared_pid: false,
 //!         host_pid: false,
 //!         users: None,
+//!         redirect: None,
 //!         sysctls: Vec::new(),
 //!         cgroup: None,
 //!         resources: None,
@@ -78,6 +79,7 @@ pub mod cli;
 mod container;
 mod error;
 mod lsm;
+mod redirect;
 mod rootfs;
 mod seccomp;
 pub mod spawner;

@@ -27,6 +27,8 @@ pub enum Role {
     Spare,
     /// Parent of a pod's containers.
     Supervisor,
+    /// Gives a rootless `hostNetwork` pod sockets of the pod network.
+    Redirector,
     /// Pauses a pod for a snapshot.
     Watchdog,
     /// Anything in a pod.
@@ -161,6 +163,7 @@ fn runtime_role(pid: i32) -> Option<Role> {
         "skiff-draining" => Some(Role::Draining),
         "skiff-spare" => Some(Role::Spare),
         "skiff-quiesce" => Some(Role::Watchdog),
+        "skiff-redirect" => Some(Role::Redirector),
         "skiff-pod" => Some(Role::Supervisor),
         _ => None,
     }

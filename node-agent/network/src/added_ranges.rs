@@ -86,6 +86,7 @@ impl PodNetwork {
         if let Some(egress) = &*self.egress.lock().await {
             egress.update_ranges(&self.config, wanted, gone).await?;
         }
+        self.write_host_routes().await?;
         save(&self.config.dir, new).map_err(|source| Error::new("write the added pod ranges", source))
     }
 }

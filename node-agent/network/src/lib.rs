@@ -27,6 +27,7 @@ pub mod policy;
 mod policy_file;
 mod restart;
 mod routes;
+mod stand_in;
 mod syn;
 mod translate;
 mod tunnel;
@@ -67,6 +68,7 @@ pub use hold::HostAddresses;
 pub use node::mount_point;
 pub use peer_network::public_key;
 pub use routes::{HostNetwork, HostRoutes};
+pub use stand_in::stand_in_files;
 pub use translate::Translation;
 pub use tunnel::{Kind as TunnelKind, Peer};
 
@@ -166,6 +168,7 @@ pub struct PodNetwork {
     /// Held while a pod is connected or disconnected.
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
+    stand_in: stand_in::StandIn,
     /// Notified when a pod has been attached or detached.
     pods_changed: tokio::sync::Notify,
     egress: tokio::sync::Mutex<Option<Egress>>,
@@ -201,7 +204,8 @@ impl PodNetwork {
             .map_err(at("read the addresses in use"))?;
         let node_address = config.pod_cidr.pair(addresses.node());
         let host = Namespace::current("host").map_err(at("start a thread in the host namespace"))?;
-        let node = node::find_or_create(&config.dir).map_err(at("create the node namespace"))?;
+        let node = node::find_or_create("node", &mount_point(&config.dir))
+            .map_err(at("create the node namespace"))?;
         let for_node = config.clone();
         node.run(move || node::set_up(&for_node, node_address))
             .await
@@ -250,6 +254,7 @@ impl PodNetwork {
             builders,
             addresses: tokio::sync::Mutex::new(addresses),
             pods,
+            stand_in: stand_in::StandIn::default(),
             pods_changed: tokio::sync::Notify::new(),
             egress_status: egress.status(),
             peer_network: peer_network::PeerNetwork::new(is_world_routed),
@@ -503,6 +508,7 @@ impl PodNetwork {
         for file in [
             ADDRESSES,
             added_ranges::FILE,
+            stand_in::ROUTES,
             policy_file::NAME,
             policy_file::UNREADABLE,
         ] {
@@ -512,7 +518,8 @@ impl PodNetwork {
             };
             outcome = outcome.and(forgotten.map_err(|source| Error::new(format!("remove {file}"), source)));
         }
-        let kept = node::forget(&self.config.dir);
+        let kept = node::forget(&self.config.dir.join(stand_in::NAMESPACE))
+            .and(node::forget(&mount_point(&self.config.dir)));
         outcome.and(kept.map_err(|source| Error::new("remove the node namespace", source)))
     }
 

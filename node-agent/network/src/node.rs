@@ -33,16 +33,15 @@ pub fn mount_point(dir: &Path) -> PathBuf {
     dir.join("node-netns")
 }
 
-/// The node namespace an earlier agent left in `dir`, or a new one.
-pub(crate) fn find_or_create(dir: &Path) -> io::Result<Arc<Namespace>> {
-    let path = mount_point(dir);
-    if let Some(kept) = open_kept(&path)? {
-        info!("taking over the node namespace");
-        return Namespace::enter("node", kept);
+/// The namespace that an earlier agent left at `path`, or a new one.
+pub(crate) fn find_or_create(name: &str, path: &Path) -> io::Result<Arc<Namespace>> {
+    if let Some(kept) = open_kept(path)? {
+        info!("taking over the {name} namespace");
+        return Namespace::enter(name, kept);
     }
-    let node = Namespace::create("node")?;
-    File::create(&path)?;
-    let target = path.clone();
+    let node = Namespace::create(name)?;
+    File::create(path)?;
+    let target = path.to_owned();
     let kept = node.run_blocking(move || {
         mount(
             Some("/proc/thread-self/ns/net"),
@@ -54,7 +53,7 @@ pub(crate) fn find_or_create(dir: &Path) -> io::Result<Arc<Namespace>> {
     })?;
     if let Err(error) = kept {
         // Pods work all the same, but a restarted agent has to reconnect them.
-        warn!(path = %path.display(), %error, "node namespace will not outlive this agent");
+        warn!(path = %path.display(), %error, "{name} namespace will not outlive this agent");
     }
     Ok(node)
 }
@@ -74,13 +73,12 @@ fn open_kept(path: &Path) -> io::Result<Option<OwnedFd>> {
     Ok((kind == NSFS_MAGIC).then(|| file.into()))
 }
 
-/// Takes the bind mount away. Idempotent.
-pub(crate) fn forget(dir: &Path) -> io::Result<()> {
-    let path = mount_point(dir);
-    while open_kept(&path)?.is_some() {
-        umount2(&path, MntFlags::MNT_DETACH)?;
+/// Takes a namespace's bind mount away. Idempotent.
+pub(crate) fn forget(path: &Path) -> io::Result<()> {
+    while open_kept(path)?.is_some() {
+        umount2(path, MntFlags::MNT_DETACH)?;
     }
-    match fs::remove_file(&path) {
+    match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

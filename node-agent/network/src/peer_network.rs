@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
     Error, PodNetwork, TunnelKind,
+    egress::host,
     link::Segments,
     pod::{self, LinkSettings},
     tunnel::{self, OVERHEAD_BYTES, Peer, Tunnel},
@@ -223,6 +224,9 @@ impl PodNetwork {
             .collect();
         for (address, namespace) in pods {
             self.rewire_pod(address, &namespace).await;
+        }
+        if let Some(namespace) = self.stand_in.namespace.get() {
+            self.rewire_pod(host::address(&self.config).v4, namespace).await;
         }
     }
 

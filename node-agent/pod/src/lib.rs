@@ -32,6 +32,7 @@ pub mod pressure;
 mod probe;
 mod publish;
 pub mod quiesce;
+mod redirect;
 mod resize;
 mod restore;
 mod runtime_class;

@@ -16,7 +16,7 @@ use crate::{
     cgroup, cleanup,
     context::Context,
     handle::{Handle, Notice},
-    runtime_class, supervisors, users,
+    redirect, runtime_class, supervisors, users,
 };
 
 /// Why a sandbox could not be created or attached.
@@ -61,7 +61,6 @@ pub(crate) async fn create(
             .events
             .pod(pod, None, true, cgroup::LIMITS_NOT_ENFORCED, message);
     }
-    context.traffic.warn_of_host_network_limits(pod);
     let host_network = pod::host_network(pod);
     let sysctls = spec
         .security_context
@@ -72,6 +71,7 @@ pub(crate) async fn create(
         uid: uid(pod).to_owned(),
         hostname: (!host_network).then(|| context.hostname(pod)),
         net: !host_network,
+        redirect: None,
         ipc: !spec.host_ipc.unwrap_or(false),
         shared_pid: spec.share_process_namespace.unwrap_or(false),
         host_pid: spec.host_pid.unwrap_or(false),
@@ -90,11 +90,12 @@ pub(crate) async fn create(
             .any
             .then(|| cgroup::pod_resources(&context.config.cgroups, pod)),
     };
-    let owner = Arc::clone(context);
+    let (owner, object) = (Arc::clone(context), Arc::clone(pod));
     // On a rootless node no pod has the host's users anyway.
     let own_users = pod::own_users(pod) && !context.config.rootless;
     let supervisor = blocking(move || {
         supervisors::clean_after_crash(&sandbox.dir)?;
+        sandbox.redirect = redirect::settings(&owner, &object);
         let _guard = match own_users {
             true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),
             false => None,
@@ -153,7 +154,8 @@ pub(crate) async fn attach(
             dir: dirs.data.clone(),
             source,
         })?;
-    let adapted = context.traffic.adapt_host_network_names(pod, &dirs.data);
+    let obstacle = redirect::obstacle(context, pod).await;
+    let adapted = context.traffic.attach_host_network(pod, &dirs.data, obstacle);
     if let Some(Err(source)) = leaving.run_until_cancelled(adapted).await {
         return Err(SandboxError::WriteEtc {
             dir: dirs.data.clone(),

@@ -35,7 +35,7 @@ use std::{
     collections::BTreeMap,
     io,
     os::fd::OwnedFd,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -234,18 +234,25 @@ impl Traffic {
         services::links(&self.context, &self.services, pod).await
     }
 
-    /// Emits an event with the limits of a `hostNetwork` pod on a rootless node. Does nothing for other pods.
-    pub fn warn_of_host_network_limits(&self, pod: &Pod) {
-        host_network::warn_of_limits(&self.context, pod);
+    /// Returns the [files](skiff_pod_network::stand_in_files) by which a rootless `hostNetwork` pod reaches the cluster; `None` for
+    /// other pods.
+    pub fn stand_in_files(&self, pod: &Pod) -> Option<(PathBuf, PathBuf)> {
+        host_network::is_outside(&self.context, pod)
+            .then(|| skiff_pod_network::stand_in_files(&pod_network::dir(&self.context.config)))
     }
 
-    /// Makes cluster names resolve for such a pod, by changing the `resolv.conf` and `etc-hosts` that were just written to `dir`.
-    /// Waits for the first list of Services.
+    /// Creates those files for such a pod, and emits events with its limits. If there is an `obstacle` to redirecting its sockets, changes
+    /// the `resolv.conf` and `etc-hosts` that were just written to `dir` instead, which waits for the first list of Services.
     ///
     /// # Errors
-    /// The files cannot be read or written.
-    pub async fn adapt_host_network_names(&self, pod: &Pod, dir: &Path) -> io::Result<()> {
-        host_network::adapt_names(&self.context, &self.services.host_pods, pod, dir).await
+    /// The files in `dir` cannot be read or written.
+    pub async fn attach_host_network(
+        &self,
+        pod: &Pod,
+        dir: &Path,
+        obstacle: Option<String>,
+    ) -> io::Result<()> {
+        host_network::attach(&self.context, &self.services.host_pods, pod, dir, obstacle).await
     }
 
     /// Removes the pod network of a node that has lost its name, after its pods. The next Node of this machine gets other ranges.

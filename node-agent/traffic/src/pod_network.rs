@@ -56,9 +56,13 @@ fn earlier_network(config: &Config) -> Option<skiff_pod_network::Config> {
     Some(network_with(config, saved_ranges(&config.run_dir)?))
 }
 
+pub(crate) fn dir(config: &Config) -> PathBuf {
+    config.run_dir.join("network")
+}
+
 fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Config {
     skiff_pod_network::Config {
-        dir: config.run_dir.join("network"),
+        dir: dir(config),
         cluster_cidr: config.cluster_cidr,
         pod_cidr,
         service_cidr: config.service_cidr,

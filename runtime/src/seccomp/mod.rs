@@ -227,6 +227,13 @@ fn whole(profile: &LinuxSeccomp) -> io::Result<Vec<Instruction>> {
             )?;
         }
     }
+    let mut whole = future::prologue(profile);
+    whole.extend(program::from_bytes(&export(&filter)?));
+    Ok(whole)
+}
+
+/// Returns the program that libseccomp generates.
+pub(crate) fn export(filter: &ScmpFilterContext) -> io::Result<Vec<u8>> {
     let mut file = fs::File::from(
         rustix::fs::memfd_create("seccomp", rustix::fs::MemfdFlags::CLOEXEC)
             .context(|| "memfd_create".into())?,
@@ -235,9 +242,7 @@ fn whole(profile: &LinuxSeccomp) -> io::Result<Vec<Instruction>> {
     file.rewind()?;
     let mut bpf = Vec::new();
     file.read_to_end(&mut bpf)?;
-    let mut filter = future::prologue(profile);
-    filter.extend(program::from_bytes(&bpf));
-    Ok(filter)
+    Ok(bpf)
 }
 
 fn add(

@@ -26,13 +26,14 @@ mod users;
 
 pub use self::{
     inspect::{CgroupDirs, InspectedContainer, Inspection, inspect},
-    pod::{Pod, clean, is_listening, users},
+    pod::{Pod, clean, is_listening, redirect, users},
     saved::check,
 };
 pub(crate) use self::{
     protocol::Hello,
     server::{prepared, run},
 };
+pub use crate::redirect::Redirect;
 
 use std::{os::fd::OwnedFd, path::PathBuf};
 
@@ -52,6 +53,9 @@ pub struct Sandbox {
     pub hostname: Option<String>,
     /// New network namespace (false: `hostNetwork`).
     pub net: bool,
+    /// Without `net`: sockets for some addresses come from another network namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<Redirect>,
     /// New IPC namespace.
     pub ipc: bool,
     /// One PID namespace for all containers (`shareProcessNamespace`).

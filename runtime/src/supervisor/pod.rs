@@ -14,7 +14,7 @@ use rustix::{
 };
 
 use super::{
-    Container, ContainerState, Event, Exec, Streams,
+    Container, ContainerState, Event, Exec, Redirect, Streams,
     protocol::{self, Hello, Reply, Request, SOCKET, STATE, StreamKinds},
     saved::{self, StateFile},
 };
@@ -365,6 +365,14 @@ fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
 pub fn users(dir: &Path) -> io::Result<Option<u32>> {
     Ok(match saved::read(dir)? {
         StateFile::State(state) => state.sandbox.users,
+        StateFile::Absent | StateFile::Torn => None,
+    })
+}
+
+/// Returns [`Sandbox::redirect`](super::Sandbox::redirect) of the pod with this run directory, with the obstacle that its supervisor met.
+pub fn redirect(dir: &Path) -> io::Result<Option<Redirect>> {
+    Ok(match saved::read(dir)? {
+        StateFile::State(state) => state.sandbox.redirect,
         StateFile::Absent | StateFile::Torn => None,
     })
 }

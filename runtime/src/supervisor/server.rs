@@ -26,6 +26,7 @@ use crate::{
     cgroup::files,
     container::exec,
     error::{Context, Failure},
+    redirect::Redirector,
     wire,
 };
 
@@ -56,7 +57,7 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     if net {
         skiff_sys::device::loopback_up().context(|| "bring up the loopback device".into())?;
     }
-    let sandbox = match wire::receive::<Sandbox>(spawner) {
+    let mut sandbox = match wire::receive::<Sandbox>(spawner) {
         Ok((sandbox, _)) => sandbox,
         // The spawner has exited or dropped this supervisor.
         Err(_) => return Ok(()),
@@ -68,7 +69,8 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
             remove_files(&sandbox.dir);
         }
     })?;
-    let mut server = match Server::new(&sandbox, users, listener) {
+    let redirector = sandbox.redirect.as_mut().and_then(Redirector::start);
+    let mut server = match Server::new(&sandbox, users, listener, redirector) {
         Ok(server) => server,
         Err(e) => {
             remove_files(&sandbox.dir);
@@ -167,6 +169,7 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
 pub(super) enum Source {
     Listener,
     Signals,
+    Redirector,
     Client,
     /// A stream of this container.
     Output(String),
@@ -239,6 +242,7 @@ struct Server<'a> {
     poll: Poll,
     listener: OwnedFd,
     signals: SignalFd,
+    redirector: Option<Redirector>,
     clients: BTreeMap<u64, Client>,
     tasks: Tasks<'a>,
     pid: u32,
@@ -256,9 +260,17 @@ const IDLE_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
 };
 
 impl<'a> Server<'a> {
-    fn new(sandbox: &'a Sandbox, users: Option<OwnedFd>, listener: OwnedFd) -> io::Result<Self> {
+    fn new(
+        sandbox: &'a Sandbox,
+        users: Option<OwnedFd>,
+        listener: OwnedFd,
+        redirector: Option<Redirector>,
+    ) -> io::Result<Self> {
         let mut poll = Poll::new()?;
         poll.add(&listener, Source::Listener, EventFlags::IN)?;
+        if let Some(redirector) = &redirector {
+            poll.add(redirector, Source::Redirector, EventFlags::IN)?;
+        }
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
@@ -272,6 +284,7 @@ impl<'a> Server<'a> {
             poll,
             listener,
             signals,
+            redirector,
             clients: BTreeMap::new(),
             tasks,
             pid,
@@ -314,6 +327,8 @@ impl<'a> Server<'a> {
                 match source {
                     Source::Listener => self.accept(),
                     Source::Signals => self.reap(),
+                    // Without it the pod cannot connect anywhere, so exit and let the agent start the pod again.
+                    Source::Redirector => self.redirector.iter().try_for_each(Redirector::answer)?,
                     Source::Client => match self.client(token) {
                         ClientAction::Keep => (),
                         ClientAction::Hang => self.hang_up(token),

@@ -6,6 +6,7 @@
 //! There is no main path: each module stands alone. Every container starts with [`process::clone3`] in `process.rs`.
 
 pub mod bpf;
+pub mod descriptors;
 pub mod device;
 pub mod file;
 pub mod idmap;
@@ -13,6 +14,7 @@ pub mod keyring;
 pub mod mount;
 pub mod names;
 pub mod net;
+pub mod notify;
 pub mod path;
 pub mod process;
 pub mod pty;
@@ -20,5 +22,6 @@ pub mod random;
 pub mod range;
 pub mod schedule;
 pub mod seccomp;
+pub mod sockopt;
 pub mod title;
 pub mod tree;

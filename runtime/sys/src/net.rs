@@ -162,7 +162,7 @@ pub fn path_mtu(socket: BorrowedFd<'_>) -> io::Result<u32> {
     u32::try_from(mtu).map_err(io::Error::other)
 }
 
-fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }

@@ -172,6 +172,7 @@ impl World {
             shared_pid: false,
             host_pid: false,
             users: None,
+            redirect: None,
             sysctls: Vec::new(),
             cgroup: None,
             resources: None,

@@ -105,7 +105,7 @@ fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
 }
 
 /// Drops new connections to the host's address. A NAT chain sees only their first packets, so all others cost nothing.
-fn one_way(own: IpAddr) -> Table<'static> {
+pub(crate) fn one_way(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
     Table {
         name: TABLE,

@@ -6,7 +6,7 @@ mod devices;
 mod error;
 mod objects;
 mod rootfs;
-mod seccomp;
+pub(crate) mod seccomp;
 pub(crate) mod spec;
 pub(crate) mod user;
 

@@ -28,7 +28,7 @@ enum LoadError {
 }
 
 /// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`.
-pub(super) fn filter(
+pub(crate) fn filter(
     data_dir: &Path,
     is_default_on: bool,
     pod: &PodSecurityContext,

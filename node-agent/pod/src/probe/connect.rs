@@ -84,14 +84,16 @@ pub(super) type Stream = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 pub(crate) struct Client {
     /// `None` connects from the host's network namespace.
     pub(super) network: Option<Arc<PodNetwork>>,
+    pub(super) is_host_network: bool,
     pub(super) tls: Arc<ClientConfig>,
 }
 
 impl Client {
-    /// Connects from the node namespace, or for `hostNetwork` from the host's.
+    /// Connects from the node namespace, or for `hostNetwork` from the host's where that has a route.
     pub fn of(context: &Context, pod: &Pod) -> Self {
         Self {
-            network: context.traffic.network_now().filter(|_| !pod::host_network(pod)),
+            network: context.traffic.network_now(),
+            is_host_network: pod::host_network(pod),
             tls: Arc::clone(&context.probe_tls),
         }
     }
@@ -113,8 +115,10 @@ impl Client {
         let (mut failed, mut errored) = (None, None);
         for address in addresses {
             let connected = match &self.network {
-                Some(network) => network.connect(address).await,
-                None => TcpStream::connect(address).await,
+                Some(network) if !self.is_host_network || network.is_redirected(address.ip()) => {
+                    network.connect(address).await
+                }
+                _ => TcpStream::connect(address).await,
             };
             match connected {
                 Ok(stream) => return Ok(stream),

@@ -253,7 +253,11 @@ mod tests {
             }
         }));
         let tls = Arc::new(crate::probe::trusting_tls().unwrap());
-        let client = Client { network: None, tls };
+        let client = Client {
+            network: None,
+            is_host_network: false,
+            tls,
+        };
         action["port"] = json!(port);
         let action = serde_json::from_value(action).unwrap();
         let host = "localhost".into();

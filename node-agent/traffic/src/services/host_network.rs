@@ -1,8 +1,8 @@
-//! The API and cluster names for rootless pods with `hostNetwork`.
+//! Cluster access for rootless pods with `hostNetwork`.
 //!
-//! An ordinary user cannot add routes to the host, so such a pod reaches no cluster address. It gets the agent's loopback forwarder as its
-//! API server, and cluster DNS on a loopback address. `resolv.conf` cannot name a port for glibc, musl or Go, so where port 53 needs
-//! privilege, the names are also kept in the pod's `/etc/hosts`.
+//! An ordinary user cannot add routes to the host, so the runtime gives such a pod sockets of the pod network. Where it cannot, the pod still
+//! has the agent's loopback forwarder as its API server, and cluster DNS on a loopback address. `resolv.conf` cannot name a port for glibc,
+//! musl or Go, so where port 53 needs privilege, the names are also kept in the pod's `/etc/hosts`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,12 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use skiff_error_chain::chain;
 use skiff_netns_proxy::dns::{self, Dns, ServiceRecord};
 use skiff_pod_spec::pod;
 use skiff_tasks::offload::{Lane, in_place};
@@ -24,6 +26,9 @@ use tracing::warn;
 
 use super::balancer::lowest_port;
 use crate::context::Context;
+
+/// How long such a pod waits for the pod network. It must also run on a node that has none.
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DNS_PORT: u16 = 53;
 /// Tried in order.
@@ -34,15 +39,23 @@ pub(crate) fn is_outside(context: &Context, pod: &Pod) -> bool {
     context.config.rootless && pod::host_network(pod)
 }
 
-/// Emits an event with the limits of such a pod.
-pub(crate) fn warn_of_limits(context: &Context, pod: &Pod) {
+/// Gives such a pod as much of the cluster as it can have, and emits an event for each limit.
+pub(crate) async fn attach(
+    context: &Arc<Context>,
+    requests: &Requests,
+    pod: &Pod,
+    dir: &Path,
+    mut obstacle: Option<String>,
+) -> io::Result<()> {
     if !is_outside(context, pod) {
-        return;
+        return Ok(());
     }
-    let mut text = "A hostNetwork pod on a rootless node cannot connect to cluster IPs or pod IPs, because adding routes to the host \
-                    needs root. It reaches the API server at KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and services by \
-                    their node ports."
-        .to_owned();
+    let limited = |text| {
+        context
+            .node
+            .events
+            .pod(pod, None, true, "HostNetworkLimited", text)
+    };
     let lowest = lowest_port(context);
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
@@ -50,27 +63,34 @@ pub(crate) fn warn_of_limits(context: &Context, pod: &Pod) {
         .map(|port| port.container_port)
         .find(|port| *port < lowest.into())
     {
-        let _ = write!(
-            text,
-            " It cannot listen on port {port} unless root runs `sysctl net.ipv4.ip_unprivileged_port_start={port}`."
-        );
+        limited(format!(
+            "A hostNetwork pod on a rootless node cannot listen on port {port} unless root runs \
+             `sysctl net.ipv4.ip_unprivileged_port_start={port}`."
+        ));
     }
-    context
-        .node
-        .events
-        .pod(pod, None, true, "HostNetworkLimited", text);
+    if obstacle.is_none() {
+        obstacle = attach_host(Arc::clone(context)).await;
+    }
+    let Some(obstacle) = obstacle else { return Ok(()) };
+    limited(format!(
+        "This hostNetwork pod on a rootless node cannot connect to cluster IPs or pod IPs: {obstacle}. It reaches the API server at \
+         KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and Services by their node ports."
+    ));
+    adapt_names(context, requests, pod, dir).await
 }
 
-/// Makes the name files in `dir`, just written, work for such a pod if it uses cluster DNS. Waits for the first list of services.
-pub(crate) async fn adapt_names(
-    context: &Context,
-    requests: &Requests,
-    pod: &Pod,
-    dir: &Path,
-) -> io::Result<()> {
-    if !is_outside(context, pod) {
-        return Ok(());
-    }
+/// Attaches the host's stand-in, in the background if the network is late. Returns the cause of a timely failure.
+async fn attach_host(context: Arc<Context>) -> Option<String> {
+    let attached = tokio::spawn(async move {
+        let error = chain(&context.network().await.attach_host().await.err()?);
+        warn!(error, "hostNetwork pods cannot reach the cluster");
+        Some(error)
+    });
+    tokio::time::timeout(NETWORK_TIMEOUT, attached).await.ok()?.ok()?
+}
+
+/// Makes the name files in `dir`, just written, work without cluster IPs. Waits for the first list of services.
+async fn adapt_names(context: &Context, requests: &Requests, pod: &Pod, dir: &Path) -> io::Result<()> {
     let resolv_conf = dir.join("resolv.conf");
     let (text, cluster_dns) = (
         in_place(|| fs::read_to_string(&resolv_conf))?,

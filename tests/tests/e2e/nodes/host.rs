@@ -118,6 +118,7 @@ fn load_balancers_show_only_addresses_that_listen(host: &Host, ns: &Namespace<'_
 
 fn a_pod_on_the_hosts_network_finds_the_api_and_names(host: &Host, ns: &Namespace<'_>) -> Result<()> {
     let mut pod = shell_pod("monitor", &host.image("v1")?, "exec sleep 1000");
+    pod["metadata"]["annotations"] = json!({"skiff.dev/cluster-access": "false"});
     pod["spec"]["hostNetwork"] = json!(true);
     pod["spec"]["dnsPolicy"] = json!("ClusterFirstWithHostNet");
     ns.apply(&[pod])?;

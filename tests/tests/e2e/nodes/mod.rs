@@ -3,6 +3,7 @@
 mod across;
 mod dual;
 mod host;
+mod host_network;
 mod nat;
 mod pool;
 mod refusal;

@@ -7,7 +7,7 @@ mod configuration;
 mod custom_dns;
 mod eviction;
 mod hooks;
-mod host;
+pub(crate) mod host;
 mod images;
 mod inside;
 mod isolation;

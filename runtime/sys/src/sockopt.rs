@@ -1,0 +1,83 @@
+//! Socket options that `rustix` lacks, and the copying of options between sockets. Source: socket(7), ip(7), ipv6(7), tcp(7), udp(7).
+
+use std::{
+    io,
+    os::fd::{AsRawFd, BorrowedFd},
+};
+
+use libc::*;
+
+use crate::net::check;
+
+/// The options that [`copy`] knows, by level. None holds a pointer or needs a capability.
+#[rustfmt::skip]
+const COPIED: [(c_int, &[c_int]); 5] = [
+    (SOL_SOCKET, &[SO_REUSEADDR, SO_REUSEPORT, SO_KEEPALIVE, SO_BROADCAST, SO_LINGER, SO_OOBINLINE, SO_RCVBUF, SO_SNDBUF,
+        SO_RCVLOWAT, SO_RCVTIMEO, SO_SNDTIMEO, SO_TIMESTAMP, SO_TIMESTAMPNS, SO_ZEROCOPY, SO_MAX_PACING_RATE]),
+    (IPPROTO_IP, &[IP_TOS, IP_TTL, IP_MTU_DISCOVER, IP_PKTINFO, IP_RECVERR, IP_RECVTOS, IP_RECVTTL]),
+    (IPPROTO_IPV6, &[IPV6_V6ONLY, IPV6_TCLASS, IPV6_UNICAST_HOPS, IPV6_MTU_DISCOVER, IPV6_DONTFRAG, IPV6_RECVPKTINFO,
+        IPV6_RECVERR, IPV6_RECVTCLASS, IPV6_RECVHOPLIMIT]),
+    (IPPROTO_TCP, &[TCP_NODELAY, TCP_CORK, TCP_MAXSEG, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_KEEPCNT, TCP_SYNCNT, TCP_USER_TIMEOUT,
+        TCP_NOTSENT_LOWAT, TCP_FASTOPEN_CONNECT, TCP_INQ]),
+    (IPPROTO_UDP, &[UDP_CORK, UDP_SEGMENT, UDP_GRO]),
+];
+
+/// Returns an option's value and its length.
+fn get<const N: usize>(
+    socket: BorrowedFd<'_>,
+    level: c_int,
+    name: c_int,
+) -> io::Result<([u8; N], socklen_t)> {
+    let (mut value, mut length) = ([0; N], N as socklen_t);
+    // SAFETY: for the options of this module, the kernel writes at most `length` bytes, which live through the call.
+    check(unsafe {
+        getsockopt(
+            socket.as_raw_fd(),
+            level,
+            name,
+            value.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    })?;
+    Ok((value, length))
+}
+
+/// Gives a new socket the options in which another of its kind differs, as far as it takes them. Equal ones are left alone, because
+/// setting a buffer size ends its automatic tuning.
+pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+    for (level, names) in COPIED {
+        for &name in names {
+            let Ok((mut value, length)) = get::<16>(from, level, name) else {
+                continue;
+            };
+            if get(to, level, name).is_ok_and(|present| present == (value, length)) {
+                continue;
+            }
+            if let (SOL_SOCKET, SO_RCVBUF | SO_SNDBUF, Some(size)) = (level, name, value.first_chunk_mut()) {
+                // The kernel doubles what is set.
+                *size = (c_int::from_ne_bytes(*size) / 2).to_ne_bytes();
+            }
+            // SAFETY: `value` has the `length` bytes that the kernel wrote, and no pointer among them.
+            unsafe { setsockopt(to.as_raw_fd(), level, name, value.as_ptr().cast(), length) };
+        }
+    }
+}
+
+/// Returns the unique number of a socket's network namespace.
+///
+/// # Errors
+/// `ENOPROTOOPT` before Linux 5.14; `ENOTSOCK`.
+pub fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
+    Ok(u64::from_ne_bytes(get(socket, SOL_SOCKET, SO_NETNS_COOKIE)?.0))
+}
+
+/// Whether a socket is bound to an interface.
+pub fn has_device(socket: BorrowedFd<'_>) -> bool {
+    get(socket, SOL_SOCKET, SO_BINDTOIFINDEX).is_ok_and(|(index, _)| index != [0; 4])
+}
+
+/// Whether this is a TCP socket that is not listening, connecting or connected.
+pub fn is_unused_tcp(socket: BorrowedFd<'_>) -> bool {
+    const TCP_CLOSE: u8 = 7;
+    get(socket, IPPROTO_TCP, TCP_INFO).is_ok_and(|(state, _)| state == [TCP_CLOSE])
+}
