@@ -58,6 +58,17 @@ impl Controller {
         let of_volumes = volumes
             .iter()
             .filter_map(|volume| volume.spec.as_ref()?.volume_attributes_class_name.as_ref());
-        of_claims.chain(of_volumes).any(|used| used == name)
+        // The resizer may still be changing a volume from or to a class that its claim no longer asks for.
+        let in_progress = claims.iter().flat_map(|claim| &claim.status).flat_map(|status| {
+            let target = status
+                .modify_volume_status
+                .iter()
+                .flat_map(|s| &s.target_volume_attributes_class_name);
+            target.chain(&status.current_volume_attributes_class_name)
+        });
+        of_claims
+            .chain(of_volumes)
+            .chain(in_progress)
+            .any(|used| used == name)
     }
 }

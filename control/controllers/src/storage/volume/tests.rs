@@ -450,9 +450,29 @@ async fn an_attributes_class_stays_while_a_claim_names_it() {
         .remove::<VolumeAttributesClass>("", "fast", &DeleteOptions::default());
     cluster.settle(MINUTE).await;
     assert_eq!(cluster.api.all::<VolumeAttributesClass>().len(), 1);
+    cluster.api.change::<Claim>("default", "data", |claim| {
+        claim["spec"]["volumeAttributesClassName"] = json!("slow");
+        claim["status"]["currentVolumeAttributesClassName"] = json!("fast");
+    });
+    tokio::time::sleep(MINUTE).await;
+    assert_eq!(cluster.api.all::<VolumeAttributesClass>().len(), 1);
     cluster
         .api
         .remove::<Claim>("default", "data", &DeleteOptions::default());
     tokio::time::sleep(MINUTE).await;
     assert!(cluster.api.all::<VolumeAttributesClass>().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_claim_inherits_the_unfinished_expansion_of_its_volume() {
+    let mut cluster = Cluster::new();
+    let fields = json!({"spec.csi": {"driver": "disk"}, "metadata.annotations": {"volume.alpha.kubernetes.io/pre-resize-capacity": "1Gi"}});
+    put_volume(&cluster, "v", "2Gi", fields);
+    put_claim(&cluster, "data", "2Gi", json!({}));
+    cluster.start();
+    assert_eq!(settled(&cluster).await, ["data Bound v", "v Bound data"]);
+    assert_eq!(
+        claim(&cluster, "data").status.unwrap().capacity.unwrap()["storage"].0,
+        "1Gi"
+    );
 }

@@ -2,11 +2,17 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
-    storage::v1::StorageClass,
+use k8s_openapi::{
+    api::{
+        core::v1::{PersistentVolume, PersistentVolumeClaim},
+        storage::v1::StorageClass,
+    },
+    apimachinery::pkg::api::resource,
 };
-use skiff_resources::kinds::{persistent_volume::CLASS_ANNOTATION, storage_class::is_default};
+use skiff_resources::{
+    kinds::{persistent_volume::CLASS_ANNOTATION, storage_class::is_default},
+    quantity::Quantity,
+};
 
 use super::{Event, Write, volume::has_provisioner};
 use crate::{
@@ -16,6 +22,9 @@ use crate::{
         STORAGE_PROVISIONER, claim_class, claim_phase, claim_ref, is_reserved_for, volume_name,
     },
 };
+
+/// Annotation of a volume, by a CSI resizer: the size of a filesystem that no node has grown yet. A new claim starts with it, so that one does.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// The state that a claim's next step depends on.
 pub struct Observed<'a> {
@@ -210,6 +219,13 @@ fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Plan {
     if claim_phase(claim) != "Bound" {
         status.phase = Some("Bound".into());
         status.capacity = spec.capacity;
+        if let Some(size) = volume
+            .annotations()
+            .get(PRE_RESIZE_CAPACITY)
+            .filter(|size| size.parse::<Quantity>().is_ok())
+        {
+            status.capacity = Some([("storage".into(), resource::Quantity(size.clone()))].into());
+        }
         status.current_volume_attributes_class_name = spec.volume_attributes_class_name;
     } else if is_growing && !has_provisioner(volume) && matching::capacity(volume) >= requested {
         // A static volume has no resizer: its administrator has raised the capacity.
