@@ -11,7 +11,7 @@ use crate::{
     machinery::{Client, Controller, Metrics, Worker, supervise},
     network::{endpointslice, gateway, ingress, ipaddress, loadbalancer},
     scheduler,
-    storage::{localvolume, placement, volume},
+    storage::{attach, localvolume, placement, volume},
     workloads::{
         autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset,
         replicationcontroller, statefulset,
@@ -57,6 +57,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("statefulset", "statefulset-controller", statefulset::Controller::new);
     list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
     list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
+    list.add("attachdetach", "attachdetach-controller", attach::Controller::new);
     list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
     list.add("vac-protection", "volumeattributesclass-protection-controller", volume::attributesprotection::Controller::new);
     list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);

@@ -15,7 +15,9 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, Ingress, IngressClass},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
-    storage::v1::{StorageClass, VolumeAttributesClass},
+    storage::v1::{
+        CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
+    },
     storagemigration::v1::StorageVersionMigration,
 };
 use tokio::task::JoinSet;
@@ -80,12 +82,16 @@ macro_rules! caches {
 }
 
 caches! {
+    attachments: VolumeAttachment = Cache::<VolumeAttachment>::default().indexed_by_node(|attachment| Some(&attachment.spec.node_name));
     certificate_requests: CertificateSigningRequest = Cache::default();
     claims: PersistentVolumeClaim = Cache::default();
     cluster_roles: ClusterRole = Cache::default();
     config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA_FILTER)).coalescing();
     controller_revisions: ControllerRevision = Cache::default();
     cron_jobs: CronJob = Cache::default();
+    csi_capacities: CSIStorageCapacity = Cache::default();
+    csi_drivers: CSIDriver = Cache::default();
+    csi_nodes: CSINode = Cache::default();
     daemon_sets: DaemonSet = Cache::default();
     definitions: Definition = Cache::default();
     deployments: Deployment = Cache::default();

@@ -47,13 +47,7 @@ impl Work {
         let caches = &*self.client.caches;
         let volumes = PodVolumes::new(pod, caches, &self.snapshot, &self.reservations);
         let volumes = volumes.map_err(|error| self.refuse_claim(&error))?;
-        let wanted = PodContext::new(
-            pod,
-            volumes,
-            &self.snapshot,
-            &self.nominations,
-            &caches.namespaces,
-        );
+        let wanted = PodContext::new(pod, volumes, &self.snapshot, &self.nominations, caches);
         let wanted = wanted.ok_or_else(without_nodes)?;
         let node = self
             .best_node(&wanted)

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Namespace, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
+    Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
 
 use super::{
     amounts::{Amounts, requests},
+    drivers::{PodDrivers, VolumeDelta},
     nominations::Nominations,
     snapshot::{ANY, HostPort, NodeState, Placed, Snapshot, host_ports, priority},
     topology::{Topology, TopologyDelta},
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{
     lifecycle::eviction::tolerates,
-    machinery::{Object, cache::Cache, selector},
+    machinery::{Caches, Object, selector},
 };
 
 /// Why a node can't take a pod.
@@ -51,6 +52,7 @@ pub struct PodContext<'a> {
     ports: Vec<HostPort>,
     pub topology: Topology<'a>,
     pub volumes: PodVolumes,
+    drivers: PodDrivers<'a>,
     nominations: &'a Nominations,
 }
 
@@ -63,6 +65,7 @@ pub struct Delta {
     /// Users of the wanted pod's ReadWriteOncePod claims.
     claim_users: i64,
     topology: TopologyDelta,
+    pub volumes: VolumeDelta,
 }
 
 impl<'a> PodContext<'a> {
@@ -72,7 +75,7 @@ impl<'a> PodContext<'a> {
         volumes: PodVolumes,
         snapshot: &Snapshot,
         nominations: &'a Nominations,
-        namespaces: &'a Cache<Namespace>,
+        caches: &'a Caches,
     ) -> Option<Self> {
         let spec = pod.spec.as_ref()?;
         Some(Self {
@@ -80,7 +83,8 @@ impl<'a> PodContext<'a> {
             spec,
             requests: requests(pod),
             ports: host_ports(pod),
-            topology: Topology::new(pod, spec, snapshot, namespaces),
+            topology: Topology::new(pod, spec, snapshot, &caches.namespaces),
+            drivers: PodDrivers::new(pod, caches),
             volumes,
             nominations,
         })
@@ -111,6 +115,7 @@ impl<'a> PodContext<'a> {
             self.ports_free(state, delta)?;
             self.resources_free(state, delta)?;
             self.volumes.check_exclusive(delta.claim_users)?;
+            self.drivers.check(node.name(), state, &delta.volumes)?;
             self.topology.check_spread(node, &delta.topology)?;
             self.topology.check_affinity(node, &delta.topology)
         })
@@ -126,6 +131,7 @@ impl<'a> PodContext<'a> {
         }
         delta.port_clashes += sign * self.port_clashes(&placed.ports);
         delta.claim_users += sign * self.volumes.exclusive_uses(placed);
+        self.drivers.account(&mut delta.volumes, placed, sign);
         self.topology.account(&mut delta.topology, placed, node, sign);
     }
 

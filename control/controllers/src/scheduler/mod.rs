@@ -13,6 +13,7 @@
 mod amounts;
 mod bind;
 mod choose;
+mod drivers;
 pub(crate) mod filter;
 mod message;
 mod nominations;
@@ -65,7 +66,7 @@ struct Changes {
     pods: HashMap<String, Key>,
     nodes: HashSet<String>,
     claims: HashSet<Key>,
-    /// Whether any PersistentVolume or StorageClass changed.
+    /// Whether any PersistentVolume, StorageClass or object of a CSI driver changed.
     storage: bool,
 }
 
@@ -120,6 +121,16 @@ impl Scheduler {
         });
         inbox.follow(&caches.volumes, |changes, _| changes.storage = true);
         inbox.follow(&caches.storage_classes, |changes, _| changes.storage = true);
+        inbox.follow(&caches.csi_capacities, |changes, _| changes.storage = true);
+        inbox.follow(&caches.csi_drivers, |changes, _| changes.storage = true);
+        inbox.follow(&caches.csi_nodes, |changes, _| changes.storage = true);
+        let detached = inbox.clone();
+        caches.attachments.listen(move |_, new| {
+            if new.is_none() {
+                detached.changes.lock().storage = true;
+                detached.notify.notify_one();
+            }
+        });
         Self { client, inbox }
     }
 }

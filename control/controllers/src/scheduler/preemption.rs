@@ -64,6 +64,7 @@ impl Preemption<'_> {
             return Err(no_room(NO_VICTIMS));
         }
         let mut delta = Delta::default();
+        delta.volumes.after_detach = true;
         for (_, pod) in &lower {
             wanted.account(&mut delta, pod, node, -1);
         }

@@ -106,13 +106,7 @@ impl<'a> Trial<'a> {
             Err(error) => return Some(error.to_string()),
         };
         let nominations = Nominations::default();
-        let context = PodContext::new(
-            pod,
-            volumes,
-            &self.snapshot,
-            &nominations,
-            &self.caches.namespaces,
-        )?;
+        let context = PodContext::new(pod, volumes, &self.snapshot, &nominations, self.caches)?;
         Some(
             context
                 .fits(node, self.snapshot.node(node.name())?.1)

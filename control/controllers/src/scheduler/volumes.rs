@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, TopologySelectorTerm},
-    storage::v1::StorageClass,
+    storage::v1::{CSIStorageCapacity, StorageClass},
 };
+use skiff_resources::quantity::Quantity;
 
 use super::{
+    drivers::{NOT_INSTALLED, TOO_MANY_VOLUMES},
     filter::{Reason, matches_term, never, no_room},
     reservations::{Assignment, Reservations},
     snapshot::{Placed, Snapshot},
 };
 use crate::{
-    machinery::{Caches, Key, Object},
+    machinery::{Caches, Key, Object, selector},
     storage::{
         record,
         volume::matching::{self, PodClaim},
@@ -23,6 +25,7 @@ use crate::{
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 const ZONE_CONFLICT: &str = "node(s) had no available volume zone";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+const NO_SPACE: &str = "node(s) did not have enough free storage";
 const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 const IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
 
@@ -62,9 +65,19 @@ pub enum ClaimError {
     },
 }
 
-/// Whether a new or changed volume or class may remove this reason.
+/// Whether a new or changed volume, class or object of a CSI driver may remove this reason.
 pub fn depends_on_storage(reason: &Reason) -> bool {
-    [NODE_CONFLICT, ZONE_CONFLICT, NO_VOLUME, VOLUME_MISSING].contains(&reason.text.as_str())
+    [
+        NODE_CONFLICT,
+        ZONE_CONFLICT,
+        NO_VOLUME,
+        NO_SPACE,
+        VOLUME_MISSING,
+        TOO_MANY_VOLUMES,
+        NOT_INSTALLED,
+    ]
+    .iter()
+    .any(|text| reason.text.ends_with(text))
 }
 
 /// A pod's claims, resolved once for all nodes.
@@ -90,6 +103,8 @@ struct DelayedClaim {
     candidates: Vec<Arc<PersistentVolume>>,
     /// Whether its one candidate is reserved for it, which rules out provisioning.
     is_reserved: bool,
+    /// The pools with room for it, if its driver reports capacity.
+    pools: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 
 impl PodVolumes {
@@ -161,7 +176,7 @@ impl PodVolumes {
         let mut assignments = Vec::new();
         for delayed in &self.delayed {
             let assignment = delayed.assign(node, &assignments);
-            assignments.push(assignment.ok_or_else(|| never(NO_VOLUME))?);
+            assignments.push(assignment.map_err(never)?);
         }
         Ok(assignments)
     }
@@ -216,6 +231,7 @@ impl DelayedClaim {
             None => candidates.retain(|volume| matching::claim_ref(volume).is_none()),
         }
         Ok(Self {
+            pools: pools_with_room(&claim, &class, caches),
             claim,
             class,
             selected_node,
@@ -225,13 +241,15 @@ impl DelayedClaim {
     }
 
     /// Chooses how the claim gets a volume on this node, without the volumes of the pod's `other` claims.
-    fn assign(&self, node: &Node, other: &[Assignment]) -> Option<Assignment> {
+    fn assign(&self, node: &Node, other: &[Assignment]) -> Result<Assignment, &'static str> {
         let assignment = |volume: Option<&Arc<PersistentVolume>>| Assignment {
             claim: self.claim.clone(),
             volume: volume.cloned(),
         };
         if let Some(selected) = self.selected_node.as_ref().filter(|_| !self.is_reserved) {
-            return (selected == node.name()).then(|| assignment(None));
+            return (selected == node.name())
+                .then(|| assignment(None))
+                .ok_or(NO_VOLUME);
         }
         let usable = |volume: &PersistentVolume| {
             let mut taken = other.iter().filter_map(|a| a.volume.as_ref());
@@ -239,10 +257,43 @@ impl DelayedClaim {
                 && is_in_zone(volume, node)
                 && !taken.any(|t| t.name() == volume.name())
         };
-        let volume = matching::best_match(&self.claim, &self.candidates, usable);
-        (volume.is_some() || (!self.is_reserved && can_provision(&self.class, node)))
-            .then(|| assignment(volume))
+        let reaches = |pool: &Arc<CSIStorageCapacity>| {
+            pool.node_topology
+                .as_ref()
+                .is_some_and(|nodes| selector::matches(nodes, node.labels()))
+        };
+        match matching::best_match(&self.claim, &self.candidates, usable) {
+            None if self.is_reserved || !can_provision(&self.class, node) => Err(NO_VOLUME),
+            None if self
+                .pools
+                .as_ref()
+                .is_some_and(|pools| !pools.iter().any(reaches)) =>
+            {
+                Err(NO_SPACE)
+            }
+            volume => Ok(assignment(volume)),
+        }
     }
+}
+
+/// Other claims in progress are not subtracted, because only the driver knows what they take. If it runs out, it asks for another node.
+fn pools_with_room(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    caches: &Caches,
+) -> Option<Vec<Arc<CSIStorageCapacity>>> {
+    let driver = caches.csi_drivers.get("", &class.provisioner)?;
+    let mut pools = driver
+        .spec
+        .storage_capacity?
+        .then(|| caches.csi_capacities.all())?;
+    let requested = matching::requested(claim);
+    pools.retain(|pool| {
+        let largest = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
+        pool.storage_class_name == class.name()
+            && largest.and_then(|size| size.0.parse::<Quantity>().ok()) >= Some(requested)
+    });
+    Some(pools)
 }
 
 /// Returns the node in a claim's `selected-node` annotation.

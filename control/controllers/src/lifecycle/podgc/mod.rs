@@ -52,15 +52,19 @@ impl Controller {
         let queue: Arc<Queue<All>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.nodes.listen(move |_, new| {
-            if new.is_none() {
+            if new.is_none_or(|node| is_out_of_service(node)) {
                 q.add(All);
             }
         });
         let candidates: Arc<Mutex<Candidates>> = Arc::default();
-        let (q, w) = (queue.clone(), candidates.clone());
+        let (q, w, caches) = (queue.clone(), candidates.clone(), Arc::downgrade(&client.caches));
         client.caches.pods.listen(move |old, new| {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
-            if new.is_some_and(|pod| is_never_bound(pod)) {
+            // Its replacement, and the detach of its volumes, should not wait for the next sweep.
+            let terminating = new.filter(|pod| pod.is_terminating() && !pods::is_terminal(pod));
+            let node = terminating.and_then(|pod| caches.upgrade()?.nodes.get("", pods::node_name(pod)));
+            if node.is_some_and(|node| is_out_of_service(&node)) || new.is_some_and(|pod| is_never_bound(pod))
+            {
                 q.add(All);
             }
         });

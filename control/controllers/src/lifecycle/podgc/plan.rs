@@ -76,8 +76,13 @@ pub fn is_never_bound(pod: &Pod) -> bool {
 
 /// Whether a node is not ready, and an administrator has declared that it is shut down.
 pub fn is_out_of_service(node: &Node) -> bool {
+    has_out_of_service_taint(node) && ready(node) != Some("True")
+}
+
+/// Whether an administrator has declared that a node is shut down.
+pub fn has_out_of_service_taint(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service") && ready(node) != Some("True")
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
 }
 
 #[cfg(test)]

@@ -1,3 +1,4 @@
+mod csi;
 mod preemption;
 mod resources;
 mod volumes;

@@ -54,11 +54,11 @@ fn two_nodes() -> Cluster {
     cluster
 }
 
-fn class(name: &str, provisioner: &str) -> Value {
+pub(super) fn class(name: &str, provisioner: &str) -> Value {
     json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"})
 }
 
-fn claim(name: &str, class: &str, size: &str) -> Value {
+pub(super) fn claim(name: &str, class: &str, size: &str) -> Value {
     json!({
         "metadata": {"namespace": "default", "name": name},
         "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}},
@@ -75,7 +75,7 @@ fn volume(name: &str, node: &str, size: &str) -> Value {
     })
 }
 
-fn user(name: &str, cpu: &str, claims: &[&str]) -> Value {
+pub(super) fn user(name: &str, cpu: &str, claims: &[&str]) -> Value {
     let volumes = claims
         .iter()
         .map(|c| json!({"name": c, "persistentVolumeClaim": {"claimName": c}}));
@@ -99,7 +99,7 @@ fn claimant(cluster: &Cluster, volume: &str) -> String {
         .unwrap_or_default()
 }
 
-fn selected(cluster: &Cluster, claim: &str) -> String {
+pub(super) fn selected(cluster: &Cluster, claim: &str) -> String {
     let claim: PersistentVolumeClaim = cluster.api.one("default", claim).unwrap();
     selected_node(&claim).unwrap_or_default().to_owned()
 }
