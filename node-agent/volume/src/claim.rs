@@ -19,7 +19,7 @@ use crate::{
     fs::unblock,
     fsgroup::FsGroup,
     holds::{self, Hold},
-    hostpath,
+    hostpath, nfs,
     plugin::{self, Plugin, Ready, Request, Teardown},
     provisioned::{self, admit},
 };
@@ -49,7 +49,7 @@ impl Plugin for Claim {
         if spec.volume_mode.as_deref() == Some("Block") || is_used_as_device(request) {
             return Err(Error::Block);
         }
-        if spec.local.is_none() && spec.host_path.is_none() {
+        if spec.local.is_none() && spec.host_path.is_none() && spec.nfs.is_none() {
             return Err(plugin::unsupported(&spec));
         }
         let name = volume.name_any();
@@ -69,6 +69,9 @@ impl Plugin for Claim {
             provisioned::open(request.context, &volume).await?
         } else {
             hold(request, &name, is_exclusive).await?;
+            if let Some(source) = &spec.nfs {
+                return nfs::mount(request, source, &nfs::options_of(&volume), read_only).await;
+            }
             existing_path(request, &spec).await?
         };
         let read_only = read_only
@@ -82,6 +85,7 @@ impl Plugin for Claim {
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        nfs::release(volume).await?;
         let Some(name) = volume.record.handle.clone() else {
             return Ok(());
         };

@@ -80,6 +80,8 @@ pub enum Error {
     #[error("PersistentVolume {0:?} is still being filled from its data source")]
     Filling(String),
     #[error(transparent)]
+    Nfs(#[from] crate::nfs::NfsError),
+    #[error(transparent)]
     Placement(#[from] skiff_volume_protocol::InvalidRecord),
     #[error(transparent)]
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),

@@ -22,6 +22,7 @@ mod image;
 pub mod local;
 mod mounted;
 mod nested;
+mod nfs;
 mod objects;
 mod payload;
 mod plugin;

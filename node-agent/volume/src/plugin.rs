@@ -131,10 +131,10 @@ mod tests {
             unsupported(&inline).to_string(),
             "CSI (driver \"example.com/disk\") volumes are not supported by skiff"
         );
-        let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {}, "nfs": {"path": "/"}});
+        let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {}, "iscsi": {"lun": 0}});
         assert_eq!(
             unsupported(&spec).to_string(),
-            "nfs volumes are not supported by skiff"
+            "iscsi volumes are not supported by skiff"
         );
     }
 }

@@ -6,13 +6,14 @@ use crate::{
     error::Error,
     hostpath::HostPath,
     image::ImageVolume,
+    nfs::Nfs,
     plugin::{Plugin, Ready, Request, Teardown, unsupported},
     projected::Projected,
     record,
 };
 
 /// All kinds of volume that pods can use.
-const PLUGINS: [&dyn Plugin; 5] = [&EmptyDir, &Projected, &HostPath, &Claim, &ImageVolume];
+const PLUGINS: [&dyn Plugin; 6] = [&EmptyDir, &Projected, &HostPath, &Claim, &ImageVolume, &Nfs];
 
 /// Records a volume, and sets it up with the plugin for its kind.
 pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {

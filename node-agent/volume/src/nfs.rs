@@ -1,0 +1,273 @@
+//! NFS exports, inline or as PersistentVolumes. As under a kubelet, each pod has its own mount, and `fsGroup` does not apply.
+//!
+//! A server may stop answering at any time, so calls that reach it run in child processes, which can be killed. Such a process may
+//! outlive its agent and mount late. That is harmless: deletion stops at a mount point, and a deleted directory takes no mount.
+
+use std::{ffi::OsStr, fs, io, net::Ipv6Addr, path::Path, process::Stdio, time::Duration};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{NFSVolumeSource, PersistentVolume, Volume};
+use kube::ResourceExt as _;
+use rustix::{
+    fs::{Mode, OFlags, ResolveFlags, open, openat2},
+    io::Errno,
+};
+use skiff_pod_spec::dirs::SCRATCH;
+use tokio::{process::Command, sync::Semaphore, time::timeout};
+
+use crate::{
+    error::Error,
+    fs::{unblock, unmount},
+    plugin::{Plugin, Ready, Request, Teardown},
+};
+
+const HELPER: &str = "mount.nfs";
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Older PersistentVolumes have their options in this annotation, which overrides the field.
+const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
+
+/// Limits the threads that wait to end a session with a server.
+static RELEASES: Semaphore = Semaphore::const_new(512);
+
+/// Why an export cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum NfsError {
+    #[error(
+        "a rootless node cannot mount NFS; use a node that runs as root, or mount the export on the host and use a hostPath"
+    )]
+    Rootless,
+    #[error("the NFS server {0:?} is neither a host name nor an IP address")]
+    Server(String),
+    #[error("{HELPER} is not installed on this node; install the package nfs-common or nfs-utils")]
+    NoHelper,
+    #[error("run {0}")]
+    Spawn(&'static str, #[source] io::Error),
+    /// The messages of the program.
+    #[error("{0}")]
+    Failed(String),
+    #[error("the NFS server has not responded for {0:?}")]
+    Unresponsive(Duration),
+    #[error("{HELPER} reported success, but mounted nothing")]
+    NotMounted,
+}
+
+pub(super) struct Nfs;
+
+#[async_trait]
+impl Plugin for Nfs {
+    fn name(&self) -> &'static str {
+        "nfs"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        volume.nfs.is_some()
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let source = request.volume.nfs.clone().unwrap_or_default();
+        mount(request, &source, "", false).await
+    }
+
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        release(volume).await
+    }
+}
+
+/// Returns the mount options of a PersistentVolume, separated by commas.
+pub(super) fn options_of(volume: &PersistentVolume) -> String {
+    let listed = || Some(volume.spec.as_ref()?.mount_options.as_ref()?.join(","));
+    volume
+        .annotations()
+        .get(OPTIONS_ANNOTATION)
+        .cloned()
+        .or_else(listed)
+        .unwrap_or_default()
+}
+
+/// Mounts an export at the volume's scratch directory, unless it is mounted.
+pub(super) async fn mount(
+    request: &Request<'_>,
+    source: &NFSVolumeSource,
+    options: &str,
+    read_only: bool,
+) -> Result<Ready, Error> {
+    if request.context.config.rootless {
+        return Err(NfsError::Rootless.into());
+    }
+    let (export, path) = (export(source)?, request.scratch_dir());
+    let read_only =
+        read_only || source.read_only == Some(true) || options.split(',').any(|option| option == "ro");
+    if !make_mount_point(request).await? {
+        let options = all_options(options, read_only);
+        let mounted = async {
+            // One process for each pod, however many volumes it has. No PersistentVolume has such a name.
+            let key = format!("pod/{}", skiff_pod_spec::pod::uid(request.pod));
+            let _turn = request.context.lock_holds(&key).await;
+            // -n: the host's table of mounts would keep the entry for ever.
+            let arguments = [
+                export.as_ref(),
+                path.as_os_str(),
+                "-n".as_ref(),
+                "-o".as_ref(),
+                options.as_ref(),
+            ];
+            run(HELPER, &arguments).await
+        };
+        let mounted = within(MOUNT_TIMEOUT, mounted);
+        request
+            .leaving
+            .run_until_cancelled(mounted)
+            .await
+            .ok_or(Error::PodEnded)??;
+        if !make_mount_point(request).await? {
+            return Err(NfsError::NotMounted.into());
+        }
+    }
+    Ok(Ready { path, read_only })
+}
+
+/// Unmounts the export at a volume's scratch directory, if there is one, without waiting for its server.
+pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
+    let dir = volume.data_dir.join(SCRATCH).join(volume.name);
+    // Whoever drops the last reference to a mount waits for the server, so a descriptor keeps one for another thread.
+    let detach = move || {
+        if !is_mounted(&dir)? {
+            return Ok(None);
+        }
+        // The open fails if the export is gone.
+        let last = open(&dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok();
+        unmount(&dir)?;
+        // This detaches the copies in other mount namespaces. The removal of the pod's directory reports a failure.
+        let _ = fs::remove_dir(&dir);
+        Ok(last)
+    };
+    if let Some(last) = unblock(detach).await.map_err(Error::Remove)? {
+        let permit = RELEASES.acquire().await;
+        tokio::task::spawn_blocking(move || drop((last, permit)));
+    }
+    Ok(())
+}
+
+/// Returns `SERVER:PATH`. A tenant chooses both, so the server must not read as an option or a list.
+fn export(source: &NFSVolumeSource) -> Result<String, NfsError> {
+    let NFSVolumeSource { server, path, .. } = source;
+    let bare = server.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    if let Ok(address) = bare.unwrap_or(server).parse::<Ipv6Addr>() {
+        return Ok(format!("[{address}]:{path}"));
+    }
+    let is_name = server.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && server
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    is_name
+        .then(|| format!("{server}:{path}"))
+        .ok_or_else(|| NfsError::Server(server.clone()))
+}
+
+/// Adds skiff's options; of two that conflict the later counts. The pod's worker retries, and reports each failure. With `bg` the
+/// helper would succeed before it has mounted. Source: nfs(5).
+fn all_options(given: &str, read_only: bool) -> String {
+    let given = given
+        .split(',')
+        .map(str::trim)
+        .filter(|option| !option.is_empty());
+    let all = ["retry=0", "nodev"]
+        .into_iter()
+        .chain(given)
+        .chain(["fg"])
+        .chain(read_only.then_some("ro"));
+    all.collect::<Vec<_>>().join(",")
+}
+
+/// Creates the volume's scratch directory. Returns whether it has a mount already.
+async fn make_mount_point(request: &Request<'_>) -> Result<bool, Error> {
+    let dir = request.scratch_dir();
+    let make = move || {
+        if is_mounted(&dir)? {
+            return Ok(true);
+        }
+        fs::create_dir_all(&dir).map(|()| false)
+    };
+    request
+        .on_pod_dir(make)
+        .await
+        .map_err(Error::io("create", request.scratch_dir()))
+}
+
+/// Returns whether `dir` is a mount point, without a call to the mounted filesystem. Blocks.
+fn is_mounted(dir: &Path) -> io::Result<bool> {
+    let (flags, name) = (
+        OFlags::PATH | OFlags::CLOEXEC,
+        dir.file_name().unwrap_or_default(),
+    );
+    let opened = open(dir.parent().unwrap_or(dir), flags, Mode::empty())
+        .and_then(|parent| openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV));
+    match opened {
+        Err(Errno::XDEV) => Ok(true),
+        Ok(_) | Err(Errno::NOENT) => Ok(false),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+async fn within(limit: Duration, call: impl Future<Output = Result<(), NfsError>>) -> Result<(), NfsError> {
+    timeout(limit, call)
+        .await
+        .map_err(|_| NfsError::Unresponsive(limit))?
+}
+
+/// Runs a program that talks to a server. Kills it when the future is dropped.
+async fn run(program: &'static str, arguments: &[&OsStr]) -> Result<(), NfsError> {
+    let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .env_clear()
+        .env("PATH", path)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match command.output().await {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => {
+            let said = String::from_utf8_lossy(&output.stderr);
+            Err(NfsError::Failed(format!("{} ({})", said.trim(), output.status)))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound && program == HELPER => Err(NfsError::NoHelper),
+        Err(error) => Err(NfsError::Spawn(program, error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_one_host_and_a_path_stays_text() {
+        let of = |server: &str| {
+            let (server, path) = (server.into(), "/a b,rw".into());
+            export(&NFSVolumeSource {
+                server,
+                path,
+                read_only: None,
+            })
+            .ok()
+        };
+        for (server, host) in [
+            ("nas-1.test", "nas-1.test"),
+            ("127.0.0.1", "127.0.0.1"),
+            ("::1", "[::1]"),
+            ("[::1]", "[::1]"),
+        ] {
+            assert_eq!(of(server), Some(format!("{host}:/a b,rw")));
+        }
+        for server in ["", "-oremount", "a,b", "a b", "a:/other", "/dev/sda", "[a]"] {
+            assert_eq!(of(server), None, "{server}");
+        }
+    }
+
+    #[test]
+    fn options_override_neither_read_only_nor_the_foreground() {
+        assert_eq!(all_options("", false), "retry=0,nodev,fg");
+        assert_eq!(all_options("rw, bg,", true), "retry=0,nodev,rw,bg,fg,ro");
+    }
+}
