@@ -274,7 +274,7 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             skiff_volume_protocol::VERSION.to_owned(),
         ),
         (
-            "skiff/rootless".to_owned(),
+            skiff_names::node_feature::ROOTLESS.to_owned(),
             reporter.pods.config().rootless.to_string(),
         ),
         (NODE_KEY.to_owned(), reporter.node.key().to_owned()),

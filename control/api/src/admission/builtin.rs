@@ -113,6 +113,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
             let mut warnings = security::check(storage, resource, object, old)?;
             warnings.extend(ingress::warnings(storage, resource, object)?);
             warnings.extend(super::volume_settings::check(attributes, object)?);
+            warnings.extend(super::rootless::warnings(attributes, object));
             Ok(warnings)
         }
         _ => Ok(Vec::new()),

@@ -21,6 +21,7 @@ mod pod;
 mod policy;
 pub(crate) mod quota;
 mod review;
+mod rootless;
 mod runtime_class;
 mod security;
 mod service_account;

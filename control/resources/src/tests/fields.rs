@@ -231,9 +231,19 @@ fn every_field_behaves_as_classified_wherever_it_is_set() {
 
 #[test]
 fn unsupported_values_of_honoured_fields_are_warned_about() {
-    let mount = "spec.containers[0].volumeMounts[0].mountPropagation";
     for (kind, path, warned, quiet) in [
-        ("Pod", mount, json!("Bidirectional"), json!("HostToContainer")),
+        (
+            "Pod",
+            "spec.volumes[0].hostPath.path",
+            json!("/opt/cni/bin"),
+            json!("/opt"),
+        ),
+        (
+            "PersistentVolume",
+            "spec",
+            json!({"iscsi": {"lun": 0}}),
+            json!({"nfs": {"path": "/"}}),
+        ),
         (
             "Pod",
             "spec.volumes[0].projected.sources[0].podCertificate.keyType",

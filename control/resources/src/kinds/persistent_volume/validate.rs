@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The volume sources, in the order in which Kubernetes looks for them.
-const SOURCES: &[&str] = &[
+pub(super) const SOURCES: &[&str] = &[
     "hostPath",
     "gcePersistentDisk",
     "awsElasticBlockStore",

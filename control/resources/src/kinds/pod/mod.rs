@@ -3,6 +3,7 @@
 pub(crate) mod annotations;
 mod columns;
 pub(crate) mod defaults;
+pub(crate) mod host_paths;
 mod label_keys;
 pub(crate) mod pull_policy;
 mod qos;

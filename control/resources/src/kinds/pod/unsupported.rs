@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::defaults::source_names;
+use super::{defaults::source_names, host_paths};
 use crate::{
     validate::Path,
     value::{entries, get, int, text},
@@ -10,13 +10,15 @@ use crate::{
 };
 
 /// The kinds of volume that nodes can mount.
-const VOLUMES: [&str; 9] = [
+const VOLUMES: [&str; 11] = [
     "configMap",
+    "csi",
     "downwardAPI",
     "emptyDir",
     "ephemeral",
     "hostPath",
     "image",
+    "nfs",
     "persistentVolumeClaim",
     "projected",
     "secret",
@@ -51,6 +53,7 @@ fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
     for kind in source_names(volume).filter(|kind| !VOLUMES.contains(kind)) {
         found.push(format!("{}: {NO_START}", path.field(kind)));
     }
+    host_paths::warn(found, path, volume);
     if !matches!(text(volume, "emptyDir.medium"), "" | "Memory") {
         if_set(found, path, volume, &["emptyDir.medium"], NO_START);
     }
@@ -64,7 +67,6 @@ fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
 fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
     security(found, path, container);
     resources(found, path, container);
-    if_set(found, path, container, &["volumeDevices"], NO_START);
     let hooks = ["lifecycle.postStart.tcpSocket", "lifecycle.preStop.tcpSocket"];
     if_set(
         found,
@@ -73,12 +75,6 @@ fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
         &hooks,
         "not supported in hooks; the hook will fail",
     );
-    each(path, container, "volumeMounts", |at, mount| {
-        if text(mount, "mountPropagation") == "Bidirectional" {
-            let effect = "Bidirectional acts as HostToContainer in skiff; the container's mounts do not reach the host";
-            if_set(found, at, mount, &["mountPropagation"], effect);
-        }
-    });
     each(path, container, "ports", |at, port| {
         if text(port, "protocol") == "SCTP" && int(port, "hostPort").is_some_and(|port| port != 0) {
             if_set(

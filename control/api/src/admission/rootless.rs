@@ -1,0 +1,149 @@
+//! Warnings about objects that need root, in a cluster whose nodes are all rootless.
+//!
+//! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities do not count in the
+//! host's network namespace. Source: user_namespaces(7).
+
+use serde_json::Value;
+use skiff_json_path::{flag, get, has, list, text};
+use skiff_names::node_feature::ROOTLESS;
+
+use super::attributes::Attributes;
+use crate::storage::Storage;
+
+const NFS: &str = "mounting NFS";
+const DISKS: &str = "mounting disks";
+const BLOCK: &str = "a raw block volume";
+
+/// CSI drivers that are known to need root: the end of the driver's name, the end of its image's repository, and the reason. A pod's
+/// spec cannot tell, because drivers that work rootless ask for the same mounts and privileges.
+const DRIVERS: [(&str, &str, &str); 11] = [
+    ("nfs.csi.k8s.io", "/nfsplugin", NFS),
+    ("smb.csi.k8s.io", "/smbplugin", "mounting SMB"),
+    ("iscsi.csi.k8s.io", "/iscsiplugin", DISKS),
+    ("driver.longhorn.io", "/longhorn-manager", DISKS),
+    (".csi.ceph.com", "/cephcsi", "mounting Ceph volumes"),
+    (".csi.ceph.com", "rook/ceph", "mounting Ceph volumes"),
+    ("csi.san.synology.com", "/synology-csi", DISKS),
+    ("linstor.csi.linbit.com", "/piraeus-csi", DISKS),
+    ("local.csi.openebs.io", "openebs/lvm-driver", DISKS),
+    ("zfs.csi.openebs.io", "openebs/zfs-driver", DISKS),
+    ("topolvm.io", "/topolvm-with-sidecar", DISKS),
+];
+
+/// More than a response shows.
+const MAX_NEEDS: usize = 100;
+
+/// Returns the warnings for a write. An update repeats none.
+pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
+    let resource = attributes.resource;
+    // Controllers read no warnings, and each pod of a DaemonSet would cost a list of all nodes.
+    if resource.custom.is_some() || !list(object, "metadata.ownerReferences").is_empty() {
+        return Vec::new();
+    }
+    let mut needs = Needs::of(&resource.plural, object).0;
+    if let Some(old) = attributes.old {
+        let known = Needs::of(&resource.plural, old).0;
+        needs.retain(|need| !known.contains(need));
+    }
+    if needs.is_empty() || !are_all_rootless(attributes.storage) {
+        return Vec::new();
+    }
+    let describe =
+        |(field, what)| format!("{field}: {what} needs root, but skiff runs rootless on every node");
+    needs.into_iter().map(describe).collect()
+}
+
+fn are_all_rootless(storage: &Storage) -> bool {
+    let nodes = storage.resource("", "v1", "nodes");
+    let nodes = nodes.and_then(|nodes| storage.all(nodes, "").ok());
+    nodes.is_some_and(|(_, nodes)| {
+        !nodes.is_empty()
+            && nodes
+                .iter()
+                .all(|node| node["metadata"]["annotations"][ROOTLESS] == "true")
+    })
+}
+
+/// The fields of an object that need root, each with its reason.
+#[derive(Default)]
+struct Needs(Vec<(String, &'static str)>);
+
+impl Needs {
+    fn of(plural: &str, object: &Value) -> Self {
+        let mut needs = Self::default();
+        match plural {
+            "csidrivers" => needs.driver("", object, "metadata.name"),
+            "storageclasses" => needs.driver("", object, "provisioner"),
+            "persistentvolumes" | "persistentvolumeclaims" => needs.volume("spec.", &object["spec"]),
+            "pods" => needs.pod(object, "spec"),
+            "podtemplates" => needs.pod(object, "template.spec"),
+            "cronjobs" => needs.pod(object, "spec.jobTemplate.spec.template.spec"),
+            _ => needs.pod(object, "spec.template.spec"),
+        }
+        needs
+    }
+
+    fn add(&mut self, prefix: &str, field: &str, reason: Option<&'static str>) {
+        let reason = reason.filter(|_| self.0.len() < MAX_NEEDS);
+        self.0
+            .extend(reason.map(|reason| (format!("{prefix}{field}"), reason)));
+    }
+
+    fn driver(&mut self, prefix: &str, owner: &Value, field: &str) {
+        let known = DRIVERS
+            .iter()
+            .find(|(name, ..)| text(owner, field).ends_with(name));
+        self.add(prefix, field, known.map(|(.., reason)| *reason));
+    }
+
+    fn volume(&mut self, prefix: &str, volume: &Value) {
+        self.add(prefix, "nfs", has(volume, "nfs").then_some(NFS));
+        self.add(
+            prefix,
+            "volumeMode",
+            (volume["volumeMode"] == "Block").then_some(BLOCK),
+        );
+        self.driver(prefix, volume, "csi.driver");
+    }
+
+    fn pod(&mut self, object: &Value, path: &str) {
+        let Some(spec) = get(object, path) else { return };
+        for (i, volume) in list(spec, "volumes").iter().enumerate() {
+            self.volume(&format!("{path}.volumes[{i}]."), volume);
+        }
+        for field in ["initContainers", "containers", "ephemeralContainers"] {
+            for (i, container) in list(spec, field).iter().enumerate() {
+                self.container(
+                    &format!("{path}.{field}[{i}]."),
+                    container,
+                    flag(spec, "hostNetwork"),
+                );
+            }
+        }
+    }
+
+    fn container(&mut self, prefix: &str, container: &Value, host_network: bool) {
+        const ADDED: &str = "securityContext.capabilities.add";
+        let is_image = |end| {
+            text(container, "image")
+                .split([':', '@'])
+                .any(|part| part.ends_with(end))
+        };
+        let known = DRIVERS.iter().find(|(_, image, _)| is_image(*image));
+        self.add(prefix, "image", known.map(|(.., reason)| *reason));
+        self.add(
+            prefix,
+            "volumeDevices",
+            list(container, "volumeDevices").first().map(|_| BLOCK),
+        );
+        for capability in list(container, ADDED) {
+            let reason = match text(capability, "").trim_start_matches("CAP_") {
+                "NET_RAW" if host_network => Some("a raw socket on the host's network"),
+                "NET_ADMIN" if host_network => Some("configuring the host's network"),
+                "SYS_MODULE" => Some("loading kernel modules"),
+                _ => None,
+            };
+            self.add(prefix, ADDED, reason);
+        }
+    }
+}
