@@ -28,7 +28,7 @@ need_packages() {
 need_test_packages() {
     local packages=(gcc libc6-dev libseccomp-dev pkg-config uidmap busybox-static umoci skopeo docker-registry curl
         ca-certificates iproute2 iptables nftables libfaketime passt postgresql sqlite3 python3 python3-pip openssl age pebble
-        acl attr btrfs-progs e2fsprogs xfsprogs restic)
+        acl attr btrfs-progs e2fsprogs xfsprogs restic python3-grpcio)
     command -v kubectl >/dev/null || packages+=(kubernetes-client)
     need_packages "${packages[@]}"
 }

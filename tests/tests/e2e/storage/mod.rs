@@ -3,5 +3,6 @@
 mod backups;
 mod binding;
 mod copies;
+mod csi;
 mod local;
 mod quiesce;
