@@ -306,6 +306,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         restart: skiff_node_agent::RestartConfig::default(),
         ingress: node.ingress.config(),
         kubelet: node.kubelet.config(),
+        devices: node.devices.config(),
         allowed_unsafe_sysctls: node.allowed_unsafe_sysctls.clone(),
         seccomp_default: node.seccomp_default.unwrap_or(true),
         eviction: skiff_node_agent::EvictionConfig {

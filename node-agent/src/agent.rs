@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use skiff_devices::Devices;
 use skiff_host_paths::HostPaths;
 use skiff_image::ImageStore;
 use skiff_image_pull::Puller;
@@ -89,7 +90,23 @@ pub(crate) async fn run(
         &tasks,
     );
     let (traffic, traffic_starter) = Traffic::new(traffic_config, Arc::clone(&node), kubelet.port(), &tasks);
+    let owns_machine = config.lan.as_ref().is_none_or(|lan| lan.number == 1);
+    let ledger = config.data_dir.join("devices.json");
+    let devices = Devices::start(
+        config.devices.clone(),
+        ledger,
+        paths.clone(),
+        entered.rootless,
+        owns_machine,
+        &tasks,
+    )
+    .await?;
+    tasks.spawn(skiff_plugins::registry::run(
+        paths.clone(),
+        vec![Arc::new(devices.clone())],
+    ));
     let dependencies = Dependencies {
+        devices: devices.clone(),
         node: Arc::clone(&node),
         spawner,
         puller,
@@ -129,6 +146,7 @@ pub(crate) async fn run(
         pods: pods.clone(),
         images,
         kubelet_port: kubelet.port(),
+        devices,
     };
     reporter.start(traffic.status(), &tasks);
     let streams = Arc::new(Streams::new(

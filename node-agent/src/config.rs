@@ -63,6 +63,8 @@ pub struct Config {
     pub ingress: IngressConfig,
     /// Where the kubelet endpoint listens.
     pub kubelet: KubeletConfig,
+    /// The devices that pods can request.
+    pub devices: skiff_devices::DeviceConfig,
     /// Sysctls that pods may set besides the safe ones; a trailing `*` is a wildcard.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.

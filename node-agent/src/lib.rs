@@ -31,6 +31,7 @@ pub mod volumes {
 
 use std::path::PathBuf;
 
+pub use skiff_devices::{DeviceConfig, is_resource_name};
 pub use skiff_netns_proxy::{Handover, dns::name_servers, succession::sockets};
 pub use skiff_node_client::tls;
 pub use skiff_pod::{is_namespaced, quiesce};

@@ -32,6 +32,7 @@ fn main() {
         kubelet: Default::default(),
         allowed_unsafe_sysctls: Vec::new(),
         seccomp_default: true,
+        devices: Default::default(),
         eviction: Default::default(),
         insecure_registries: Vec::new(),
         mirrors: Vec::new(),

@@ -4,6 +4,7 @@ mod acme;
 mod backup;
 mod dashboard;
 mod development;
+mod devices;
 mod image;
 mod ingress;
 mod install;
@@ -523,6 +524,8 @@ pub struct NodeArgs {
     pub ingress: ingress::IngressArgs,
     #[command(flatten)]
     pub kubelet: kubelet::KubeletArgs,
+    #[command(flatten)]
+    pub devices: devices::DeviceArgs,
     /// Unsafe sysctls that pods may set, separated by commas; may end in a wildcard (kernel.msg*)
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = sysctls)]
     pub allowed_unsafe_sysctls: Vec<String>,

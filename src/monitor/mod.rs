@@ -524,6 +524,7 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     }
     out.extend(node.ingress.arguments());
     out.extend(node.kubelet.arguments());
+    out.extend(node.devices.arguments());
     out.extend(
         node.seccomp_default
             .map(|is_on| format!("--seccomp-default={is_on}")),

@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
-use skiff_pod_spec::NodeDirs;
 use skiff_tasks::offload::blocking;
 use skiff_volume::{self as volume, entries};
 use tracing::{debug, warn};
@@ -50,12 +49,16 @@ pub(crate) struct Leftovers {
     run: Vec<PathBuf>,
     /// Data and logs.
     data: Vec<PathBuf>,
+    /// UIDs of pods with devices.
+    holders: Vec<String>,
 }
 
 impl Leftovers {
-    pub fn list(dirs: &NodeDirs) -> Self {
+    pub fn list(context: &Context) -> Self {
+        let dirs = &context.config.dirs;
         let (run, data) = (&dirs.run, &dirs.data);
         Self {
+            holders: context.devices.holders(),
             run: entries(&run.join("pods")),
             data: [entries(&data.join("pods")), entries(&data.join("logs"))].concat(),
         }
@@ -69,17 +72,21 @@ impl Leftovers {
         };
         self.run.retain(is_orphan);
         self.data.retain(is_orphan);
-        retry(&context, None, || self.remove(&context.config.dirs)).await;
+        self.holders.retain(|uid| !known.contains(uid));
+        retry(&context, None, || self.remove(&context)).await;
     }
 
-    async fn remove(&self, dirs: &NodeDirs) -> Result<(), volume::Error> {
+    async fn remove(&self, context: &Context) -> Result<(), volume::Error> {
         let run = self.run.clone();
         let stop = move || {
             run.iter()
                 .try_for_each(|dir| supervisors::stop(dir, supervisors::pid(dir)))
         };
         blocking(stop).await.map_err(volume::Error::Remove)?;
+        for uid in &self.holders {
+            context.devices.release(uid).await;
+        }
         debug!(leftovers = ?self, "remove the files of deleted pods");
-        volume::remove(dirs, &[&self.data[..], &self.run].concat()).await
+        volume::remove(&context.config.dirs, &[&self.data[..], &self.run].concat()).await
     }
 }

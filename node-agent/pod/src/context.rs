@@ -8,6 +8,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_devices::Devices;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_pod_network::PodAddress;
@@ -52,6 +53,8 @@ pub struct Dependencies {
     pub puller: Puller,
     /// The pod network and Services.
     pub traffic: Traffic,
+    /// The devices.
+    pub devices: Devices,
     /// The volumes.
     pub volumes: Volumes,
 }
@@ -63,6 +66,7 @@ pub(crate) struct Context {
     pub puller: Puller,
     pub traffic: Traffic,
     pub volumes: Volumes,
+    pub devices: Devices,
     /// The resources and host ports that pods hold.
     pub allocations: Allocations,
     /// The pressure conditions that are true.

@@ -71,6 +71,7 @@ impl Pods {
             puller: with.puller,
             traffic: with.traffic,
             volumes: with.volumes,
+            devices: with.devices,
             allocations: Allocations::default(),
             pressure: watch::Sender::default(),
             is_shutting_down: watch::Sender::new(false),
@@ -82,7 +83,7 @@ impl Pods {
             is_synced: Arc::default(),
         };
         let (done, finished) = mpsc::unbounded_channel();
-        let leftovers = Leftovers::list(&context.config.dirs);
+        let leftovers = Leftovers::list(&context);
         // Before any worker runs: a deferred resize must not take what another pod holds.
         for Saved { pod, view } in &saved {
             restore_allocation(&context, pod, view);

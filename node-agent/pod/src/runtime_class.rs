@@ -6,8 +6,10 @@
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use kube::{Api, Client};
 
+pub(crate) const NVIDIA: &str = "nvidia";
+
 /// Names of the handlers; the empty one is the default.
-pub const HANDLERS: [&str; 4] = ["", "crun", "runc", "skiff"];
+pub const HANDLERS: [&str; 5] = ["", "crun", NVIDIA, "runc", "skiff"];
 
 /// The reason why a pod's sandbox cannot be created.
 #[derive(Debug, thiserror::Error)]
@@ -20,14 +22,14 @@ pub(crate) enum Error {
     UnknownHandler { class: String, handler: String },
 }
 
-/// Checks that this node has the handler of the pod's RuntimeClass.
-pub(crate) async fn check(client: &Client, pod: &Pod) -> Result<(), Error> {
+/// Returns the handler of the pod's RuntimeClass, if this node has it.
+pub(crate) async fn handler(client: &Client, pod: &Pod) -> Result<String, Error> {
     let name = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.clone());
     let Some(class) = name.filter(|name| !name.is_empty()) else {
-        return Ok(());
+        return Ok(String::new());
     };
     match Api::<RuntimeClass>::all(client.clone()).get_opt(&class).await {
-        Ok(Some(found)) if HANDLERS.contains(&found.handler.as_str()) => Ok(()),
+        Ok(Some(found)) if HANDLERS.contains(&found.handler.as_str()) => Ok(found.handler),
         Ok(Some(RuntimeClass { handler, .. })) => Err(Error::UnknownHandler { class, handler }),
         Ok(None) => Err(Error::NotFound(class)),
         Err(source) => Err(Error::Get {

@@ -48,7 +48,8 @@ pub(crate) async fn create(
     leaving: &CancellationToken,
     listener: impl Fn(Notice) -> bool + Send + 'static,
 ) -> Result<(Arc<Handle>, Option<PodAddress>), SandboxError> {
-    runtime_class::check(&context.node.client, pod).await?;
+    runtime_class::handler(&context.node.client, pod).await?;
+    context.devices.note_new_sandbox(uid(pod));
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
     // skiff's scheduler leaves such a pod pending, but `nodeName` or another scheduler can place it.
@@ -189,6 +190,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
         stopped.await.map_err(volume::Error::Remove)
     })
     .await;
+    context.devices.release(uid(pod)).await;
     context.traffic.detach(pod).await;
     // The logs and `pod.json` stay until the object is gone.
     cleanup::retry(context, Some(pod), || volume::tear_down(&dirs)).await;

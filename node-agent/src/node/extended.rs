@@ -1,9 +1,9 @@
-//! Extended resources: entries that a client patches into the Node's `status.capacity` become allocatable.
+//! Extended resources: the node's devices, and entries that a client patches into the Node's `status.capacity`.
 //! Source: Kubernetes, "Advertise Extended Resources for a Node".
 //!
-//! The Node object is their only record. The agent's own status patches merge by key, so the entries survive them.
+//! The Node object is the only record of the latter. The agent's own status patches merge by key, so the entries survive them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::{
@@ -11,7 +11,10 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::{Map, Value, json};
+use skiff_devices::Report;
 use skiff_node_client::NodeContext;
+use skiff_pod_spec::quantity;
+use tokio::sync::watch;
 use tracing::warn;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -19,19 +22,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The resources that the agent measures itself.
 const MEASURED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
-/// Keeps `status.allocatable` in line with `status.capacity`.
-pub(super) async fn keep_allocatable(context: Arc<NodeContext>) {
+/// Keeps them in `status.capacity` and `status.allocatable`, and emits an event for each new problem with a device.
+pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, mut devices: watch::Receiver<Report>) {
     let api: Api<Node> = Api::all(context.client.clone());
     let mut nodes = context.object.subscribe();
+    let mut emitted = BTreeSet::new();
     loop {
         let node = nodes.borrow_and_update().clone();
+        let report = devices.borrow_and_update().clone();
+        if let Some(node) = &node {
+            for problem in report.problems.difference(&emitted) {
+                warn!(problem, "devices are not offered as configured");
+                context
+                    .events
+                    .node(node, true, "DeviceUnavailable", problem.clone());
+            }
+            emitted.clone_from(&report.problems);
+        }
         if let Some(node) = node
-            && let Some(changes) = node.status.as_ref().map(allocatable_changes)
-            && !changes.is_empty()
+            && let Some(changes) = node.status.as_ref().map(|status| changes(status, &report))
+            && !changes.is_null()
         {
             let patch = Patch::Merge(json!({
                 "metadata": {"resourceVersion": node.metadata.resource_version},
-                "status": {"allocatable": changes},
+                "status": changes,
             }));
             let name = &context.name;
             match api.patch_status(name, &PatchParams::default(), &patch).await {
@@ -39,16 +53,40 @@ pub(super) async fn keep_allocatable(context: Arc<NodeContext>) {
                 // The watch delivers the newer Node.
                 Err(kube::Error::Api(answer)) if matches!(answer.code, 404 | 409) => {}
                 Err(error) => {
-                    warn!(%error, "failed to make extended resources allocatable");
+                    warn!(%error, "failed to report extended resources");
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
         }
-        if nodes.changed().await.is_err() {
-            return;
+        tokio::select! {
+            Ok(()) = nodes.changed() => {}
+            Ok(()) = devices.changed() => {}
+            else => return,
         }
     }
+}
+
+/// Returns the merge patch for `status`; null if it is up to date.
+fn changes(status: &NodeStatus, devices: &Report) -> Value {
+    let mut patch = Value::Null;
+    for (name, amount) in allocatable_changes(status) {
+        if !devices.resources.contains_key(&name) {
+            patch["allocatable"][name] = amount;
+        }
+    }
+    for (name, count) in &devices.resources {
+        for (field, stored, wanted) in [
+            ("capacity", &status.capacity, count.capacity),
+            ("allocatable", &status.allocatable, count.allocatable),
+        ] {
+            // By value, because the server stores 1000 as `1k`.
+            if stored.as_ref().and_then(|all| quantity::value(all.get(name)?)) != wanted.try_into().ok() {
+                patch[field][name] = wanted.to_string().into();
+            }
+        }
+    }
+    patch
 }
 
 /// Returns the merge patch for `status.allocatable`; empty if it is up to date.

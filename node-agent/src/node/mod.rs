@@ -71,6 +71,7 @@ pub(crate) struct Reporter {
     pub node: Arc<NodeContext>,
     pub pods: Pods,
     pub images: ImageStore,
+    pub devices: skiff_devices::Devices,
     /// The port of the kubelet endpoint; 0 if it is off.
     pub kubelet_port: u16,
 }
@@ -80,7 +81,10 @@ impl Reporter {
     pub fn start(self, network: watch::Receiver<NetworkStatus>, tasks: &Tasks) {
         let reporter = Arc::new(self);
         tasks.spawn_until_stop(keep_node(Arc::clone(&reporter), network));
-        tasks.spawn_until_stop(extended::keep_allocatable(Arc::clone(&reporter.node)));
+        tasks.spawn_until_stop(extended::keep_up_to_date(
+            Arc::clone(&reporter.node),
+            reporter.devices.report(),
+        ));
         tasks.spawn_until_stop(watch_node(Arc::clone(&reporter)));
         tasks.spawn_until_stop(keep_lease(reporter));
     }
@@ -329,6 +333,7 @@ async fn keep_lease(reporter: Arc<Reporter>) {
     let mut is_failing = false;
     loop {
         ticks.tick().await;
+        reporter.devices.recheck();
         // The client retries a 429 or 503 by itself, with pauses that grow beyond the node's grace period.
         let renewed = tokio::time::timeout(RENEW_INTERVAL, renew(&reporter, &api, &mut owned)).await;
         if let Err(error) = renewed.unwrap_or_else(|elapsed| Err(elapsed.into())) {

@@ -1,4 +1,4 @@
-//! The devices of privileged containers: all of the host's, as with other engines.
+//! The devices of a container: those allocated to it, and all of the host's if it is privileged.
 
 use std::{
     fs,
@@ -6,7 +6,80 @@ use std::{
     path::Path,
 };
 
+use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Value, json};
+use skiff_devices::{AllocateError, ApplyError, Edits, ResolveError, Users};
+use skiff_pod_spec::pod;
+use skiff_runtime::supervisor::RootFs;
+
+use crate::{context::Context, runtime_class};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Allocate(#[from] AllocateError),
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    #[error(transparent)]
+    RuntimeClass(#[from] runtime_class::Error),
+}
+
+/// Allocates the devices of a container. With the handler `nvidia` a device plugin gets all GPUs, which it could give itself anyway.
+pub(super) async fn allocate(context: &Context, pod: &Pod, container: &Container) -> Result<Edits, Error> {
+    let edits = context.devices.allocate(pod, container).await?;
+    if edits == Edits::default()
+        && is_device_plugin(pod, container)
+        && runtime_class::handler(&context.node.client, pod).await? == runtime_class::NVIDIA
+    {
+        return Ok(context.devices.all_nvidia_gpus().await?);
+    }
+    Ok(edits)
+}
+
+fn is_device_plugin(pod: &Pod, container: &Container) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let sockets = Path::new("/var/lib/kubelet/device-plugins");
+    volumes
+        .filter(|volume| {
+            volume
+                .host_path
+                .as_ref()
+                .is_some_and(|host| Path::new(&host.path) == sockets)
+        })
+        .any(|volume| {
+            container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .any(|mount| mount.name == volume.name)
+        })
+}
+
+/// Adds devices to an OCI configuration. Returns the `config.json` for their hooks, if they have any. Blocks.
+pub(super) fn apply(
+    context: &Context,
+    pod: &Pod,
+    edits: &Edits,
+    rootfs: &RootFs,
+    spec: &mut Value,
+) -> Result<Option<String>, Error> {
+    let users = match (context.config.rootless, pod::own_users(pod)) {
+        (true, _) => Users::Rootless,
+        (false, true) => Users::Pod,
+        (false, false) => Users::Host,
+    };
+    for warning in edits.apply(spec, users)? {
+        context.node.events.pod(pod, None, true, "DeviceAccess", warning);
+    }
+    let root = match rootfs {
+        RootFs::Dir(dir) => dir.clone(),
+        // The supervisor mounts it there, in the container's mount namespace.
+        RootFs::Overlay { .. } => context.config.dirs.pod(pod).run.join("rootfs"),
+    };
+    Ok(edits.hook_config(spec, &root))
+}
 
 /// The runtime gives every container these entries of `/dev`, or private replacements.
 const RUNTIME_DEVICES: &[&str] = &[

@@ -7,7 +7,7 @@ use std::{
 
 use skiff_volume::{BindError, IdError, MountPointError};
 
-use super::{apparmor, declared_volumes, objects, rootfs, seccomp, user};
+use super::{apparmor, declared_volumes, devices, objects, rootfs, seccomp, user};
 use crate::env;
 
 /// Why a container did not start.
@@ -63,6 +63,8 @@ pub(crate) enum CreateError {
     Seccomp(#[from] seccomp::Error),
     #[error(transparent)]
     AppArmor(#[from] apparmor::Error),
+    #[error(transparent)]
+    Devices(#[from] devices::Error),
     #[error("configuration")]
     Spec(#[source] serde_json::Error),
 }
@@ -87,6 +89,7 @@ impl CreateError {
             | Self::MountPoint(_)
             | Self::Seccomp(_)
             | Self::AppArmor(_)
+            | Self::Devices(_)
             | Self::Spec(_) => "CreateContainerError",
         }
     }

@@ -21,6 +21,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, SecurityContext};
 use kube::Api;
 use nix::sys::resource::{Resource, getrlimit};
+use skiff_devices::Edits;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{
     PodDirs, path, pod,
@@ -69,7 +70,8 @@ pub(crate) async fn start(
     request: StartRequest,
 ) -> Result<ContainerState, StartError> {
     let handle = Arc::clone(&request.handle);
-    let container = prepare(context, request).await.map_err(StartError::Create)?;
+    let bundle = context.config.dirs.pod(&request.pod).run;
+    let (container, hook_config) = prepare(context, request).await.map_err(StartError::Create)?;
     let id = container.id.clone();
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => StartError::Lost,
@@ -77,6 +79,10 @@ pub(crate) async fn start(
     };
     handle
         .call(move |supervisor| {
+            // All containers of the pod have this bundle, but the calls to its supervisor do not overlap.
+            if let Some(config) = hook_config {
+                fs::write(bundle.join("config.json"), config)?;
+            }
             match supervisor.run(&container) {
                 // Left by an agent that exited before it got the reply.
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
@@ -94,7 +100,7 @@ pub(crate) async fn start(
 async fn prepare(
     context: &Arc<Context>,
     request: StartRequest,
-) -> Result<supervisor::Container, CreateError> {
+) -> Result<(supervisor::Container, Option<String>), CreateError> {
     let pod = &*request.pod;
     let (maps, secrets) = env::references(&request.container);
     let namespace = pod::namespace(pod);
@@ -108,12 +114,13 @@ async fn prepare(
         Source::Image(image) => image.process.clone(),
         Source::Bundle { spec, .. } => bundle_process(spec),
     };
+    let edits = devices::allocate(context, pod, &request.container).await?;
     let pid_of = target(&request).await?;
     let dir = context.config.dirs.pod(pod).containers();
     let context = Arc::clone(context);
     // Both read volumes, which may be on any filesystem.
     let work = move || {
-        let given = env::environment(&env::Input {
+        let mut given = env::environment(&env::Input {
             pod: &request.pod,
             container: &request.container,
             services: &links,
@@ -122,7 +129,12 @@ async fn prepare(
             facts: &facts,
             volumes: &request.mounted,
         })?;
-        build(&context, &request, &process, &given, pid_of)
+        for (name, value) in &edits.plugin_env {
+            if given.iter().all(|(own, _)| own != name) {
+                given.push((name.clone(), value.clone()));
+            }
+        }
+        build(&context, &request, &process, &given, pid_of, edits)
     };
     on_path(&dir, work).await
 }
@@ -160,14 +172,15 @@ fn bundle_process(spec: &oci_spec::runtime::Spec) -> skiff_image::ImageProcess {
     }
 }
 
-/// Creates the directories, files and OCI configuration of an instance. Blocks.
+/// Creates the directories, files and OCI configuration of an instance, and the `config.json` for its hooks. Blocks.
 fn build(
     context: &Context,
     request: &StartRequest,
     process: &skiff_image::ImageProcess,
     given: &[(String, String)],
     pid_of: Option<u32>,
-) -> Result<supervisor::Container, CreateError> {
+    edits: Edits,
+) -> Result<(supervisor::Container, Option<String>), CreateError> {
     let pod = &*request.pod;
     let container = &request.container;
     let dirs = context.config.dirs.pod(pod);
@@ -317,11 +330,12 @@ fn build(
     if let Some(profile) = apparmor_profile {
         value["process"]["apparmorProfile"] = profile.into();
     }
+    let hook_config = devices::apply(context, pod, &edits, &rootfs, &mut value)?;
     // The process template for exec, which must survive a restart of the agent.
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
-    Ok(supervisor::Container {
+    let container = supervisor::Container {
         id: model::instance_id(&container.name, request.attempt),
         spec,
         rootfs,
@@ -338,7 +352,8 @@ fn build(
             ("name".to_owned(), container.name.clone()),
             ("attempt".to_owned(), request.attempt.to_string()),
         ]),
-    })
+    };
+    Ok((container, hook_config))
 }
 
 /// The cap on `RLIMIT_NOFILE`. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.

@@ -428,6 +428,7 @@ impl Worker {
             task.abort();
         }
         drop(self.refresh);
+        self.context.devices.release(pod::uid(&self.pod)).await;
         let all = [self.dirs.run, self.dirs.data, self.dirs.logs];
         // The object is gone, so failures are events on the Node.
         cleanup::retry(&self.context, None, || {

@@ -1,0 +1,157 @@
+//! Finds the physical devices among CDI entries, which also have aliases, groups such as `all`, and partitioned GPUs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustix::fs::{Access, access};
+
+use super::{Entry, is_resource_name};
+use crate::ledger::Nodes;
+
+/// A device that can be allocated independently of the others.
+#[derive(Clone, Debug)]
+pub(crate) struct Physical {
+    pub kind: String,
+    /// Its name and aliases.
+    pub names: Vec<String>,
+    /// Its nodes, or without any its qualified name.
+    pub nodes: Nodes,
+    /// Those that no other device has, unlike `/dev/kfd` or the GPU of a partition.
+    own: Nodes,
+    pub is_healthy: bool,
+}
+
+impl Physical {
+    pub fn qualified_name(&self) -> String {
+        format!("{}={}", self.kind, self.names[0])
+    }
+
+    /// Returns whether a container with these nodes can use the device.
+    pub fn is_among(&self, nodes: &Nodes) -> bool {
+        !self.own.is_disjoint(nodes)
+    }
+
+    /// Returns whether a plugin's ID names the device. NVIDIA's plugin appends `::N` for time slices.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.names.iter().any(|name| id.split("::").next() == Some(name))
+    }
+
+    fn is_mig(&self) -> bool {
+        self.nodes
+            .iter()
+            .any(|node| node.parent().is_some_and(|dir| dir.ends_with("nvidia-caps")))
+    }
+
+    /// Returns whether it consists of other devices.
+    fn is_group(&self, all: &[Self]) -> bool {
+        let others = || all.iter().filter(|other| other.nodes != self.nodes);
+        let overlaps = |other: &Self| !other.nodes.is_disjoint(&self.nodes);
+        let parts = others().filter(|other| other.nodes.is_subset(&self.nodes));
+        (self.names == ["all"]
+            && others().any(|other| other.kind == self.kind || other.nodes.is_subset(&self.nodes)))
+            || (!self.is_mig()
+                && others().any(|other| other.is_mig() && other.names != ["all"] && overlaps(other)))
+            || parts.flat_map(|part| &part.nodes).collect::<BTreeSet<_>>().len() == self.nodes.len()
+    }
+
+    fn own_nodes(&self, all: &[Self]) -> Nodes {
+        let is_own = |node: &&_| {
+            all.iter()
+                .filter(|one| one.nodes.contains::<std::path::PathBuf>(node))
+                .count()
+                == 1
+        };
+        self.nodes.iter().filter(is_own).cloned().collect()
+    }
+
+    /// Returns why containers cannot use it.
+    fn defect(&self, entry: &Entry, rootless: bool) -> Option<String> {
+        if let Some(field) = entry.edits.unsupported().or(entry.common.unsupported()) {
+            return Some(format!("skiff does not support {field}"));
+        }
+        let mut nodes = entry.edits.device_nodes.iter().chain(&entry.common.device_nodes);
+        if let Some(node) = nodes.find(|node| (rootless || !node.is_complete()) && !node.on_host().exists()) {
+            return Some(format!("{:?} does not exist", node.on_host()));
+        }
+        // One is enough: computing on a GPU does not need its display node.
+        let is_closed = rootless
+            && !entry.edits.device_nodes.is_empty()
+            && self.own.iter().all(|node| access(node, Access::READ_OK).is_err());
+        let node = self.own.last().filter(|_| is_closed)?;
+        Some(format!(
+            "this user may not open {node:?}; join its group, log in again and restart skiff"
+        ))
+    }
+}
+
+/// Returns whether a kind is generated for a plugin's or an operator's own use.
+fn is_internal(kind: &str) -> bool {
+    kind.starts_with("k8s.") || kind.starts_with("management.") || kind.contains(".k8s.io/")
+}
+
+/// Blocks.
+pub(super) fn find(
+    entries: &BTreeMap<String, Entry>,
+    rootless: bool,
+    problems: &mut BTreeSet<String>,
+) -> Vec<Physical> {
+    let mut named: Vec<_> = entries
+        .iter()
+        .filter_map(|(name, entry)| Some((name.split_once('=')?, entry)))
+        .collect();
+    named.retain(|((kind, _), _)| !is_internal(kind));
+    named.sort_by_key(|((kind, name), _)| (kind.len(), *kind, *name == "all", name.len()));
+    let mut all: Vec<Physical> = Vec::new();
+    for ((kind, name), entry) in named {
+        if !is_resource_name(kind) {
+            problems.insert(format!(
+                "The CDI kind {kind} is not offered: it is not a valid resource name"
+            ));
+            continue;
+        }
+        let mut nodes = entry.edits.nodes();
+        if nodes.is_empty() {
+            nodes.insert(format!("{kind}={name}").into());
+        }
+        match all.iter_mut().find(|known| known.nodes == nodes) {
+            Some(known) if known.kind == kind => known.names.push(name.to_owned()),
+            Some(known) => {
+                problems.insert(format!(
+                    "Devices of the CDI kind {kind} are already offered as {}",
+                    known.kind
+                ));
+            }
+            None => all.push(Physical {
+                kind: kind.to_owned(),
+                names: vec![name.to_owned()],
+                nodes,
+                own: Nodes::new(),
+                is_healthy: true,
+            }),
+        }
+    }
+    let mut found: Vec<_> = all
+        .iter()
+        .filter(|device| !device.is_group(&all))
+        .cloned()
+        .collect();
+    // A subset of other devices, such as the render node of a card.
+    while let Some(at) = found
+        .iter()
+        .position(|device| device.own_nodes(&found).is_empty())
+    {
+        found.remove(at);
+    }
+    let finish = |device: &Physical| {
+        let mut device = Physical {
+            own: device.own_nodes(&found),
+            ..device.clone()
+        };
+        let name = device.qualified_name();
+        if let Some(defect) = device.defect(&entries[&name], rootless) {
+            problems.insert(format!("The device {name} is not allocatable: {defect}"));
+            device.is_healthy = false;
+        }
+        device
+    };
+    found.iter().map(finish).collect()
+}

@@ -1,0 +1,113 @@
+//! The allocations, as they are kept on disk.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
+
+use crate::plugin::api::Response;
+
+const VERSION: u32 = 1;
+
+/// A failure to read or write the allocations.
+#[derive(Debug, thiserror::Error)]
+pub enum LedgerError {
+    /// The file is unreadable or corrupt.
+    #[error("read the device allocations in {0:?} (to discard them, run `skiff down` and remove the file)")]
+    Read(PathBuf, #[source] io::Error),
+    /// The file has an unknown version.
+    #[error("{0:?} was written by a newer skiff; use that version, or run `skiff down` and remove the file")]
+    Newer(PathBuf),
+    /// The file keeps its previous content.
+    #[error("write {0:?}")]
+    Write(PathBuf, #[source] io::Error),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Ledger {
+    version: u32,
+    /// Every resource that this node has offered, with its capacity while a plugin is responsible for it.
+    pub resources: BTreeMap<String, Option<usize>>,
+    /// By pod UID.
+    pub pods: BTreeMap<String, Vec<Holding>>,
+}
+
+/// The devices of one resource that one container has.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub container: String,
+    pub resource: String,
+    pub devices: Held,
+    /// The plugin's response, while the pod's sandbox lasts.
+    pub response: Option<Prepared>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Prepared {
+    pub message: Response,
+    /// Whether the container can restart only while the plugin is registered.
+    pub needs_pre_start: bool,
+}
+
+/// Canonical paths of device nodes. They identify a device under all its names, also after its CDI file has changed.
+pub(crate) type Nodes = BTreeSet<PathBuf>;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Held {
+    /// Each device, and which of its shares.
+    Cdi(Vec<(Nodes, u16)>),
+    Plugin {
+        ids: Vec<String>,
+        nodes: Nodes,
+    },
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self {
+            version: VERSION,
+            resources: BTreeMap::new(),
+            pods: BTreeMap::new(),
+        }
+    }
+}
+
+impl Ledger {
+    pub fn load(path: &Path) -> Result<Self, LedgerError> {
+        let failed = |error| LedgerError::Read(path.to_owned(), error);
+        let bytes = match std::fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            read => read.map_err(failed)?,
+        };
+        let value: serde_json::Value =
+            serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?;
+        if value["version"].as_u64() > Some(VERSION.into()) {
+            return Err(LedgerError::Newer(path.to_owned()));
+        }
+        serde_json::from_value(value).map_err(|error| failed(error.into()))
+    }
+
+    pub fn store(&self, path: &Path) -> Result<(), LedgerError> {
+        let write = || AtomicFile::new(path).private().write(serde_json::to_vec(self)?);
+        write().map_err(|error| LedgerError::Write(path.to_owned(), error))
+    }
+
+    /// Returns all holdings, each with its pod's UID.
+    pub fn holdings(&self) -> impl Iterator<Item = (&str, &Holding)> {
+        self.pods
+            .iter()
+            .flat_map(|(uid, all)| all.iter().map(move |holding| (uid.as_str(), holding)))
+    }
+
+    /// Records a holding in place of the container's previous one.
+    pub fn record(&mut self, uid: &str, holding: Holding) {
+        let all = self.pods.entry(uid.to_owned()).or_default();
+        all.retain(|old| (&old.container, &old.resource) != (&holding.container, &holding.resource));
+        all.push(holding);
+    }
+}

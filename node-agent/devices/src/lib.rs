@@ -1,0 +1,200 @@
+//! Offers the devices of CDI files and of device plugins as extended resources, and allocates them to containers.
+//!
+//! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created, records the choice in the
+//! `ledger`, and returns the [`Edits`] to the container's OCI configuration.
+
+mod allocate;
+mod apply;
+mod cdi;
+mod edits;
+mod ledger;
+mod plugin;
+mod state;
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use skiff_host_paths::HostPaths;
+use skiff_tasks::{Tasks, offload::Lane};
+use tokio::sync::{Notify, watch};
+use tracing::warn;
+
+pub use self::{
+    allocate::AllocateError,
+    apply::{ApplyError, Users},
+    cdi::{ResolveError, is_resource_name},
+    edits::Edits,
+    ledger::LedgerError,
+    state::{Count, Report},
+};
+use self::{cdi::Catalog, ledger::Ledger, state::State};
+
+/// The wait after a change in a CDI directory, for the writer to finish.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// The user's settings.
+#[derive(Clone, Debug, Default)]
+pub struct DeviceConfig {
+    /// The directories of CDI files, of which later ones take precedence; empty: the standard ones.
+    pub cdi_dirs: Vec<PathBuf>,
+    /// The number of containers that may share one device, by CDI kind. The default is 1, and 0 offers none.
+    pub shares: BTreeMap<String, u16>,
+}
+
+/// The devices of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Devices(Arc<Inner>);
+
+struct Inner {
+    cdi_dirs: Vec<PathBuf>,
+    paths: HostPaths,
+    rootless: bool,
+    ledger_file: PathBuf,
+    /// The content of that file.
+    saved: Mutex<Ledger>,
+    state: watch::Sender<State>,
+    report: watch::Sender<Report>,
+    /// Orders the reads of CDI files and the writes of the ledger.
+    files: Lane,
+    /// One allocation at a time per resource, so that a hung plugin blocks no other.
+    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    recheck: Notify,
+}
+
+impl Devices {
+    /// Loads the allocations of earlier agents, and follows CDI files and plugins. Without `owns_machine`, another node on this
+    /// machine has the devices, and this one reports none.
+    pub async fn start(
+        config: DeviceConfig,
+        ledger_file: PathBuf,
+        paths: HostPaths,
+        rootless: bool,
+        owns_machine: bool,
+        tasks: &Tasks,
+    ) -> Result<Self, LedgerError> {
+        let DeviceConfig { mut cdi_dirs, shares } = config;
+        if cdi_dirs.is_empty() {
+            cdi_dirs = vec!["/etc/cdi".into(), "/var/run/cdi".into()];
+        }
+        let ledger = Ledger::load(&ledger_file)?;
+        let devices = Self(Arc::new(Inner {
+            cdi_dirs,
+            paths,
+            rootless,
+            ledger_file,
+            saved: Mutex::new(ledger.clone()),
+            state: watch::Sender::new(State::new(ledger, shares, owns_machine)),
+            report: watch::Sender::default(),
+            files: Lane::default(),
+            turns: Mutex::default(),
+            recheck: Notify::new(),
+        }));
+        let watch = devices.read_cdi(true).await;
+        tasks.spawn(devices.clone().follow_cdi(watch));
+        tasks.spawn(plugin::serve(devices.clone()));
+        Ok(devices)
+    }
+
+    /// Follows the counts for the Node's status, and the problems for its events.
+    pub fn report(&self) -> watch::Receiver<Report> {
+        self.0.report.subscribe()
+    }
+
+    /// Looks for changes that no watch reports: new CDI directories, device nodes, and plugins that stay away. Call it periodically.
+    pub fn recheck(&self) {
+        self.0.recheck.notify_one();
+    }
+
+    /// Returns the UIDs of the pods that hold devices.
+    pub fn holders(&self) -> Vec<String> {
+        self.0.state.borrow().ledger.pods.keys().cloned().collect()
+    }
+
+    /// Has plugins prepare a pod's devices again, because a new sandbox may follow a reboot.
+    pub fn note_new_sandbox(&self, uid: &str) {
+        self.0.state.send_if_modified(|state| {
+            let holdings = state.ledger.pods.get_mut(uid).into_iter().flatten();
+            holdings.for_each(|holding| holding.response = None);
+            false
+        });
+    }
+
+    /// Frees the devices of a pod whose processes have all ended.
+    pub async fn release(&self, uid: &str) {
+        if self
+            .0
+            .state
+            .send_if_modified(|state| state.ledger.pods.remove(uid).is_some())
+        {
+            self.save_or_warn().await;
+        }
+    }
+
+    async fn follow_cdi(self, mut watch: Option<skiff_plugins::DirWatch>) {
+        loop {
+            self.save_or_warn().await;
+            let changed = async {
+                watch?.changed().await;
+                Some(())
+            };
+            tokio::select! {
+                Some(()) = changed => tokio::time::sleep(SETTLE).await,
+                () = self.0.recheck.notified() => {}
+            }
+            watch = self.read_cdi(true).await;
+        }
+    }
+
+    /// Reads the CDI files. Returns a watch if one is wanted and a directory exists.
+    async fn read_cdi(&self, wants_watch: bool) -> Option<skiff_plugins::DirWatch> {
+        let this = self.clone();
+        let read = move || {
+            let dirs = this.0.cdi_dirs.iter().map(|dir| this.0.paths.locate(dir));
+            let dirs: Vec<_> = dirs.filter(|dir| dir.exists()).collect();
+            let mut watch = (wants_watch && !dirs.is_empty()).then(skiff_plugins::DirWatch::default);
+            if let Some(watch) = &mut watch {
+                dirs.iter().for_each(|dir| watch.add(dir));
+            }
+            let catalog = Arc::new(Catalog::read(&dirs, this.0.rootless));
+            this.update(|state| state.catalog = catalog);
+            watch
+        };
+        self.0.files.run(read).await
+    }
+
+    /// Changes the sources of devices, and publishes the outcome.
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.0.state.send_modify(|state| {
+            change(state);
+            let report = state.recount();
+            self.0
+                .report
+                .send_if_modified(|known| std::mem::replace(known, report) != *known);
+        });
+    }
+
+    /// Writes the ledger if it has changed.
+    async fn save(&self) -> Result<(), LedgerError> {
+        let inner = Arc::clone(&self.0);
+        let write = move || {
+            let ledger = inner.state.borrow().ledger.clone();
+            let mut saved = inner.saved.lock();
+            if *saved != ledger {
+                ledger.store(&inner.ledger_file)?;
+                *saved = ledger;
+            }
+            Ok(())
+        };
+        self.0.files.run(write).await
+    }
+
+    /// Saves a change that may be lost without harm. The next recheck tries again.
+    async fn save_or_warn(&self) {
+        if let Err(error) = self.save().await {
+            warn!(
+                error = skiff_error_chain::chain(&error),
+                "failed to save the device allocations"
+            );
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! The devices that exist and their holders, and the choice among them. No I/O.
+//!
+//! A resource belongs to its plugin if it has one, and otherwise to the CDI files.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    cdi::{Catalog, Physical},
+    ledger::{Held, Holding, Ledger, Nodes},
+    plugin::Connection,
+};
+
+/// A resource waits this long for its plugin to return, as under the kubelet.
+const PLUGIN_GRACE: Duration = Duration::from_secs(300);
+
+/// The size of a resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Count {
+    /// All devices.
+    pub capacity: usize,
+    /// The healthy ones, allocated or not.
+    pub allocatable: usize,
+}
+
+/// The devices as the Node shows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Every resource that this node has ever offered.
+    pub resources: BTreeMap<String, Count>,
+    /// Messages for the administrator.
+    pub problems: BTreeSet<String>,
+}
+
+pub(crate) struct PluginState {
+    /// `Err` has the time at which the plugin was lost.
+    pub connection: Result<Arc<Connection>, Instant>,
+    /// Whether each ID is healthy.
+    pub devices: BTreeMap<String, bool>,
+    pub capacity: usize,
+}
+
+pub(crate) struct State {
+    pub catalog: Arc<Catalog>,
+    /// By resource.
+    pub plugins: BTreeMap<String, PluginState>,
+    pub ledger: Ledger,
+    shares: BTreeMap<String, u16>,
+    owns_machine: bool,
+}
+
+/// One container's request for one resource.
+pub(crate) struct Request<'a> {
+    pub uid: &'a str,
+    pub container: &'a str,
+    pub resource: &'a str,
+    pub count: usize,
+    /// The pod's containers that never run at the same time as this one.
+    pub sequential: &'a [String],
+}
+
+/// The devices that a request may get, best first.
+pub(crate) struct Choice<T> {
+    /// Those that its pod already has, which come first. At most as many as requested.
+    pub reused: Vec<T>,
+    pub free: Vec<T>,
+}
+
+impl PluginState {
+    pub fn lost(capacity: usize) -> Self {
+        Self {
+            connection: Err(Instant::now()),
+            devices: BTreeMap::new(),
+            capacity,
+        }
+    }
+}
+
+impl Request<'_> {
+    pub fn owns(&self, uid: &str, holding: &Holding) -> bool {
+        uid == self.uid && holding.container == self.container && holding.resource == self.resource
+    }
+
+    /// Returns whether it must not get the holding's devices.
+    fn competes(&self, uid: &str, holding: &Holding) -> bool {
+        uid != self.uid || !(self.owns(uid, holding) || self.sequential.contains(&holding.container))
+    }
+
+    pub fn holding(&self, devices: Held) -> Holding {
+        Holding {
+            container: self.container.to_owned(),
+            resource: self.resource.to_owned(),
+            devices,
+            response: None,
+        }
+    }
+}
+
+/// Returns the shares of `device` in a holding that came from the CDI files.
+fn shares_held(holding: &Holding, device: &Physical) -> Vec<u16> {
+    match &holding.devices {
+        Held::Cdi(all) => all
+            .iter()
+            .filter(|(nodes, _)| device.is_among(nodes))
+            .map(|(_, share)| *share)
+            .collect(),
+        Held::Plugin { .. } => Vec::new(),
+    }
+}
+
+fn same_vendor(one: &str, other: &str) -> bool {
+    one.split('/').next() == other.split('/').next()
+}
+
+impl State {
+    pub fn new(ledger: Ledger, shares: BTreeMap<String, u16>, owns_machine: bool) -> Self {
+        let plugins = ledger
+            .resources
+            .iter()
+            .filter_map(|(name, capacity)| Some((name.clone(), PluginState::lost((*capacity)?))));
+        Self {
+            catalog: Arc::default(),
+            plugins: plugins.collect(),
+            ledger,
+            shares,
+            owns_machine,
+        }
+    }
+
+    /// Forgets the plugins that stayed away, notes new resources in the ledger, and counts the devices.
+    pub fn recount(&mut self) -> Report {
+        self.plugins.retain(|_, plugin| {
+            !plugin
+                .connection
+                .as_ref()
+                .is_err_and(|since| since.elapsed() > PLUGIN_GRACE)
+        });
+        let mut resources: BTreeMap<_, _> = self
+            .ledger
+            .resources
+            .keys()
+            .map(|name| (name.clone(), Count::default()))
+            .collect();
+        for device in &self.catalog.physical {
+            let (count, shares) = (
+                resources.entry(device.kind.clone()).or_default(),
+                self.shares_of(device),
+            );
+            count.capacity += shares;
+            count.allocatable += if device.is_healthy { shares } else { 0 };
+        }
+        for (name, plugin) in &self.plugins {
+            let count = Count {
+                capacity: plugin.capacity,
+                allocatable: plugin.devices.values().filter(|is_healthy| **is_healthy).count(),
+            };
+            resources.insert(
+                name.clone(),
+                if self.owns_machine {
+                    count
+                } else {
+                    Count::default()
+                },
+            );
+        }
+        let capacity = |name: &String| (name.clone(), self.plugins.get(name).map(|plugin| plugin.capacity));
+        self.ledger.resources = resources.keys().map(capacity).collect();
+        let mut problems = self.catalog.problems.clone();
+        for (kind, _) in self.shares.iter().filter(|(_, shares)| **shares > 0) {
+            if self.plugins.contains_key(kind) || self.catalog.names_of(kind).is_empty() {
+                problems.insert(format!("--device-share has no effect on {kind}: it needs a CDI file of that kind, and no device plugin"));
+            }
+        }
+        if !self.owns_machine {
+            problems = self
+                .plugins
+                .keys()
+                .map(|name| format!("Only the first node of this machine offers {name}"))
+                .collect();
+        }
+        Report { resources, problems }
+    }
+
+    /// Returns how often a CDI device is offered. A plugin may list it under another resource, such as `nvidia.com/gpu.shared`.
+    fn shares_of(&self, device: &Physical) -> usize {
+        let has_plugin = self.plugins.iter().any(|(name, plugin)| {
+            *name == device.kind
+                || (same_vendor(name, &device.kind) && plugin.devices.keys().any(|id| device.has_id(id)))
+        });
+        match self.owns_machine && !has_plugin {
+            true => self
+                .shares
+                .get(&device.kind)
+                .map_or(1, |shares| usize::from(*shares)),
+            false => 0,
+        }
+    }
+
+    fn competitors<'a>(&'a self, request: &'a Request<'_>) -> impl Iterator<Item = &'a Holding> {
+        self.ledger
+            .holdings()
+            .filter(|(uid, holding)| request.competes(uid, holding))
+            .map(|(_, holding)| holding)
+    }
+
+    /// Divides the `usable` devices, given those that each holding has. Returns `None` if too few are left.
+    fn choose<T: Ord>(
+        &self,
+        request: &Request<'_>,
+        mut usable: Vec<T>,
+        held: impl Fn(&Holding) -> Vec<T>,
+    ) -> Option<Choice<T>> {
+        let [mut own, mut of_pod, mut taken] = [const { BTreeSet::new() }; 3];
+        for (uid, holding) in self.ledger.holdings() {
+            match (request.owns(uid, holding), request.competes(uid, holding)) {
+                (true, _) => own.extend(held(holding)),
+                (_, true) => taken.extend(held(holding)),
+                _ => of_pod.extend(held(holding)),
+            }
+        }
+        usable.retain(|device| !taken.contains(device));
+        let (mut reused, free): (Vec<_>, Vec<_>) = usable
+            .into_iter()
+            .partition(|device| own.contains(device) || of_pod.contains(device));
+        reused.sort_by_key(|device| !own.contains(device));
+        reused.truncate(request.count);
+        (reused.len() + free.len() >= request.count).then_some(Choice { reused, free })
+    }
+
+    /// Chooses CDI devices, the least used first, and records them. Returns their qualified names.
+    pub fn allocate_cdi(&mut self, request: &Request<'_>) -> Option<Vec<String>> {
+        let catalog = Arc::clone(&self.catalog);
+        let is_free = |device: &Physical| {
+            !self
+                .competitors(request)
+                .any(|other| matches!(&other.devices, Held::Plugin { nodes, .. } if device.is_among(nodes)))
+        };
+        let devices: Vec<_> = catalog
+            .physical
+            .iter()
+            .filter(|device| device.kind == request.resource && device.is_healthy && is_free(device))
+            .collect();
+        let mut usable = Vec::new();
+        for (at, device) in devices.iter().enumerate() {
+            // There may be more than are offered, after the factor was lowered.
+            let used: BTreeSet<_> = self
+                .ledger
+                .holdings()
+                .flat_map(|(_, holding)| shares_held(holding, device))
+                .collect();
+            let unused = (0..=u16::MAX).filter(|share| !used.contains(share));
+            let shares = used
+                .iter()
+                .copied()
+                .chain(unused)
+                .take(self.shares_of(device).max(used.len()));
+            usable.extend(shares.enumerate().map(|(load, share)| (load, (at, share))));
+        }
+        usable.sort_unstable();
+        let held = |holding: &Holding| {
+            devices
+                .iter()
+                .enumerate()
+                .flat_map(|(at, device)| {
+                    shares_held(holding, device)
+                        .into_iter()
+                        .map(move |share| (at, share))
+                })
+                .collect()
+        };
+        let choice = self.choose(
+            request,
+            usable.into_iter().map(|(_, share)| share).collect(),
+            held,
+        )?;
+        let chosen = choice.reused.into_iter().chain(choice.free).take(request.count);
+        let (names, shares) = chosen
+            .map(|(at, share)| (devices[at].qualified_name(), (devices[at].nodes.clone(), share)))
+            .unzip();
+        self.ledger
+            .record(request.uid, request.holding(Held::Cdi(shares)));
+        Some(names)
+    }
+
+    /// Returns the IDs that a plugin may be asked for.
+    pub fn choose_ids(&self, request: &Request<'_>) -> Option<Choice<String>> {
+        let plugin = self.plugins.get(request.resource).filter(|_| self.owns_machine)?;
+        let from_cdi: Vec<_> = self
+            .competitors(request)
+            .filter(|other| matches!(other.devices, Held::Cdi(_)))
+            .collect();
+        let is_free = |id: &str| {
+            match self
+                .catalog
+                .physical
+                .iter()
+                .find(|device| same_vendor(&device.kind, request.resource) && device.has_id(id))
+            {
+                Some(device) => from_cdi.iter().all(|other| shares_held(other, device).is_empty()),
+                // It may be any of the devices that pods got before the plugin came.
+                None => from_cdi.iter().all(|other| other.resource != request.resource),
+            }
+        };
+        let usable = plugin
+            .devices
+            .iter()
+            .filter(|(id, is_healthy)| **is_healthy && is_free(id));
+        self.choose(
+            request,
+            usable.map(|(id, _)| id.clone()).collect(),
+            |holding| match &holding.devices {
+                Held::Plugin { ids, .. } if holding.resource == request.resource => ids.clone(),
+                _ => Vec::new(),
+            },
+        )
+    }
+
+    /// Returns a device among a plugin's `nodes` that another container got from the CDI files.
+    pub fn conflict(&self, request: &Request<'_>, nodes: &Nodes) -> Option<String> {
+        let is_taken = |device: &&Physical| {
+            device.is_among(nodes)
+                && self
+                    .competitors(request)
+                    .any(|other| !shares_held(other, device).is_empty())
+        };
+        self.catalog
+            .physical
+            .iter()
+            .find(is_taken)
+            .map(Physical::qualified_name)
+    }
+}
