@@ -1,4 +1,4 @@
-"""A rootless one-node cluster in network, mount and PID namespaces that have no route out and end with the script."""
+"""A one-node cluster in network, mount and PID namespaces that have no route out and end with the script."""
 
 import os
 import pathlib
@@ -48,9 +48,9 @@ def restart_inside(logs: pathlib.Path | None) -> int:
 
 
 class Sandbox:
-    """Creating one restarts the script inside. The script stays root there, and skiff runs as an ordinary user."""
+    """Creating one restarts the script inside. The script stays root there, and skiff runs as an ordinary user unless `is_root`."""
 
-    def __init__(self, tools: list[str], logs: pathlib.Path | None = None):
+    def __init__(self, tools: list[str], logs: pathlib.Path | None = None, *, is_root: bool = False):
         skiff = os.environ.get("SKIFF") or os.environ.get("SKIFF_BIN") or str(REPOSITORY / "target/debug/skiff")
         if missing := [tool for tool in (skiff, "ip", "newuidmap", *tools) if not shutil.which(tool)]:
             sys.exit(f"not found: {', '.join(missing)}")
@@ -61,6 +61,8 @@ class Sandbox:
         if os.getppid() != 1 or namespaces() & set(os.environ[OUTER].split()):
             sys.exit("must run in namespaces of its own")
         os.umask(0o022)
+        self.is_root = is_root
+        self.user = 0 if is_root else USER
         self.dir = pathlib.Path(os.environ[STAGE])
         self.kubeconfig = self.dir / "data/kubeconfig"
         self.binary = self.install(skiff, "skiff")
@@ -92,12 +94,28 @@ class Sandbox:
             "resolv.conf": "nameserver 127.0.0.1\n",
             "hosts": f"127.0.0.1 localhost\n{NODE} node\n",
         }
-        (self.dir / "etc").mkdir()
+        for name in ("etc", "etc.work"):
+            (self.dir / name).mkdir()
         for name, text in files.items():
             (self.dir / "etc" / name).write_text(text)
-        run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir={self.dir}/etc:/etc", "/etc")
-        os.chown(self.dir, USER, USER)
+        run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir=/etc,upperdir={self.dir}/etc,workdir={self.dir}/etc.work", "/etc")
+        os.chown(self.dir, self.user, self.user)
         self.dir.chmod(0o755)
+
+    def protect_host(self) -> None:
+        """Keeps hostPaths from changing the machine: /run and /tmp are empty, /opt and /var overlays like /etc, and / is read-only."""
+        run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")
+        run("mount", "-t", "tmpfs", "tmpfs", "/tmp")
+        run("mount", "--mkdir", "--bind", self.dir, "/tmp/stage")
+        for name in ("opt", "var"):
+            for folder in (name, f"{name}.work"):
+                pathlib.Path("/tmp", folder).mkdir()
+            run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir=/{name},upperdir=/tmp/{name},workdir=/tmp/{name}.work", f"/{name}")
+        # The data directory cannot be on an overlay.
+        run("mount", "--move", "/tmp/stage", self.dir)
+        run("mount", "-o", "remount,bind,ro", "/")
+        # As under systemd. These mounts were private, so they have no peers outside.
+        run("mount", "--make-rshared", "/")
 
     def add_addresses(self, addresses: list[str]) -> None:
         run("ip", "-batch", "-", input="".join(f"address add {address}/32 dev lo\n" for address in addresses))
@@ -105,7 +123,7 @@ class Sandbox:
     def as_user(self, *words) -> str:
         env = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(self.dir),
                "SKIFF_DATA_DIR": f"{self.dir}/data", "SKIFF_RUN_DIR": f"{self.dir}/run"}
-        return run(*words, user=USER, group=USER, extra_groups=[], env=env, cwd=self.dir)
+        return run(*words, user=self.user, group=self.user, extra_groups=[], env=env, cwd=self.dir)
 
     def up(self, *flags: str) -> None:
         self.as_user(self.binary, "up", "--advertise", NODE, "--node-ip", NODE, "--port", API_PORT, *flags)
