@@ -54,6 +54,7 @@ pub use self::{
     ids::{IdError, IdRanges},
     mounted::{BindError, Mounted, binds},
     nested::{MountPointError, make_mount_points},
+    nfs::{NfsError, check_nfs_servers},
     projected::Refresher,
     provisioned::info,
     remove::{remove, tear_down},

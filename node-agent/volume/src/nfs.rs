@@ -6,23 +6,25 @@
 use std::{ffi::OsStr, fs, io, net::Ipv6Addr, path::Path, process::Stdio, time::Duration};
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{NFSVolumeSource, PersistentVolume, Volume};
+use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, PersistentVolume, Pod, Volume};
 use kube::ResourceExt as _;
 use rustix::{
     fs::{Mode, OFlags, ResolveFlags, open, openat2},
     io::Errno,
 };
-use skiff_pod_spec::dirs::SCRATCH;
+use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use tokio::{process::Command, sync::Semaphore, time::timeout};
 
 use crate::{
     error::Error,
     fs::{unblock, unmount},
+    mounted::Mounted,
     plugin::{Plugin, Ready, Request, Teardown},
 };
 
 const HELPER: &str = "mount.nfs";
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Older PersistentVolumes have their options in this annotation, which overrides the field.
 const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
@@ -31,6 +33,7 @@ static RELEASES: Semaphore = Semaphore::const_new(512);
 
 /// Why an export cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
 pub enum NfsError {
     #[error(
         "a rootless node cannot mount NFS; use a node that runs as root, or mount the export on the host and use a hostPath"
@@ -113,7 +116,7 @@ pub(super) async fn mount(
             ];
             run(HELPER, &arguments).await
         };
-        let mounted = within(MOUNT_TIMEOUT, mounted);
+        let mounted = async { within(MOUNT_TIMEOUT, mounted).await? };
         request
             .leaving
             .run_until_cancelled(mounted)
@@ -124,6 +127,34 @@ pub(super) async fn mount(
         }
     }
     Ok(Ready { path, read_only })
+}
+
+/// Checks that the servers of a container's NFS volumes respond. A start that hangs on one cannot be cancelled, and would hold up the
+/// deletion of the pod.
+pub async fn check_nfs_servers(
+    dirs: &PodDirs,
+    pod: &Pod,
+    mounted: &Mounted,
+    container: &Container,
+) -> Result<(), NfsError> {
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        let dir = dirs.data.join(SCRATCH).join(&volume.name);
+        // No other source of a claim is in the scratch directory.
+        let is_export =
+            (volume.nfs.is_some() || volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some())
+                && mounted.path(&volume.name).is_ok_and(|path| path == dir);
+        if is_export
+            && container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .any(|mount| mount.name == volume.name)
+        {
+            // The kernel never caches statfs. An error is a response too.
+            let _ = within(CHECK_TIMEOUT, run("stat", &["-f".as_ref(), dir.as_os_str()])).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Unmounts the export at a volume's scratch directory, if there is one, without waiting for its server.
@@ -209,10 +240,10 @@ fn is_mounted(dir: &Path) -> io::Result<bool> {
     }
 }
 
-async fn within(limit: Duration, call: impl Future<Output = Result<(), NfsError>>) -> Result<(), NfsError> {
+async fn within<T>(limit: Duration, call: impl Future<Output = T>) -> Result<T, NfsError> {
     timeout(limit, call)
         .await
-        .map_err(|_| NfsError::Unresponsive(limit))?
+        .map_err(|_| NfsError::Unresponsive(limit))
 }
 
 /// Runs a program that talks to a server. Kills it when the future is dropped.

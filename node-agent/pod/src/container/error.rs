@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skiff_volume::{BindError, IdError, MountPointError};
+use skiff_volume::{BindError, IdError, MountPointError, NfsError};
 
 use super::{apparmor, declared_volumes, devices, objects, rootfs, seccomp, user};
 use crate::env;
@@ -60,6 +60,8 @@ pub(crate) enum CreateError {
     #[error(transparent)]
     MountPoint(#[from] MountPointError),
     #[error(transparent)]
+    Nfs(#[from] NfsError),
+    #[error(transparent)]
     Seccomp(#[from] seccomp::Error),
     #[error(transparent)]
     AppArmor(#[from] apparmor::Error),
@@ -87,6 +89,7 @@ impl CreateError {
             | Self::RootFs(_)
             | Self::DeclaredVolumes(_)
             | Self::MountPoint(_)
+            | Self::Nfs(_)
             | Self::Seccomp(_)
             | Self::AppArmor(_)
             | Self::Devices(_)

@@ -116,7 +116,15 @@ async fn prepare(
     };
     let edits = devices::allocate(context, pod, &request.container).await?;
     let pid_of = target(&request).await?;
-    let dir = context.config.dirs.pod(pod).containers();
+    let dirs = context.config.dirs.pod(pod);
+    Box::pin(volume::check_nfs_servers(
+        &dirs,
+        pod,
+        &request.mounted,
+        &request.container,
+    ))
+    .await?;
+    let dir = dirs.containers();
     let context = Arc::clone(context);
     // Both read volumes, which may be on any filesystem.
     let work = move || {
