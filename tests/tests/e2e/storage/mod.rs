@@ -5,4 +5,5 @@ mod binding;
 mod copies;
 mod csi;
 mod local;
+mod nfs;
 mod quiesce;
