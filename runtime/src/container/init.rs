@@ -159,13 +159,14 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     let linux = crate::container::linux(spec);
     let propagation = linux.rootfs_propagation().as_deref();
     let keep_groups = super::keeps_groups(spec.annotations());
+    let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let mut root = None;
     if plan.has_user_namespace() {
         // The path may be accessible only to the host's root, which we still are.
         if let Some(tree) = &plan.prepared_root {
             root = Some(Root::mount_prepared(tree, &plan.mountpoint)?);
         } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
-            root = Some(Root::mount(&plan.rootfs, &plan.mountpoint, propagation)?);
+            root = Some(Root::mount(&plan.rootfs, &plan.mountpoint, propagation, mounts)?);
         }
         become_root(Some(process.user()), keep_groups)?;
     }
@@ -213,7 +214,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             end_with_creator(socket)?;
             Root::mount_shared(dir)?
         }
-        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, propagation)?,
+        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, propagation, mounts)?,
     };
     if awaited {
         root.enter_network_with(enter_network);
@@ -221,7 +222,6 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         enter_network()?;
     }
     let own_cgroup_namespace = plan.wants(LinuxNamespaceType::Cgroup);
-    let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let is_shown = mounts
         .iter()
         .any(|mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2")));

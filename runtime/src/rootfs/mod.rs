@@ -55,6 +55,8 @@ pub(crate) struct Root<'a> {
     apart: bool,
     /// Whether to make `/dev` read-only once the devices exist.
     readonly_dev: bool,
+    /// The sources of binds that were copied in advance, by their index in the mount list.
+    sources: std::collections::HashMap<usize, OwnedFd>,
     /// Whether device nodes that this process creates are usable (false in a user namespace).
     own_devices: bool,
     /// Sources for masking paths.
@@ -138,6 +140,7 @@ impl<'a> Root<'a> {
             membership: None,
             network: None,
             readonly_dev: false,
+            sources: Default::default(),
             covers: hide::MaskSources::default(),
             own_devices: skiff_sys::idmap::in_first_namespace(),
             notes: Vec::new(),
@@ -145,11 +148,17 @@ impl<'a> Root<'a> {
     }
 
     /// Mounts the root file system. `at` is an existing directory, used as the mount point of an overlay.
-    pub fn mount(rootfs: &RootFs, at: &Path, propagation: Option<&str>) -> io::Result<Self> {
+    pub fn mount(
+        rootfs: &RootFs,
+        at: &Path,
+        propagation: Option<&str>,
+        mounts: &[oci_spec::runtime::Mount],
+    ) -> io::Result<Self> {
         let path = match rootfs {
             RootFs::Dir(dir) => dir.clone(),
             RootFs::Overlay { .. } => at.to_owned(),
         };
+        let sources = propagation::propagating_sources(mounts, &path, propagation);
         let apart = propagation::isolate(&path, propagation)?;
         match rootfs {
             RootFs::Dir(dir) => {
@@ -168,7 +177,10 @@ impl<'a> Root<'a> {
                 mount_overlay(at, lower, upper, work, *userxattr)?;
             }
         }
-        Ok(Self::at(open_path(&path)?, false, apart))
+        Ok(Self {
+            sources,
+            ..Self::at(open_path(&path)?, false, apart)
+        })
     }
 
     /// Mounts a root file system that the creator has prepared ([`prepared::root`]) at an existing directory.

@@ -76,9 +76,13 @@ impl Root<'_> {
             if !LOCAL.contains(&mount.typ().as_deref().unwrap_or("bind")) {
                 self.enter_network()?;
             }
-            let done = prepared(at).and_then(|tree| match tree {
-                Some(tree) => self.prepared(&tree, mount),
-                None => self.one(mount, bundle, label),
+            let done = prepared(at).and_then(|tree| match (tree, self.sources.remove(&at)) {
+                (Some(tree), _) => self.prepared(&tree, mount),
+                (None, Some(tree)) => {
+                    let options = Options::parse(mount.options().as_deref().unwrap_or_default());
+                    self.place(&tree, mount.destination(), &options)
+                }
+                (None, None) => self.one(mount, bundle, label),
             });
             done.context(|| {
                 let source = mount.source().as_deref().unwrap_or(Path::new(""));

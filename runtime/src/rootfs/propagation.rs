@@ -5,18 +5,23 @@
 //! leave the mount under the root file system shared. Source: mount_namespaces(7), "Shared subtrees".
 
 use std::{
+    collections::HashMap,
     io,
     os::fd::{AsFd, OwnedFd},
     path::Path,
 };
 
+use oci_spec::runtime::Mount;
 use rustix::{
     io::Errno,
     mount::{MountPropagationFlags as Flags, mount_change},
 };
 use skiff_sys::mount::{MountAttr, mount_setattr};
 
-use super::options::Propagation;
+use super::{
+    mounts::bind_source,
+    options::{Options, Propagation},
+};
 use crate::error::{Context, invalid};
 
 /// Prepares the current mount namespace for a root file system at `rootfs`. Call it before mounting anything.
@@ -41,6 +46,30 @@ pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<bool> {
         change_root(Propagation { kind, ..asked }.flags())?;
     }
     Ok(true)
+}
+
+/// Copies the sources of the binds that ask for propagation, by their index. Call it before [`isolate`], which for a shared root makes
+/// the mount under `rootfs` private, and with it the volumes on that mount. A source that cannot be opened fails later, at its turn.
+pub(crate) fn propagating_sources(
+    mounts: &[Mount],
+    rootfs: &Path,
+    word: Option<&str>,
+) -> HashMap<usize, OwnedFd> {
+    if !matches!(word, Some("shared" | "rshared")) {
+        return HashMap::new();
+    }
+    let open = |(at, mount): (usize, &Mount)| {
+        let options = Options::parse(mount.options().as_deref()?);
+        let propagates = matches!(options.propagation.last()?.kind, libc::MS_SHARED | libc::MS_SLAVE);
+        // A source in the root file system may be an earlier mount of the list.
+        let source = mount
+            .source()
+            .as_deref()
+            .filter(|source| source.is_absolute() && !source.starts_with(rootfs))?;
+        let tree = (options.bind && !options.remount && propagates).then(|| bind_source(source, &options))?;
+        Some((at, tree.ok()?))
+    };
+    mounts.iter().enumerate().filter_map(open).collect()
 }
 
 /// Stops a copy of the root file system from propagating to its source, which may contain shared mounts.
