@@ -32,8 +32,9 @@ use crate::{
     restart::{self, Predecessor, Signals},
 };
 
-/// The pods and sockets of the previous agent.
+/// The pods and sockets of the previous agent, and the host's mount namespace.
 pub(crate) struct Inherited {
+    pub host_mounts: Option<skiff_volume::HostMounts>,
     pub saved: Vec<Saved>,
     pub handover: Handover,
     pub predecessor: Option<Predecessor>,
@@ -57,6 +58,7 @@ pub(crate) async fn run(
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<Retiring>> {
     let Inherited {
+        host_mounts,
         saved,
         mut handover,
         predecessor,
@@ -84,7 +86,7 @@ pub(crate) async fn run(
     let paths = HostPaths::new(&config.data_dir);
     let puller = Puller::new(Arc::clone(&node), images.clone(), config.dirs());
     let volumes = Volumes::start(
-        config.volumes(entered, capacity, paths.clone()),
+        config.volumes(entered, capacity, paths.clone(), host_mounts),
         Arc::clone(&node),
         puller.clone(),
         &tasks,

@@ -44,7 +44,8 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     block_on(volume::remove(&config.dirs(), &pods))??;
     volume::unmount(&skiff_pod_network::mount_point(&run.join("network")))?;
     volume::unmount(&skiff_pod_network::stand_in_files(&run.join("network")).0)?;
-    let mut rest = [&parents[..], &entries(run)[..]].concat();
+    let links = data.join(skiff_host_paths::log_links::DIR);
+    let mut rest = [&parents[..], &[links], &entries(run)[..]].concat();
     // Files last: the lock marks the directory as skiff's for the next attempt.
     rest.sort_by_key(|path| !path.is_dir());
     rest.iter().try_for_each(skiff_sys::tree::remove)?;

@@ -140,10 +140,12 @@ impl Config {
         entered: Entered,
         capacity: Capacity,
         paths: HostPaths,
+        host_mounts: Option<skiff_volume::HostMounts>,
     ) -> skiff_volume::Config {
         skiff_volume::Config {
             dirs: self.dirs(),
             paths,
+            host_mounts: host_mounts.map(Into::into),
             rootless: entered.rootless,
             capacity,
         }

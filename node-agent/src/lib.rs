@@ -124,7 +124,9 @@ fn start(
     if let Some(lan) = &config.lan {
         lan.enter()?;
     }
+    let host_mounts = skiff_volume::HostMounts::open().context("open the host's mount namespace")?;
     let entered = enter::enter_after(&config.run_dir, config.restart.predecessor)?;
+    enter::share_mounts()?;
     descriptors::raise();
     let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover, reached)?;
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
@@ -149,6 +151,7 @@ fn start(
     let runtimes = restart::Runtimes::start(control, 2).context("start the async runtime")?;
     let spawner_process = spawner.pidfd().try_clone_to_owned()?;
     let inherited = agent::Inherited {
+        host_mounts: (!entered.rootless).then_some(host_mounts),
         saved,
         handover,
         predecessor,

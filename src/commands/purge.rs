@@ -161,7 +161,17 @@ impl Consent {
             say!("  {}", volume::describe(&found));
             deleted.push(found.name);
         }
-        store.purge(&deleted)?;
+        let keeps_host_paths = !matches!(self, Self::All);
+        let redirected = store.redirected_files();
+        store.purge(&deleted, keeps_host_paths)?;
+        match &redirected {
+            Some(dir) if keeps_host_paths => say!(
+                "kept the hostPath volumes in {}; `{skiff} down --purge --yes` deletes them",
+                dir.display()
+            ),
+            Some(dir) => say!("deleted the hostPath volumes in {}", dir.display()),
+            None => {}
+        }
         if !kept.is_empty() {
             say!("kept these persistent volumes:\n  {}", kept.join("\n  "));
         }
@@ -175,7 +185,7 @@ impl Consent {
                 "If no other node uses a directory, `{skiff} volume adopt DIR` makes its volumes this node's."
             );
         }
-        Ok(!kept.is_empty())
+        Ok(!kept.is_empty() || keeps_host_paths && redirected.is_some())
     }
 }
 

@@ -1,14 +1,77 @@
 //! Where a node keeps the host paths that pods name.
+//!
+//! | pods name | in the agent's data directory | module |
+//! | --- | --- | --- |
+//! | `/var/lib/kubelet` | `kubelet` | |
+//! | `/var/log/pods`, `/var/log/containers` | `logs`, `log-links` | [`log_links`] |
+//! | a directory above those | the host's, with those mounted inside; `mirrors` if it lacks the mount points | `view` |
+//! | a path that a rootless user cannot create | `host` | `redirect` |
+//!
+//! Paths are absolute and clean. All functions that take one may block.
 
-use std::path::{Path, PathBuf};
+pub mod log_links;
+mod redirect;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use tokio_util::sync::CancellationToken;
+
+pub use self::{
+    redirect::{Create, Notice, Placed},
+    view::{Part, is_above_kubelet_paths},
+};
 
 /// The kubelet's root directory, as pods and plugins name it.
 pub const KUBELET: &str = "/var/lib/kubelet";
 
+/// The kubelet's paths, and their names in the data directory.
+const KUBELET_PATHS: [(&str, &str); 3] = [
+    (KUBELET, "kubelet"),
+    ("/var/log/pods", "logs"),
+    ("/var/log/containers", log_links::DIR),
+];
+
+/// The directories that a kubelet creates at its start. Charts mount them with the type `Directory`.
+const IN_KUBELET: [&str; 5] = [
+    "pods",
+    "plugins",
+    "plugins_registry",
+    "device-plugins",
+    "pod-resources",
+];
+
+/// Why a host path cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Error {
+    #[error("{action} {path:?}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("{path:?} does not exist, and {disk:?} is in /etc/fstab but is not mounted")]
+    Unmounted { path: PathBuf, disk: PathBuf },
+}
+
+impl Error {
+    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io {
+            action,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
 /// Translates the host paths that pods and plugins name. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HostPaths {
     data: PathBuf,
     kubelet_used: CancellationToken,
@@ -33,11 +96,60 @@ impl HostPaths {
         &self.kubelet_used
     }
 
-    /// Returns where the agent finds an absolute path that a pod or a plugin names. Creates nothing. Blocks.
+    /// Returns whether `path` is in the data directory.
+    pub fn is_own(&self, path: &Path) -> bool {
+        path.starts_with(&self.data)
+    }
+
+    /// Returns where the agent finds a path that a pod or a plugin names. Creates nothing.
     pub fn locate(&self, path: &Path) -> PathBuf {
-        match path.strip_prefix(KUBELET) {
-            Ok(rest) => self.kubelet().join(rest),
-            Err(_) => path.to_owned(),
+        match self.split_kubelet_path(path) {
+            Some((dir, rest)) => join(&dir, rest),
+            None if path.symlink_metadata().is_ok() => path.to_owned(),
+            None => self.redirected(path).unwrap_or_else(|| path.to_owned()),
         }
     }
+
+    /// Splits a path at or below one of the kubelet's into the agent's directory for that, and the rest. No I/O.
+    pub fn split_kubelet_path<'a>(&self, path: &'a Path) -> Option<(PathBuf, &'a Path)> {
+        let split = |(named, own): &(&str, &str)| Some((self.data.join(own), path.strip_prefix(named).ok()?));
+        KUBELET_PATHS.iter().find_map(split)
+    }
+
+    /// Creates those of the kubelet's paths that a mount of `path` shows. Returns one of them where the host has files of its own.
+    fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
+        let create = |dir: PathBuf| fs::create_dir_all(&dir).map_err(Error::io("create", &dir));
+        let mut covered = None;
+        for (named, own) in KUBELET_PATHS {
+            if !path.starts_with(named) && !Path::new(named).starts_with(path) {
+                continue;
+            }
+            create(self.data.join(own))?;
+            if named == KUBELET {
+                IN_KUBELET
+                    .iter()
+                    .try_for_each(|name| create(self.kubelet().join(name)))?;
+                self.kubelet_used.cancel();
+            }
+            if Path::new(named).exists() && !is_empty_dir(named.as_ref()) {
+                covered = Some(named);
+            }
+        }
+        Ok(covered)
+    }
+}
+
+/// Appends `rest`, which may be absolute or empty, without a trailing slash.
+fn join(dir: &Path, rest: &Path) -> PathBuf {
+    dir.join(rest.strip_prefix("/").unwrap_or(rest))
+        .components()
+        .collect()
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn is_empty_dir(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none())
 }

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use skiff_host_paths::log_links;
 use skiff_pod_spec::PodDirs;
 use skiff_tasks::offload::on_path;
 use tracing::{debug, warn};
@@ -32,9 +33,19 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, at
     });
 }
 
+/// Links the log of an instance in `/var/log/containers`. As with a kubelet, a failure does not stop the container. Blocks.
+pub(crate) fn link_log(dirs: &PodDirs, pod_uid: &str, name: &str, attempt: u32) {
+    let id = model::container_id(pod_uid, name, attempt);
+    let id = id.rsplit('/').next().unwrap_or_default();
+    if let Err(error) = log_links::add(&dirs.logs, name, &dirs.log(name, attempt), id) {
+        warn!(%error, "failed to link the log of a container");
+    }
+}
+
 /// Removes the logs and files of a superseded instance.
 pub fn discard_instance(dirs: &PodDirs, name: &str, attempt: u32) {
     let path = dirs.log(name, attempt);
+    log_links::remove(&dirs.logs, &path);
     let _ = std::fs::remove_file(&path);
     for rotated in 1..10 {
         let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));

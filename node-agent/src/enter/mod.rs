@@ -56,7 +56,7 @@ pub(crate) enum Error {
     #[error("write {path}")]
     Map { path: &'static str, source: io::Error },
     /// Mount propagation could not be changed.
-    #[error("detach mounts from the host's")]
+    #[error("set the propagation of mounts")]
     Propagation { source: nix::Error },
 }
 
@@ -103,6 +103,19 @@ pub(crate) fn detach_mounts() -> Result<(), Error> {
         "/",
         None::<&str>,
         MsFlags::MS_SLAVE | MsFlags::MS_REC,
+        None::<&str>,
+    )
+    .map_err(|source| Error::Propagation { source })
+}
+
+/// Lets mounts propagate between this namespace and containers. Those of the host still come in, and none go out.
+pub(crate) fn share_mounts() -> Result<(), Error> {
+    // Existing peer groups stay, so this is harmless in the namespace of running pods.
+    mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_SHARED | MsFlags::MS_REC,
         None::<&str>,
     )
     .map_err(|source| Error::Propagation { source })

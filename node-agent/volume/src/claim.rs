@@ -189,7 +189,8 @@ async fn existing_path(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Re
     if let Some(source) = &spec.host_path {
         return hostpath::prepare(request, source).await;
     }
-    let path = PathBuf::from(spec.local.as_ref().map_or("", |source| &source.path));
+    let named = skiff_pod_spec::path::absolute(spec.local.as_ref().map_or("", |source| &source.path));
+    let path = hostpath::place(request, &named, skiff_host_paths::Create::Nothing).await?;
     let open = |path: &Path| {
         fs::read_dir(path)
             .map(drop)

@@ -12,8 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     certificate::Certificates,
+    exposed::Exposed,
     local::{Store, stats::Stats},
     objects::Objects,
+    propagation::HostMounts,
     token::Token,
 };
 
@@ -24,6 +26,8 @@ pub struct Config {
     pub dirs: NodeDirs,
     /// The places of the paths that pods name.
     pub paths: HostPaths,
+    /// The host's mount namespace, on a root node.
+    pub host_mounts: Option<Arc<HostMounts>>,
     /// Whether the agent runs in a user namespace.
     pub rootless: bool,
     /// The machine's resources: the default of the downward API, and the limit of memory volumes.
@@ -39,6 +43,9 @@ pub(crate) struct Context {
     /// By pod UID, then by account, audience and lifetime.
     pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
     pub certificates: Certificates,
+    pub exposed: Exposed,
+    /// Starts the task that follows the host's `/var/log` and `/var/lib`.
+    pub mirrors: std::sync::Once,
     /// The latest usage of provisioned volumes.
     pub stats: Stats,
     /// Cancelled when a volume of this node first has a placement.

@@ -63,6 +63,8 @@ pub enum Error {
     HostPathType { path: String, expected: &'static str },
     #[error("unknown hostPath type {0:?}")]
     UnknownHostPathType(String),
+    #[error(transparent)]
+    HostPath(#[from] skiff_host_paths::Error),
     #[error("PersistentVolumeClaim {0:?} is not bound")]
     Unbound(String),
     #[error("PersistentVolumeClaim {0:?} was not created for this pod (pod is not owner)")]

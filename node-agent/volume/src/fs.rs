@@ -2,7 +2,10 @@
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt as _,
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::fs::MetadataExt as _,
+    },
     path::{Path, PathBuf},
 };
 
@@ -10,7 +13,15 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
 };
+use rustix::{
+    fs::{AtFlags, CWD, FileType, StatxFlags, statx},
+    mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree},
+};
+use skiff_sys::mount::{MountAttr, mount_setattr};
 use skiff_tasks::offload::blocking;
+
+/// The extension of a directory that holds peers of other mounts; see `propagation.rs`.
+pub(crate) const HOLDER: &str = "peers";
 
 /// Returns the paths in a directory; none if it cannot be read.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
@@ -21,6 +32,12 @@ pub fn entries(dir: &Path) -> Vec<PathBuf> {
 /// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or directory is not an error.
 pub fn unmount(path: &Path) -> io::Result<()> {
     loop {
+        if path.extension().is_some_and(|extension| extension == HOLDER) {
+            match mount_change(path, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC) {
+                Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => return Ok(()),
+                changed => changed?,
+            }
+        }
         match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => {}
             // EINVAL is also the answer for a mount that is locked in our user namespace; deletion stops there and reports it.
@@ -62,4 +79,43 @@ pub(crate) fn tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()>
         Some(options.as_str()),
     )
     .map_err(io::Error::from)
+}
+
+/// Returns a detached copy of the mounts at and below `path`. Without a `propagation` they are peers of the originals.
+pub(crate) fn clone_tree(path: &Path, propagation: Option<MountPropagationFlags>) -> io::Result<OwnedFd> {
+    let flags =
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let tree = open_tree(CWD, path, flags)?;
+    if let Some(propagation) = propagation {
+        let change = MountAttr {
+            propagation: propagation.bits().into(),
+            recursive: true,
+            ..Default::default()
+        };
+        mount_setattr(tree.as_fd(), &change)?;
+    }
+    Ok(tree)
+}
+
+/// Mounts a detached tree at `at`, which is created with its parents.
+pub(crate) fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
+    let found = statx(
+        tree,
+        "",
+        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+        StatxFlags::TYPE,
+    )?;
+    if FileType::from_raw_mode(found.stx_mode.into()).is_dir() {
+        fs::create_dir_all(at)?;
+    } else {
+        fs::create_dir_all(at.parent().unwrap_or(at))?;
+        fs::File::create_new(at)?;
+    }
+    Ok(move_mount(
+        tree,
+        "",
+        CWD,
+        at,
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+    )?)
 }

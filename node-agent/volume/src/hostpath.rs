@@ -2,17 +2,26 @@
 
 use std::{
     fs,
-    os::unix::fs::{FileTypeExt as _, PermissionsExt as _},
+    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume};
+use skiff_error_chain::chain;
+use skiff_host_paths::{Create, HostPaths, is_above_kubelet_paths};
+use skiff_tasks::offload::on_path;
+use tracing::debug;
 
 use crate::{
     error::Error,
     plugin::{Plugin, Ready, Request, Teardown},
 };
+
+/// The time within which pods see a new entry of a mirrored directory.
+const MIRROR_PERIOD: Duration = Duration::from_secs(2);
 
 pub(super) struct HostPath;
 
@@ -29,6 +38,9 @@ impl Plugin for HostPath {
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
         let source = request.volume.host_path.clone().unwrap_or_default();
         let path = prepare(request, &source).await?;
+        if request.is_bidirectional() {
+            warn_unless_shared(request, &path).await?;
+        }
         let read_only = false;
         Ok(Ready { path, read_only })
     }
@@ -41,34 +53,92 @@ impl Plugin for HostPath {
 
 /// Returns the path of a pod's or a PersistentVolume's source, after checking its type.
 pub(super) async fn prepare(request: &Request<'_>, source: &HostPathVolumeSource) -> Result<PathBuf, Error> {
-    let path = skiff_pod_spec::path::absolute(&source.path);
     let kind = source.type_.clone().unwrap_or_default();
-    let check = move |path: &Path| host_path(&path.to_string_lossy(), &kind);
-    request.on_host_path(path.as_ref(), check).await?;
-    Ok(path.into())
+    let create = match kind.as_str() {
+        // Container engines create a missing bind source.
+        "" | "DirectoryOrCreate" => Create::Directory,
+        "FileOrCreate" => Create::File,
+        _ => Create::Nothing,
+    };
+    let named = skiff_pod_spec::path::absolute(&source.path);
+    let path = place(request, &named, create).await?;
+    request
+        .on_host_path(&path, move |place| check_type(place, &named, &kind))
+        .await?;
+    Ok(path)
 }
 
-/// Checks or creates the path of a hostPath volume. Source: Kubernetes, "Volumes", hostPath types.
-fn host_path(path: &str, kind: &str) -> Result<(), Error> {
+/// Returns the place of a host path on this node. One that the pod's author may not expect is an event.
+pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) -> Result<PathBuf, Error> {
+    let context = request.context;
+    let (paths, rootless) = (context.config.paths.clone(), context.config.rootless);
+    let place = move |path: &Path| Ok(paths.place(path, create, rootless)?);
+    let placed = request.on_host_path(named.as_ref(), place).await?;
+    if let Some(notice) = placed.notice {
+        let message = format!(
+            "The host path {named} of volume {:?} {notice}",
+            request.volume.name
+        );
+        context
+            .node
+            .events
+            .pod(request.pod, None, true, notice.reason(), message);
+    }
+    if is_above_kubelet_paths(&placed.path) {
+        context
+            .mirrors
+            .call_once(|| drop(tokio::spawn(update_mirrors(context.config.paths.clone()))));
+    }
+    Ok(placed.path)
+}
+
+async fn update_mirrors(paths: HostPaths) {
+    loop {
+        tokio::time::sleep(MIRROR_PERIOD).await;
+        let paths = paths.clone();
+        if let Err(error) = on_path("mirrors".as_ref(), move || paths.update_mirrors()).await {
+            debug!(error = chain(&error), "failed to mirror a directory of the host");
+        }
+    }
+}
+
+/// Reports a `Bidirectional` volume whose mounts do not reach the host. Those in the data directory are not meant to.
+async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Error> {
+    let config = &request.context.config;
+    let cause = match config.host_mounts.as_ref().map(Arc::clone) {
+        _ if config.paths.is_own(path) => return Ok(()),
+        None => "this node is rootless",
+        Some(host) => {
+            let peer = move |path: &Path| host.peer(path).map_err(Error::io("share", path));
+            if request.on_host_path(path, peer).await?.is_some() {
+                return Ok(());
+            }
+            "the host's mount is not shared (`mount --make-rshared /`)"
+        }
+    };
+    let message = format!(
+        "Mounts in volume {:?} reach other pods but not the host, because {cause}",
+        request.volume.name
+    );
+    request
+        .context
+        .node
+        .events
+        .pod(request.pod, None, true, "MountPropagationLimited", message);
+    Ok(())
+}
+
+/// Checks the type of the hostPath `path`, which is at `place`. Source: Kubernetes, "Volumes", hostPath types.
+fn check_type(place: &Path, path: &str, kind: &str) -> Result<(), Error> {
     let wrong = |expected| {
         Err(Error::HostPathType {
             path: path.to_owned(),
             expected,
         })
     };
-    let meta = fs::metadata(path).ok();
+    let meta = fs::metadata(place).ok();
     match kind {
-        "" if meta.is_some() => Ok(()),
-        // Container engines create a missing bind source.
-        "" | "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path)
-            .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
-            .map_err(Error::io("create", path)),
-        "FileOrCreate" if meta.is_none() => fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(path)
-            .map(|_| ())
-            .map_err(Error::io("create", path)),
+        "" => Ok(()),
         "Directory" | "DirectoryOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_dir()) => Ok(()),
         "Directory" | "DirectoryOrCreate" => wrong("directory"),
         "File" | "FileOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_file()) => Ok(()),
@@ -102,13 +172,14 @@ mod tests {
     #[test]
     fn host_paths_are_what_their_type_says() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let path = |name: &str| dir.path().join(name).to_str().expect("utf-8").to_owned();
-        assert!(host_path(&path("a"), "Directory").is_err());
-        assert!(host_path(&path("a"), "DirectoryOrCreate").is_ok());
-        assert!(host_path(&path("a"), "Directory").is_ok());
-        assert!(host_path(&path("a"), "File").is_err());
-        assert!(host_path(&path("f"), "FileOrCreate").is_ok());
-        assert!(host_path(&path("f"), "File").is_ok());
-        assert!(host_path(&path("none"), "").is_ok());
+        fs::write(dir.path().join("f"), "").unwrap();
+        let is = |name: &str, kind| check_type(&dir.path().join(name), name, kind).is_ok();
+        assert!(is(".", "Directory") && is("f", "File") && is("f", "FileOrCreate") && is("f", ""));
+        assert!(
+            !is("none", "Directory")
+                && !is(".", "File")
+                && !is("f", "DirectoryOrCreate")
+                && !is("f", "Socket")
+        );
     }
 }

@@ -13,6 +13,7 @@ mod claim;
 mod context;
 mod emptydir;
 mod error;
+mod exposed;
 mod fs;
 mod fsgroup;
 mod holds;
@@ -28,6 +29,7 @@ mod payload;
 mod plugin;
 mod plugins;
 mod projected;
+mod propagation;
 mod provisioned;
 mod record;
 mod remove;
@@ -56,6 +58,7 @@ pub use self::{
     nested::{MountPointError, make_mount_points},
     nfs::{NfsError, check_nfs_servers},
     projected::Refresher,
+    propagation::HostMounts,
     provisioned::info,
     remove::{remove, tear_down},
     setup::SetUpFailure,
@@ -74,6 +77,8 @@ impl Volumes {
             stats: Stats::default(),
             tokens: Default::default(),
             certificates: Default::default(),
+            exposed: Default::default(),
+            mirrors: std::sync::Once::new(),
             has_placement: CancellationToken::new(),
             hold_locks: Default::default(),
             config,
@@ -103,6 +108,7 @@ impl Volumes {
     pub fn forget(&self, pod_uid: &str) {
         self.0.tokens.lock().remove(pod_uid);
         self.0.certificates.forget(pod_uid);
+        self.0.exposed.forget(pod_uid);
     }
 
     /// Returns the store of the provisioned volumes.

@@ -4,14 +4,19 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, VolumeMount};
+use rustix::mount::MountPropagationFlags;
+use skiff_host_paths::{HostPaths, Part, is_above_kubelet_paths};
 use skiff_pod_spec::{expand::expand, path};
 
 use crate::{
     bind::{Access, Bind},
+    fs::attach,
     plugin::Ready,
+    propagation::{BIDIRECTIONAL, HostMounts, holder},
     subpath,
 };
 
@@ -23,6 +28,10 @@ pub enum BindError {
     UnknownVolume(String),
     #[error("missing value for {0}")]
     MissingVariables(String),
+    #[error(transparent)]
+    HostPath(#[from] skiff_host_paths::Error),
+    #[error("share the mounts of volume {0:?}")]
+    Share(String, #[source] io::Error),
     #[error("failed to prepare subPath for volumeMount {mount:?} of container {container:?}")]
     SubPath {
         mount: String,
@@ -38,6 +47,8 @@ pub struct Mounted {
     pub(crate) volumes: BTreeMap<String, Ready>,
     /// Where sub-paths are bound.
     pub(crate) subpaths: PathBuf,
+    pub(crate) paths: HostPaths,
+    pub(crate) host_mounts: Option<Arc<HostMounts>>,
 }
 
 impl Mounted {
@@ -51,6 +62,78 @@ impl Mounted {
     pub fn path(&self, name: &str) -> Result<&Path, BindError> {
         Ok(&self.volume(name)?.path)
     }
+
+    /// Returns the mounts that make up one `volumeMount`, the outermost first. `slot` names it among those of the pod.
+    fn parts(
+        &self,
+        container: &Container,
+        wanted: &VolumeMount,
+        sub: &str,
+        slot: &str,
+    ) -> Result<Vec<Part>, BindError> {
+        let failed = |source| BindError::Share(wanted.name.clone(), source);
+        let (mut top, mut sub) = (self.path(&wanted.name)?.to_owned(), sub.to_owned());
+        if is_above_kubelet_paths(&top) {
+            let named: PathBuf = top.join(format!("./{sub}")).components().collect();
+            if let Some((dir, rest)) = self.paths.split_kubelet_path(&named) {
+                (top, sub) = (dir, rest.to_string_lossy().into_owned());
+            } else if is_above_kubelet_paths(&named) {
+                (top, sub) = (named, String::new());
+            }
+        }
+        let propagation = match wanted.mount_propagation.as_deref() {
+            Some(BIDIRECTIONAL) => None,
+            Some("HostToContainer") => Some(MountPropagationFlags::DOWNSTREAM),
+            _ => Some(MountPropagationFlags::PRIVATE),
+        };
+        let mut parts = if sub.is_empty() {
+            self.paths.view(&top, propagation.is_none())?
+        } else {
+            vec![Part {
+                source: top.clone(),
+                at: top,
+            }]
+        };
+        let mut at = self.subpaths.join(slot);
+        if propagation.is_none() {
+            let holder = holder(&self.subpaths, slot).map_err(failed)?;
+            self.share_with_host(&mut parts, &holder).map_err(failed)?;
+            at = holder.join("subpath");
+        }
+        if !sub.is_empty() {
+            parts[0].source = subpath::bind(&parts[0].source, &sub, &at, propagation).map_err(|source| {
+                BindError::SubPath {
+                    mount: wanted.name.clone(),
+                    container: container.name.clone(),
+                    source,
+                }
+            })?;
+        }
+        Ok(parts)
+    }
+
+    /// Replaces the sources that are on shared mounts of the host by peers of those.
+    fn share_with_host(&self, parts: &mut [Part], holder: &Path) -> io::Result<()> {
+        let Some(host) = &self.host_mounts else {
+            return Ok(());
+        };
+        for index in 0..parts.len() {
+            if !self.paths.is_own(&parts[index].source)
+                && !has_inner(&parts[index], parts)
+                && let Some(peer) = host.peer(&parts[index].source)?
+            {
+                parts[index].source = holder.join(index.to_string());
+                attach(&peer, &parts[index].source)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether another part is mounted inside `part`, which therefore must not propagate its mounts.
+fn has_inner(part: &Part, all: &[Part]) -> bool {
+    all.iter()
+        .any(|other| other.at != part.at && other.at.starts_with(&part.at))
 }
 
 /// Returns the bind mounts of a container's `volumeMounts`. `subPathExpr` expands variables from `env`. Blocks.
@@ -66,27 +149,35 @@ pub fn binds(
             Some(text) => Some(expand_sub_path(text, env)?),
             None => wanted.sub_path.clone(),
         };
-        let source = match sub.filter(|sub| !sub.is_empty()) {
-            None => volume.path.clone(),
-            Some(sub) => {
-                let at = mounted.subpaths.join(format!("{}-{index}", container.name));
-                subpath::bind(&volume.path, &sub, &at).map_err(|source| BindError::SubPath {
-                    mount: wanted.name.clone(),
-                    container: container.name.clone(),
-                    source,
-                })?
+        let slot = format!("{}-{index}", container.name);
+        let parts = mounted.parts(container, wanted, &sub.unwrap_or_default(), &slot)?;
+        let top = path::absolute(&wanted.mount_path);
+        for part in &parts {
+            let below = part.at.strip_prefix(&parts[0].at).unwrap_or(&part.at);
+            let target = path::absolute(&format!("{top}/{}", below.display()));
+            let mut others = container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .map(|other| path::absolute(&other.mount_path));
+            // Another volume that is mounted inside this one hides the part.
+            if others.any(|other| other.len() > top.len() && Path::new(&target).starts_with(other)) {
+                continue;
             }
-        };
-        binds.push(Bind {
-            source,
-            target: path::absolute(&wanted.mount_path),
-            access: match Access::of(wanted) {
-                Access::Write if volume.read_only => Access::Read,
-                asked => asked,
-            },
-            recursive: true,
-            propagation: wanted.mount_propagation.clone(),
-        });
+            binds.push(Bind {
+                source: part.source.clone(),
+                target,
+                access: match Access::of(wanted) {
+                    Access::Write if volume.read_only => Access::Read,
+                    asked => asked,
+                },
+                recursive: true,
+                propagation: match wanted.mount_propagation.as_deref() {
+                    Some(BIDIRECTIONAL) if has_inner(part, &parts) => Some("HostToContainer".into()),
+                    asked => asked.map(str::to_owned),
+                },
+            });
+        }
     }
     Ok(binds)
 }

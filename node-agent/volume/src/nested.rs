@@ -14,7 +14,10 @@ use rustix::fs::{Mode, OFlags};
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
-use crate::bind::{Access, Bind};
+use crate::{
+    bind::{Access, Bind},
+    propagation::EMPTY_DIR,
+};
 
 /// A mount point could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +38,8 @@ pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPoin
         });
         if let Some((outer, below)) = around.max_by_key(|(outer, _)| outer.target.len())
             && outer.access != Access::Write
-            && outer.source.starts_with(&own)
+            && (outer.source.starts_with(&own)
+                || outer.source.starts_with(&dirs.data) && outer.source.ends_with(EMPTY_DIR))
         {
             make(&outer.source, below, inner.source.is_dir()).map_err(|source| MountPointError {
                 inner: inner.target.clone(),

@@ -29,6 +29,21 @@ impl Request<'_> {
         self.dirs.data.join(SCRATCH).join(&self.volume.name)
     }
 
+    /// Returns whether a container mounts the volume as `Bidirectional`.
+    pub fn is_bidirectional(&self) -> bool {
+        let containers = self
+            .pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+        containers
+            .flat_map(|container| container.volume_mounts.iter().flatten())
+            .any(|mount| {
+                mount.name == self.volume.name
+                    && mount.mount_propagation.as_deref() == Some(crate::propagation::BIDIRECTIONAL)
+            })
+    }
+
     /// Runs file operations in the pod's own directories, after those that came before.
     pub async fn on_pod_dir<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         offload::on_path(&self.dirs.data, work).await
@@ -42,11 +57,11 @@ impl Request<'_> {
     }
 
     /// Runs file operations on a path of the host. Gives up if its filesystem hangs, or the pod ends.
-    pub async fn on_host_path(
+    pub async fn on_host_path<T: Send + 'static>(
         &self,
         path: &Path,
-        work: impl FnOnce(&Path) -> Result<(), Error> + Send + 'static,
-    ) -> Result<(), Error> {
+        work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let owned = path.to_owned();
         let done = offload::on_host_path(path, move || work(&owned));
         self.leaving

@@ -14,6 +14,7 @@ use skiff_tasks::offload::{blocking, on_path};
 
 use crate::{
     error::Error,
+    exposed,
     fs::{entries, unblock, unmount},
     holds,
     plugin::Teardown,
@@ -32,7 +33,9 @@ pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
     let recorded = tear_down_recorded(&dirs.data, &dirs.run).await;
     let run = dirs.run.clone();
     let unmounted = blocking(move || unmount_all(&run)).await.map_err(Error::Remove);
-    delete(&dirs.data, recorded).await.and(unmounted)
+    delete(&dirs.data, recorded).await.and(unmounted)?;
+    // Again, because a volume can be shown as long as it has a record.
+    exposed::hide(&dirs.data).await.map_err(Error::Remove)
 }
 
 /// Tears down the volumes in these data, run or log directories of pods, and deletes the directories. Idempotent. Mounts that the
@@ -53,7 +56,11 @@ async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
         Ok(uid) => tear_down_recorded(dir, &node.run.join("pods").join(uid)).await,
         Err(_) => Ok(()),
     };
-    delete(dir, recorded).await
+    delete(dir, recorded).await?;
+    if dir.starts_with(node.data.join("pods")) {
+        exposed::hide(dir).await.map_err(Error::Remove)?;
+    }
+    Ok(())
 }
 
 /// Has the plugins tear down the recorded volumes of a pod. Returns the first error after trying all.
@@ -62,7 +69,9 @@ async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error
     // A sub-path keeps its volume in use.
     let (unmounted, records) =
         unblock(move || (unmount_each(&entries(&dir.join(SUBPATHS))), Record::all(&dir))).await;
-    let mut outcome = unmounted.map_err(Error::Remove);
+    let mut outcome = unmounted
+        .and(exposed::hide(data_dir).await)
+        .map_err(Error::Remove);
     for (name, record) in records {
         let torn_down = match record {
             Ok(record) => {
@@ -87,6 +96,7 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
     unblock(move || {
         let unmounted = unmount_all(&dir).map_err(Error::Remove);
         recorded.and(unmounted)?;
+        skiff_host_paths::log_links::remove(&dir, &dir);
         tree::remove(&dir).map_err(Error::Remove)
     })
     .await

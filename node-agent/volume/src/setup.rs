@@ -58,6 +58,8 @@ pub(crate) async fn set_up(
         })?;
     Ok(Mounted {
         volumes,
+        paths: context.config.paths.clone(),
+        host_mounts: context.config.host_mounts.clone(),
         subpaths: dirs.data.join(skiff_pod_spec::dirs::SUBPATHS),
     })
 }
@@ -74,6 +76,7 @@ async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), SetUpFailur
             _ => None,
         },
     })?;
+    request.context.exposed.add(&request, &ready.path).await;
     Ok((name, ready))
 }
 

@@ -2,20 +2,29 @@
 //! the resolved file (not the path) is bound in a directory that only the agent writes to.
 
 use std::{
-    fs, io,
+    io,
     os::fd::{AsRawFd as _, OwnedFd},
     path::{Component, Path, PathBuf},
 };
 
-use nix::mount::{MsFlags, mount};
-use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2};
+use rustix::{
+    fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2},
+    mount::MountPropagationFlags,
+};
 use skiff_pod_spec::path;
+
+use crate::fs::{attach, clone_tree};
 
 /// Binds `sub` of the volume at `volume` to `at` and returns `at`. A missing sub-path is created as a directory.
 ///
 /// # Errors
 /// When the path leads out of the volume, or the kernel refuses.
-pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
+pub(super) fn bind(
+    volume: &Path,
+    sub: &str,
+    at: &Path,
+    propagation: Option<MountPropagationFlags>,
+) -> io::Result<PathBuf> {
     if Path::new(sub)
         .components()
         .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir))
@@ -46,21 +55,7 @@ pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
     // The bind of an earlier instance.
     super::unmount(at)?;
     skiff_sys::tree::remove(at)?;
-    if let Some(parent) = at.parent() {
-        fs::create_dir_all(parent)?;
-    }
-    if fs::metadata(&source)?.is_dir() {
-        fs::create_dir(at)?;
-    } else {
-        fs::File::create_new(at)?;
-    }
-    mount(
-        Some(source.as_str()),
-        at,
-        None::<&str>,
-        MsFlags::MS_BIND | MsFlags::MS_REC,
-        None::<&str>,
-    )?;
+    attach(&clone_tree(source.as_ref(), propagation)?, at)?;
     Ok(at.to_owned())
 }
 
@@ -92,10 +87,17 @@ fn resolve(root: &OwnedFd, sub: &str) -> io::Result<OwnedFd> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::{
+        fs,
+        os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    };
 
     use super::*;
     use crate::remove::tests::{enter_mount_namespace, unable_to_unmount};
+
+    fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
+        super::bind(volume, sub, at, Some(MountPropagationFlags::PRIVATE))
+    }
 
     #[test]
     fn a_file_that_cannot_be_unmounted_is_not_truncated() {

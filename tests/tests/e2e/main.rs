@@ -5,6 +5,7 @@ mod backups;
 mod clients;
 mod development;
 mod faults;
+mod host_paths;
 mod images;
 mod ingress;
 mod kubectl;

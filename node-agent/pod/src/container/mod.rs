@@ -343,6 +343,7 @@ fn build(
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
+    crate::instance_files::link_log(&dirs, pod::uid(pod), &container.name, request.attempt);
     let container = supervisor::Container {
         id: model::instance_id(&container.name, request.attempt),
         spec,

@@ -27,7 +27,8 @@ enum LoadError {
     Parse(#[from] serde_json::Error),
 }
 
-/// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`.
+/// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`, or else those that a
+/// DaemonSet has installed in `/var/lib/kubelet/seccomp`.
 pub(crate) fn filter(
     data_dir: &Path,
     is_default_on: bool,
@@ -49,7 +50,13 @@ pub(crate) fn filter(
         "Unconfined" => Ok(spec::Filter::Unconfined),
         "Localhost" => {
             let name = profile.localhost_profile.as_deref().unwrap_or_default();
-            let dir = data_dir.join("seccomp");
+            let [own, kubelet] = [data_dir, &skiff_host_paths::HostPaths::new(data_dir).kubelet()]
+                .map(|dir| dir.join("seccomp"));
+            let dir = if !own.join(name).exists() && kubelet.join(name).exists() {
+                kubelet
+            } else {
+                own
+            };
             load(&dir, Path::new(name))
                 .map(spec::Filter::Profile)
                 .map_err(|source| Error {

@@ -172,6 +172,13 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
         "devices": input.devices,
     });
     let mut linux = linux;
+    if input
+        .binds
+        .iter()
+        .any(|bind| bind.propagation.as_deref() == Some("Bidirectional"))
+    {
+        linux["rootfsPropagation"] = "rshared".into();
+    }
     if linux["seccomp"].is_null()
         && let Some(linux) = linux.as_object_mut()
     {
@@ -319,7 +326,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     // Mounting these takes ownership of the namespace that they show, so the host's mounts are bound instead.
     let processes = if input.rootless && host_pid {
         json!({"destination": "/proc", "type": "none", "source": "/proc",
-               "options": ["rbind", "nosuid", "noexec", "nodev"]})
+               "options": ["rbind", "rslave", "nosuid", "noexec", "nodev"]})
     } else {
         json!({"destination": "/proc", "type": "proc", "source": "proc",
                "options": ["nosuid", "noexec", "nodev"]})
@@ -340,7 +347,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     if input.rootless && host_network {
         // sysfs belongs to the network namespace, and the host's is not ours to mount.
         list.push(json!({"destination": "/sys", "type": "none", "source": "/sys",
-                         "options": ["rbind", "nosuid", "noexec", "nodev", "ro"]}));
+                         "options": ["rbind", "rslave", "nosuid", "noexec", "nodev", "ro"]}));
     } else {
         let access = if privileged { "rw" } else { "ro" };
         list.push(json!({"destination": "/sys", "type": "sysfs", "source": "sysfs",
@@ -354,7 +361,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     }
     list.push(
         json!({"destination": "/dev/shm", "type": "bind", "source": input.shm,
-                     "options": ["rbind", "nosuid", "nodev", "noexec", "rw"]}),
+                     "options": ["rbind", "rslave", "nosuid", "nodev", "noexec", "rw"]}),
     );
     // A volume at the path of a standard mount replaces it.
     list.retain(|mount| {
@@ -386,11 +393,13 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     Value::Array(list)
 }
 
-/// Returns the `bindMountOptions` of the volume mount at `target`. Only those that restrict a mount are passed on.
+/// Returns the `bindMountOptions` of the volume mount at or above `target`. Only those that restrict a mount are passed on.
 fn bind_options<'a>(container: &'a Container, target: &'a str) -> impl Iterator<Item = &'a str> {
     let mounts = container.volume_mounts.iter().flatten();
     mounts
-        .filter(move |mount| path::absolute(&mount.mount_path) == target)
+        .filter(move |mount| Path::new(target).starts_with(path::absolute(&mount.mount_path)))
+        .max_by_key(|mount| path::absolute(&mount.mount_path).len())
+        .into_iter()
         .flat_map(|mount| mount.bind_mount_options.iter().flatten())
         .map(String::as_str)
         .filter(|option| matches!(*option, "noexec" | "nodev" | "nosuid"))

@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::Worker;
 use crate::{
-    admit,
+    admit, instance_files,
     model::{self, Image, Sandbox, State},
     quiesce, restore,
 };
@@ -54,6 +54,12 @@ impl Worker {
             };
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
+                // Releases up to 0.2.0 made no links.
+                let (dirs, uid, container) =
+                    (self.dirs.clone(), pod::uid(&self.pod).to_owned(), name.clone());
+                let link = move || instance_files::link_log(&dirs, &uid, &container, attempt);
+                let lane = self.dirs.data.clone();
+                tokio::spawn(async move { skiff_tasks::offload::on_path(&lane, link).await });
                 self.exits.insert(name.clone(), CancellationToken::new());
                 self.unprobed.push((name, attempt));
             }

@@ -186,6 +186,7 @@ impl Evictor {
                 }
                 let view = worker.state.view();
                 if view.sandbox == Sandbox::Removed {
+                    skiff_host_paths::log_links::remove(&dirs.logs, &dirs.logs);
                     skiff_pod::discard(&dirs.logs);
                     continue;
                 }

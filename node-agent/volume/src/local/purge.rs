@@ -11,12 +11,18 @@ use super::{
 use crate::fs::entries;
 
 impl Store {
+    /// Returns the directory of redirected host paths, if it holds files.
+    pub fn redirected_files(&self) -> Option<std::path::PathBuf> {
+        skiff_host_paths::HostPaths::new(&self.data_dir).redirected_files()
+    }
+
     /// Deletes the volumes with these names and everything else in the agent's data directory. Volumes that remain keep the files by
     /// which a later node finds and owns them. The process must be in the agent's user namespace, and all pods must have stopped.
+    /// With `keeps_host_paths`, the [redirected files](Self::redirected_files) stay too.
     ///
     /// # Errors
     /// The first failure, such as a named volume that is not this node's. Running it again continues.
-    pub fn purge(&self, names: &[String]) -> Result<(), StoreError> {
+    pub fn purge(&self, names: &[String], keeps_host_paths: bool) -> Result<(), StoreError> {
         let (doomed, others): (Vec<_>, Vec<_>) = self
             .list()?
             .into_iter()
@@ -26,7 +32,8 @@ impl Store {
             self.check_unused(&volume.name)?;
             retire(volume)?;
         }
-        let (default, mut is_in_use) = (self.default_dir()?, false);
+        let redirected = self.redirected_files().filter(|_| keeps_host_paths);
+        let (default, mut is_in_use) = (self.default_dir()?, redirected.is_some());
         for dir in self.dirs()? {
             self.remove_temporary(&dir)?;
             let left = Volume::all_in(&dir);
@@ -46,7 +53,9 @@ impl Store {
         // The target of a link may hold other files.
         let is_link = self.data_dir.is_symlink();
         for path in entries(&self.data_dir).into_iter().filter(|_| !is_link) {
-            let is_needed = needed.contains(&path) || path.file_name() == default.file_name();
+            let is_needed = needed.contains(&path)
+                || redirected.as_ref() == Some(&path)
+                || path.file_name() == default.file_name();
             if !(is_in_use && is_needed) {
                 tree::remove(&path).map_err(StoreError::Remove)?;
             }

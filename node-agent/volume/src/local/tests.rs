@@ -183,15 +183,15 @@ fn in_a_directory_that_release_0_2_0_shared_only_own_volumes_are_changed() {
     ));
     for name in ["pvc-1", "pvc-old"] {
         two.import(name, &archive(&[])[..], true).unwrap_err();
-        two.purge(&[name.into()]).unwrap_err();
+        two.purge(&[name.into()], true).unwrap_err();
     }
-    two.purge(&["pvc-2".into()]).unwrap();
+    two.purge(&["pvc-2".into()], true).unwrap();
     assert!(one.unavailable().unwrap().is_empty());
     assert_eq!(owners(&one), [Owner::ThisNode, Owner::Unknown]);
 
     new.adopt(&disk).unwrap();
     assert_eq!(owners(&new), [Owner::ThisNode; 2]);
-    one.purge(&[]).unwrap();
+    one.purge(&[], true).unwrap();
     assert!(!one.data_dir.exists() && new.unavailable().unwrap().is_empty());
 }
 
@@ -201,8 +201,8 @@ fn a_default_directory_that_another_node_has_adopted_is_not_purged() {
     let new = store_in(&dir.path().join("new"));
     new.adopt(&old.default_dir().unwrap()).unwrap();
     assert_eq!(old.owner(&volume).unwrap(), Owner::OtherNode);
-    old.purge(&[NAME.into()]).unwrap_err();
-    old.purge(&[]).unwrap();
+    old.purge(&[NAME.into()], true).unwrap_err();
+    old.purge(&[], true).unwrap();
     assert_eq!(fs::read_to_string(volume.path().join("file")).unwrap(), "old");
     assert_eq!(new.owner(&volume).unwrap(), Owner::ThisNode);
     assert!(new.unavailable().unwrap().is_empty());
@@ -227,7 +227,7 @@ fn a_copy_of_a_data_directory_deletes_no_volume_while_the_original_exists() {
         reclaim(&copy, NAME, &disk),
         Err(StoreError::Unproven { .. })
     ));
-    copy.purge(&[]).unwrap();
+    copy.purge(&[], true).unwrap();
     assert!(volume.path().exists() && original.unavailable().unwrap().is_empty());
 
     skiff_sys::tree::remove(&original.data_dir).unwrap();
@@ -241,12 +241,12 @@ fn a_purge_leaves_what_a_later_node_needs_for_the_volumes_that_stay() {
     fs::create_dir(store.data_dir.join("images")).unwrap();
     store.use_dir(&dir.path().join("disk")).unwrap();
     let other = store.create("pvc-2", &Info::default()).unwrap();
-    store.purge(&[]).unwrap();
+    store.purge(&[], true).unwrap();
     assert_unchanged(&volume);
     assert!(volume.info().unwrap().is_left_over && !store.data_dir.join("images").exists());
-    store.purge(&[NAME.into()]).unwrap();
+    store.purge(&[NAME.into()], true).unwrap();
     assert_eq!(store.owner(&other).unwrap(), Owner::ThisNode);
-    store.purge(&["pvc-2".into()]).unwrap();
+    store.purge(&["pvc-2".into()], true).unwrap();
     assert!(!store.data_dir.exists() && entries(&dir.path().join("disk")).is_empty());
 }
 
@@ -298,7 +298,7 @@ fn a_volume_directory_is_not_shared_nested_or_emptied_of_other_files() {
         );
     }
     reclaim(&store, "pvc-foreign", &disk).unwrap();
-    store.purge(&[NAME.into(), "pvc-2".into()]).unwrap();
+    store.purge(&[NAME.into(), "pvc-2".into()], true).unwrap();
     assert!(store.list().unwrap().is_empty());
     assert_eq!(entries(&disk), [disk.join("pvc-foreign")]);
 }

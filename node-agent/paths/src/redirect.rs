@@ -1,0 +1,255 @@
+//! Finds or creates the path of a volume. One that a rootless user cannot create is redirected to the data directory.
+
+use std::{
+    fmt, fs,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use crate::{Error, HostPaths, entries, join};
+
+/// Log collectors mount this path, whose parent only root can search where Docker is installed. It has no log of a pod.
+const DOCKER_LOGS: &str = "/var/lib/docker/containers";
+
+/// The kind of file to create at a missing path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Create {
+    /// None.
+    Nothing,
+    /// A directory, with its parents.
+    Directory,
+    /// An empty file, whose parent must exist.
+    File,
+}
+
+impl Create {
+    fn at(self, path: &Path) -> io::Result<()> {
+        match self {
+            Self::Nothing => Ok(()),
+            _ if path.exists() => Ok(()),
+            Self::Directory => fs::create_dir_all(path),
+            Self::File => fs::File::options().create(true).append(true).open(path).map(drop),
+        }
+    }
+}
+
+/// A reason why a pod may not see the files that its author expects. The text follows the volume's path in an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The volume is at this place in the data directory.
+    Redirected(PathBuf),
+    /// The host has the path now, and this earlier place has files.
+    Superseded(PathBuf),
+    /// The path is on this mount point, where nothing is mounted.
+    Unmounted(PathBuf),
+    /// The host has files at this path of the kubelet.
+    Covered(&'static str),
+}
+
+impl Notice {
+    /// Returns the reason of the event.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::Redirected(_) => "HostPathRedirected",
+            Self::Superseded(_) => "HostPathNoLongerRedirected",
+            Self::Unmounted(_) => "HostPathNotMounted",
+            Self::Covered(_) => "HostPathOfAnotherKubelet",
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Redirected(place) => write!(
+                f,
+                "cannot be created by this rootless node, so its files are kept in {}. If it belongs on a disk that is not mounted, \
+                 mount the disk and recreate the pod",
+                place.display()
+            ),
+            Self::Superseded(place) => write!(
+                f,
+                "exists on the host now. The files from before are in {}",
+                place.display()
+            ),
+            Self::Unmounted(disk) => write!(
+                f,
+                "is on {}, which is in /etc/fstab but is not mounted",
+                disk.display()
+            ),
+            Self::Covered(path) => write!(
+                f,
+                "shows this node's {path}, not the files that the host has there"
+            ),
+        }
+    }
+}
+
+/// The place of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placed {
+    /// The path for the agent.
+    pub path: PathBuf,
+    /// To be reported on the pod.
+    pub notice: Option<Notice>,
+}
+
+impl HostPaths {
+    /// Returns the directory of all redirected paths, unless it holds only directories and sockets.
+    pub fn redirected_files(&self) -> Option<PathBuf> {
+        Some(self.data.join("host")).filter(|dir| has_files(dir))
+    }
+
+    /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is never redirected.
+    ///
+    /// # Errors
+    /// `Unmounted` instead of a redirection. Both kinds can clear, so the caller retries.
+    pub fn place(&self, path: &Path, create: Create, rootless: bool) -> Result<Placed, Error> {
+        let placed = |path: &Path, notice| {
+            Ok(Placed {
+                path: path.to_owned(),
+                notice,
+            })
+        };
+        let covered = self.create_kubelet_paths(path)?.map(Notice::Covered);
+        if let Some((dir, rest)) = self.split_kubelet_path(path) {
+            let own = join(&dir, rest);
+            create.at(&own).map_err(Error::io("create", &own))?;
+            return placed(&own, covered);
+        }
+        let disk = unmounted_disk(&resolve(path));
+        let earlier = self.redirected(path);
+        match path.symlink_metadata() {
+            Ok(_) => {
+                // Fails for a dangling symlink, which often leads to a disk that is not mounted.
+                create.at(path).map_err(Error::io("create", path))?;
+                let superseded = earlier.filter(|place| self.was_redirected(place) && has_files(place));
+                return placed(
+                    path,
+                    disk.map(Notice::Unmounted)
+                        .or(superseded.map(Notice::Superseded))
+                        .or(covered),
+                );
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound || path == Path::new(DOCKER_LOGS) => {}
+            Err(error) => return Err(Error::io("inspect", path)(error)),
+        }
+        // The nearest ancestor that exists decides, so that a redirected directory stays whole.
+        let mut missing = path.ancestors().take_while(|dir| dir.symlink_metadata().is_err());
+        if !missing.any(|dir| self.redirected(dir).is_some()) {
+            match create.at(path) {
+                Ok(()) => return placed(path, disk.map(Notice::Unmounted)),
+                Err(error) if rootless && is_denied(&error) && !is_kernel_path(path) => {}
+                Err(error) => return Err(Error::io("create", path)(error)),
+            }
+        }
+        if let Some(disk) = disk {
+            return Err(Error::Unmounted {
+                path: path.to_owned(),
+                disk,
+            });
+        }
+        if create == Create::Nothing && earlier.is_none() {
+            return placed(path, None);
+        }
+        let own = self.redirect(path);
+        let mut made = fs::create_dir_all(own.parent().unwrap_or(&own));
+        made = made
+            .and_then(|()| self.record_redirection(path))
+            .and_then(|()| create.at(&own));
+        made.map_err(Error::io("create", &own))?;
+        placed(&own, Some(Notice::Redirected(own.clone())))
+    }
+
+    /// Returns the place of `path` in the data directory, if something is there.
+    pub(crate) fn redirected(&self, path: &Path) -> Option<PathBuf> {
+        Some(self.redirect(path)).filter(|place| place.exists())
+    }
+
+    fn redirect(&self, path: &Path) -> PathBuf {
+        join(&self.data.join("host"), &resolve(path))
+    }
+
+    /// Marks the highest ancestor that the host lacks. Its parents are in the data directory too, but were never redirected.
+    fn record_redirection(&self, path: &Path) -> io::Result<()> {
+        let top = path.ancestors().take_while(|dir| !dir.exists()).last();
+        fs::create_dir_all(self.marker(&self.redirect(top.unwrap_or(path))))
+    }
+
+    fn was_redirected(&self, place: &Path) -> bool {
+        place.ancestors().any(|dir| self.marker(dir).exists())
+    }
+
+    fn marker(&self, place: &Path) -> PathBuf {
+        let relative = place.strip_prefix(&self.data).unwrap_or(place);
+        join(&self.data.join("redirected"), relative).join(".top")
+    }
+}
+
+fn is_denied(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
+    )
+}
+
+/// An empty directory cannot stand in for a device or an interface of the kernel.
+fn is_kernel_path(path: &Path) -> bool {
+    ["/dev", "/proc", "/sys"].iter().any(|dir| path.starts_with(dir))
+}
+
+/// Resolves the symlinks in the part of `path` that exists, so that `/var/run/x` and `/run/x` get one place.
+fn resolve(path: &Path) -> PathBuf {
+    let through = |dir: &Path| Some(join(&dir.canonicalize().ok()?, path.strip_prefix(dir).ok()?));
+    path.ancestors()
+        .find_map(through)
+        .unwrap_or_else(|| path.to_owned())
+}
+
+/// Returns whether a tree holds more than directories and sockets, or cannot be read.
+fn has_files(root: &Path) -> bool {
+    use std::os::unix::fs::FileTypeExt as _;
+
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        match path.symlink_metadata().map(|meta| meta.file_type()) {
+            Ok(kind) if kind.is_dir() && fs::read_dir(&path).is_ok() => {
+                pending.extend(entries(&path).map(|entry| entry.path()));
+            }
+            Ok(kind) if kind.is_socket() => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            _ => return true,
+        }
+    }
+    false
+}
+
+/// Returns a mount point of `/etc/fstab` at or above `path` where nothing is mounted.
+fn unmounted_disk(path: &Path) -> Option<PathBuf> {
+    let read = |file| mount_points(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()));
+    let mut disks = read("/etc/fstab");
+    disks.retain(|disk| disk.parent().is_some() && path.starts_with(disk));
+    let mounted = if disks.is_empty() {
+        Vec::new()
+    } else {
+        read("/proc/self/mounts")
+    };
+    disks.into_iter().find(|disk| !mounted.contains(disk))
+}
+
+/// Returns the mount points of a table in the format of fstab(5).
+pub(crate) fn mount_points(table: &str) -> Vec<PathBuf> {
+    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let fields = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
+    let unescape = |field: &str| {
+        field
+            .replace("\\040", " ")
+            .replace("\\011", "\t")
+            .replace("\\134", "\\")
+            .into()
+    };
+    fields
+        .filter(|field| field.starts_with('/'))
+        .map(unescape)
+        .collect()
+}

@@ -1,0 +1,157 @@
+//! Shows the kubelet's paths inside a mount of `/`, `/var`, `/var/lib` or `/var/log`, by further mounts in the container.
+//!
+//! A rootless user cannot create their mount points. The container then gets a *mirror* of the parent directory, which has the host's
+//! directory at `.host`, a mount of each subdirectory, and a symlink into `.host` for each file and each later entry. An overlay or
+//! mounts of single files would go stale when the host rotates a log. Files that pods create in a mirror persist.
+
+use std::{
+    fs, io,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use crate::{Error, HostPaths, KUBELET_PATHS, entries, is_empty_dir, join};
+
+/// The parents of the kubelet's paths.
+const PARENTS: [&str; 2] = ["/var/lib", "/var/log"];
+
+/// The host's directory in its mirror.
+const HOST: &str = ".host";
+
+/// Serializes changes to mirrors.
+static UPDATE: Mutex<()> = Mutex::new(());
+
+/// One of the mounts that make up a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The path for the agent.
+    pub source: PathBuf,
+    /// The host path at which pods see it.
+    pub at: PathBuf,
+}
+
+/// Returns whether `path` contains one of the kubelet's paths. No I/O.
+pub fn is_above_kubelet_paths(path: &Path) -> bool {
+    PARENTS.iter().any(|parent| Path::new(parent).starts_with(path))
+}
+
+impl HostPaths {
+    /// Returns the mounts that show `top`, outer ones first.
+    ///
+    /// A mount that has others inside must not propagate, or those would cover the host's paths. With `split`, each directory beside the
+    /// way to the kubelet's paths is therefore a part of its own.
+    pub fn view(&self, top: &Path, split: bool) -> Result<Vec<Part>, Error> {
+        let same = |path: &Path| Part {
+            source: path.to_owned(),
+            at: path.to_owned(),
+        };
+        let mut parts = vec![same(top)];
+        if !is_above_kubelet_paths(top) {
+            return Ok(parts);
+        }
+        let children = KUBELET_PATHS.iter().map(|(named, own)| Part {
+            source: self.data.join(own),
+            at: named.into(),
+        });
+        let own: Vec<_> = children.filter(|part| part.at.parent() == Some(top)).collect();
+        // In the container a symlink would lead elsewhere.
+        let has_mount_point = |part: &Part| fs::create_dir(&part.at).is_ok() || is_plain_dir(&part.at);
+        let mut dirs: Vec<_> = entries(top).filter(is_dir).map(|entry| entry.path()).collect();
+        dirs.retain(|dir| self.split_kubelet_path(dir).is_none());
+        if own.iter().all(has_mount_point) {
+            dirs.retain(|dir| split || is_above_kubelet_paths(dir));
+        } else {
+            let mirror = self.mirror(top);
+            create_mirror(top, &mirror, &own).map_err(Error::io("update", &mirror))?;
+            dirs.retain(|dir| is_plain_dir(&self.mirror(dir)) && is_empty_dir(&self.mirror(dir)));
+            parts[0].source = mirror;
+            parts.push(Part {
+                source: top.to_owned(),
+                at: top.join(HOST),
+            });
+        }
+        for dir in dirs {
+            let inner = self.view(&dir, split)?;
+            let is_shown = is_above_kubelet_paths(&dir) && inner[0].source == dir;
+            parts.extend(inner.into_iter().skip(is_shown.into()));
+        }
+        parts.extend(own);
+        Ok(parts)
+    }
+
+    /// Adds the host's new entries to the mirrors, and removes the links to those that are gone.
+    pub fn update_mirrors(&self) -> Result<(), Error> {
+        let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
+        for host in PARENTS.map(Path::new) {
+            let mirror = self.mirror(host);
+            if mirror.exists() {
+                update(host, &mirror, false).map_err(Error::io("update", &mirror))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn mirror(&self, host: &Path) -> PathBuf {
+        join(&self.data.join("mirrors"), host)
+    }
+}
+
+fn create_mirror(host: &Path, mirror: &Path, own: &[Part]) -> io::Result<()> {
+    let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
+    for name in own
+        .iter()
+        .filter_map(|part| part.at.file_name())
+        .chain([HOST.as_ref()])
+    {
+        fs::create_dir_all(mirror.join(name))?;
+    }
+    let boot = fs::read("/proc/sys/kernel/random/boot_id")?;
+    let last_use = mirror.with_extension("boot");
+    let is_unused = fs::read(&last_use).ok().is_none_or(|last| last != boot);
+    update(host, mirror, is_unused)?;
+    if is_unused {
+        fs::write(last_use, boot)
+    } else {
+        Ok(())
+    }
+}
+
+/// Mount points are made only while the mirror `is_unused`, because a running container would see an empty directory.
+pub(crate) fn update(host: &Path, mirror: &Path, is_unused: bool) -> io::Result<()> {
+    let present: Vec<_> = fs::read_dir(host)?.collect::<Result<_, _>>()?;
+    let target = |entry: &fs::DirEntry| Path::new(HOST).join(entry.file_name());
+    let names: std::collections::HashSet<_> = present.iter().map(fs::DirEntry::file_name).collect();
+    for entry in entries(mirror) {
+        let is_stale = is_unused || !names.contains(&entry.file_name());
+        if is_stale
+            && entry
+                .path()
+                .read_link()
+                .is_ok_and(|found| found == target(&entry))
+        {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    for entry in &present {
+        let path = mirror.join(entry.file_name());
+        let made = if is_unused && is_dir(entry) {
+            fs::create_dir(path)
+        } else {
+            symlink(target(entry), path)
+        };
+        match made {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn is_dir(entry: &fs::DirEntry) -> bool {
+    entry.file_type().is_ok_and(|kind| kind.is_dir())
+}
+
+fn is_plain_dir(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|meta| meta.is_dir())
+}

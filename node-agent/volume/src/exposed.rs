@@ -1,0 +1,193 @@
+//! Shows the volumes of all pods in `/var/lib/kubelet/pods/<uid>/volumes/<plugin>/<name>`, where backup tools read them. The bind
+//! mounts are made only once a pod mounts that directory.
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::Volume;
+use parking_lot::Mutex;
+use rustix::{
+    fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx},
+    mount::MountPropagationFlags,
+};
+use skiff_host_paths::{HostPaths, is_above_kubelet_paths};
+use skiff_pod_spec::pod;
+use skiff_tasks::offload::on_path;
+use tracing::warn;
+
+use crate::{
+    fs::{attach, clone_tree, entries, unmount},
+    plugin::Request,
+    record::Record,
+};
+
+const PLUGINS: [&str; 7] = [
+    "empty-dir",
+    "configmap",
+    "secret",
+    "projected",
+    "downward-api",
+    "nfs",
+    "local-volume",
+];
+
+/// The volumes that wait to be shown, by pod UID; `None` once they are.
+pub(crate) struct Exposed(Mutex<Option<HashMap<String, Vec<Entry>>>>);
+
+#[derive(PartialEq)]
+struct Entry {
+    pod_dir: PathBuf,
+    plugin: &'static str,
+    /// In the pod.
+    name: String,
+    is_claim: bool,
+    source: PathBuf,
+}
+
+impl Default for Exposed {
+    fn default() -> Self {
+        Self(Mutex::new(Some(HashMap::new())))
+    }
+}
+
+impl Exposed {
+    /// Shows a volume that is ready at `path`, now or later. If it contains the kubelet's `pods`, shows all others.
+    pub async fn add(&self, request: &Request<'_>, path: &Path) {
+        let kubelet = request.context.config.paths.kubelet();
+        let is_above = is_above_kubelet_paths(path);
+        if path == kubelet || request.volume.host_path.is_some() && path.starts_with(kubelet.join("pods")) {
+            // Not awaited: another pod's volume may hang.
+            for entry in self
+                .0
+                .lock()
+                .take()
+                .into_iter()
+                .flat_map(HashMap::into_values)
+                .flatten()
+            {
+                tokio::spawn(entry.show());
+            }
+        }
+        let is_claim = request.volume.persistent_volume_claim.is_some() || request.volume.ephemeral.is_some();
+        let plugin = match plugin(request.volume) {
+            Some(plugin) => plugin,
+            None if !is_claim || is_above || path.starts_with(&kubelet) || kubelet.starts_with(path) => {
+                return;
+            }
+            None if path == request.scratch_dir() => "nfs",
+            None => "local-volume",
+        };
+        let entry = Entry {
+            pod_dir: request.dirs.data.clone(),
+            plugin,
+            name: request.volume.name.clone(),
+            is_claim,
+            source: path.to_owned(),
+        };
+        if let Some(waiting) = &mut *self.0.lock() {
+            let own = waiting.entry(pod::uid(request.pod).to_owned()).or_default();
+            own.retain(|other| *other != entry);
+            return own.push(entry);
+        }
+        entry.show().await;
+    }
+
+    pub fn forget(&self, pod_uid: &str) {
+        if let Some(waiting) = &mut *self.0.lock() {
+            waiting.remove(pod_uid);
+        }
+    }
+}
+
+fn plugin(volume: &Volume) -> Option<&'static str> {
+    let kinds = [
+        volume.empty_dir.is_some(),
+        volume.config_map.is_some(),
+        volume.secret.is_some(),
+        volume.projected.is_some(),
+        volume.downward_api.is_some(),
+        volume.nfs.is_some(),
+    ];
+    PLUGINS
+        .into_iter()
+        .zip(kinds)
+        .find_map(|(name, is)| is.then_some(name))
+}
+
+impl Entry {
+    async fn show(self) {
+        let (source, lane) = (self.source.clone(), kubelet_dir(&self.pod_dir));
+        // Outside the pod's lane, which its teardown needs.
+        let clone = move || {
+            source
+                .is_dir()
+                .then(|| clone_tree(&source, Some(MountPropagationFlags::PRIVATE)))
+        };
+        let shown = match skiff_tasks::offload::on_host_path(&self.source, clone).await {
+            Ok(Some(tree)) => on_path(&lane, move || self.attach(&tree?)).await,
+            Ok(None) => Ok(()),
+            Err(error) => Err(io::Error::other(error)),
+        };
+        if let Err(error) = shown {
+            warn!(%error, dir = ?lane, "failed to show a volume in the kubelet's directory");
+        }
+    }
+
+    fn attach(&self, tree: &std::os::fd::OwnedFd) -> io::Result<()> {
+        // A pod that has ended has no records.
+        let record = Record::all(&self.pod_dir)
+            .into_iter()
+            .find(|(name, _)| *name == self.name);
+        let Some((name, Ok(record))) = record else {
+            return Ok(());
+        };
+        let at = plugin_dir(&self.pod_dir, self.plugin)
+            .join(record.handle.filter(|_| self.is_claim).unwrap_or(name));
+        let found = statx(CWD, &at, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+        if found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) {
+            return Ok(());
+        }
+        attach(tree, &at)
+    }
+}
+
+/// Returns the counterpart of `<data>/pods/<uid>` in the kubelet's directory.
+fn kubelet_dir(pod_dir: &Path) -> PathBuf {
+    let data = pod_dir.ancestors().nth(2).unwrap_or(pod_dir);
+    HostPaths::new(data)
+        .kubelet()
+        .join("pods")
+        .join(pod_dir.file_name().unwrap_or_default())
+}
+
+fn plugin_dir(pod_dir: &Path, plugin: &str) -> PathBuf {
+    kubelet_dir(pod_dir).join(format!("volumes/kubernetes.io~{plugin}"))
+}
+
+/// Unmounts the shown volumes of the pod with this data directory. Removes only empty directories.
+pub(crate) async fn hide(pod_dir: &Path) -> io::Result<()> {
+    let (dir, pod_dir) = (kubelet_dir(pod_dir), pod_dir.to_owned());
+    on_path(&dir.clone(), move || {
+        if !dir.exists() {
+            return Ok(());
+        }
+        for volume in PLUGINS
+            .iter()
+            .flat_map(|plugin| entries(&plugin_dir(&pod_dir, plugin)))
+        {
+            unmount(&volume)?;
+            let _ = fs::remove_dir(volume);
+        }
+        let plugins = ["volumes", "volumeDevices"]
+            .map(|kind| entries(&dir.join(kind)))
+            .concat();
+        for path in [plugins, entries(&dir), vec![dir]].concat() {
+            let _ = fs::remove_dir(path);
+        }
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,90 @@
+//! `Bidirectional` mounts, and the kubelet's directory.
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+use skiff_tests::{Role, User, eventually};
+
+use super::{has_event, in_pod, mounting, on_host, on_own_machine, start};
+use crate::same;
+
+skiff_tests::cases! {
+    own: mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone;
+}
+
+fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> Result<()> {
+    on_own_machine(user, "", |host| {
+        on_host(
+            "cd /var/lib; mkdir -p kubelet/pods/foreign mnt/disk mnt/a mnt/b mnt/late
+             mount -t tmpfs disk mnt/disk; touch mnt/disk/data",
+        )?;
+        let machine = || on_host("find /var/lib; grep -v ' /tmp/' /proc/self/mounts");
+        let before = machine()?;
+        let ns = host.namespace()?;
+        let mut sidecar = mounting(
+            &ns,
+            "sidecar",
+            &[("", "/s", "Bidirectional"), ("", "/t", "HostToContainer")],
+        )?;
+        sidecar["spec"]["volumes"] = json!([{"name": "v0", "emptyDir": {}}]);
+        sidecar["spec"]["containers"][0]["volumeMounts"][1]["name"] = "v0".into();
+        ns.apply(&[sidecar])?;
+        let uid = ns.wait_ready("sidecar")?.metadata.uid.context("a uid")?;
+        // It leaves this mount behind, and must still be deleted.
+        in_pod(
+            &ns,
+            "sidecar",
+            "touch /s/file; mkdir /s/m; mount -t tmpfs m /s/m; touch /s/m/x; ls /t/m/x",
+        )?;
+
+        start(
+            &ns,
+            "watcher",
+            &[
+                ("/var/lib/kubelet", "/k", "HostToContainer"),
+                ("/var/lib/mnt", "/m", "HostToContainer"),
+            ],
+        )?;
+        has_event(&ns, "watcher", &["HostPathOfAnotherKubelet"])?;
+        let shown =
+            format!("test ! -e /k/pods/foreign; ls /k/pods/{uid}/volumes/kubernetes.io~empty-dir/v0/file");
+        eventually("another pod's volume", || in_pod(&ns, "watcher", &shown))?;
+
+        host.processes_with(Role::Agent).pop().context("an agent")?.kill();
+        start(
+            &ns,
+            "driver",
+            &[
+                ("/", "/host", "Bidirectional"),
+                ("/var/lib/mnt", "/m", "Bidirectional"),
+            ],
+        )?;
+        eventually("the new agent's streams", || in_pod(&ns, "driver", "true"))?;
+        in_pod(
+            &ns,
+            "driver",
+            "cd /host/var/lib; mkdir kubelet/plugins/p
+             for dir in /m/a mnt/b kubelet/plugins/p; do mount -t tmpfs pod $dir; touch $dir/x; done",
+        )?;
+        in_pod(&ns, "watcher", "ls /m/a/x /m/b/x /k/plugins/p/x")?;
+        on_host("mount -t tmpfs late /var/lib/mnt/late; touch /var/lib/mnt/late/x")?;
+        in_pod(
+            &ns,
+            "driver",
+            "ls /m/late/x /m/disk/data; umount /host/var/lib/kubelet/plugins/p",
+        )?;
+
+        ns.kubectl("delete pod driver sidecar").ok()?;
+        in_pod(
+            &ns,
+            "watcher",
+            &format!("test ! -e /k/pods/{uid}; ls /m/a/x /m/disk/data"),
+        )?;
+        if user == User::Root {
+            on_host("cd /var/lib/mnt; ls a/x b/x; umount a b")?;
+        } else {
+            has_event(&ns, "driver", &["MountPropagationLimited", "rootless"])?;
+        }
+        on_host("umount /var/lib/mnt/late")?;
+        same(machine()?, before)
+    })
+}
