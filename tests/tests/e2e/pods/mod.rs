@@ -5,6 +5,7 @@ mod certificates;
 mod cleanup;
 mod configuration;
 mod custom_dns;
+mod devices;
 mod eviction;
 mod hooks;
 pub(crate) mod host;

@@ -1,0 +1,291 @@
+//! Devices from CDI files and from plugins. The stand-in nodes have no driver, so a permitted `open` fails with ENXIO.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt as _, chown},
+    path::Path,
+    process::Command,
+};
+
+use anyhow::Result;
+use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
+use serde_json::{Value, json};
+use skiff_tests::{
+    Cluster, Namespace, Role, UnmetNeed, User, container_status, eventually, is_ready, need_root, run,
+    shell_pod,
+};
+use tempfile::TempDir;
+
+use super::wait_failed;
+use crate::{has, same};
+
+skiff_tests::cases! {
+    own: cdi_devices_are_allocated_without_a_plugin, plugins_allocate_devices_across_restarts;
+}
+
+const GPU: &str = "nvidia.com/gpu";
+const STICK: &str = "example.com/stick";
+/// Reserved for local use.
+const MAJOR: u32 = 60;
+/// Stands for `render`.
+const GROUP: u32 = 4242;
+const PYTHON: &str = "/usr/bin/python3";
+/// Prints the stand-in devices that the container may open.
+const PROBE: &str = "cd /dev; echo $(for d in nvidia? stick-?; do (: <$d >$d) 2>&1 | grep -q 'No such device' && echo $d; done)";
+
+struct Machine {
+    cluster: Cluster,
+    dir: TempDir,
+}
+
+impl Machine {
+    fn start(user: User) -> Result<Self> {
+        need_root()?;
+        // /tmp is often mounted nodev.
+        let dir = TempDir::with_prefix_in("skiff-devices-", "/var/tmp")?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
+        let nodes = [
+            ("nvidia0", 0o660),
+            ("nvidia1", 0o666),
+            ("nvidiactl", 0o666),
+            ("stick-a", 0o660),
+            ("stick-b", 0o660),
+            ("stick-c", 0o660),
+            ("closed", 0o600),
+        ];
+        for (minor, (name, mode)) in (0..).zip(nodes) {
+            let path = dir.path().join(name);
+            mknodat(
+                CWD,
+                &path,
+                FileType::CharacterDevice,
+                Mode::empty(),
+                makedev(MAJOR, minor),
+            )?;
+            chown(&path, None, Some(GROUP))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+        }
+        let machine = Self {
+            cluster: Cluster::new(user)?,
+            dir,
+        };
+        machine.write("library", "driver\n")?;
+        machine.write("gpus.yaml", include_str!("gpus.yaml"))?;
+        machine.up()?;
+        let class = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "nvidia"}, "handler": "nvidia"});
+        machine
+            .cluster
+            .kubectl_with_input("create -f -", class.to_string())
+            .ok()?;
+        Ok(machine)
+    }
+
+    /// Starts the cluster, as a member of [`GROUP`].
+    fn up(&self) -> Result<()> {
+        let (port, dir) = (self.cluster.port(), self.dir.path().display());
+        let plain = self.cluster.skiff_command(format!(
+            "up --port {port} --node-name one --cdi-dir {dir} --device-share a.test/shared=1000"
+        ))?;
+        let mut up = Command::new(plain.get_program());
+        up.args(plain.get_args().map(|word| {
+            word.to_string_lossy()
+                .replace("--init-groups", &format!("--groups={GROUP}"))
+        }));
+        for (name, value) in plain.get_envs() {
+            match value {
+                Some(value) => up.env(name, value),
+                None => up.env_remove(name),
+            };
+        }
+        run(up.current_dir("/"))?.ok().map(drop)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        Ok(fs::write(
+            self.dir.path().join(name),
+            text.replace("/HOST", &self.dir.path().to_string_lossy()),
+        )?)
+    }
+
+    fn define(&self, kind: &str, edits: Value) -> Result<()> {
+        let spec = json!({"cdiVersion": "0.6.0", "kind": kind, "devices": [{"name": "one", "containerEdits": edits}]});
+        self.write(&format!("{}.json", kind.replace('/', "-")), &spec.to_string())
+    }
+
+    fn wait_counts(&self, resource: &str, capacity: &str, allocatable: &str) -> Result<()> {
+        let nodes = kube::Api::<k8s_openapi::api::core::v1::Node>::all(self.cluster.client());
+        eventually(resource, || {
+            let status = json!(self.cluster.block_on(nodes.get("one"))?.status);
+            same(
+                json!([status["capacity"][resource], status["allocatable"][resource]]),
+                json!([capacity, allocatable]),
+            )
+        })
+    }
+
+    /// Returns a pod whose container is not root, and exits when `/dev/shm/stop` appears.
+    fn pod(&self, name: &str, limits: Value) -> Result<Value> {
+        let script = "trap exit TERM; until rm /dev/shm/stop 2>/dev/null; do sleep 0.1; done";
+        let mut pod = shell_pod(name, &self.cluster.image("v1")?, script);
+        let spec = &mut pod["spec"];
+        (spec["restartPolicy"], spec["runtimeClassName"]) = (json!("Always"), json!("nvidia"));
+        spec["securityContext"] = json!({"runAsUser": 1000, "runAsGroup": 1000});
+        spec["containers"][0]["resources"] = json!({"limits": limits});
+        spec["containers"][0]["env"] =
+            json!([{"name": "NVIDIA_VISIBLE_DEVICES", "value": "all"}, {"name": "OF_POD", "value": "1"}]);
+        Ok(pod)
+    }
+
+    /// Returns the pod of `plugin.py`, which runs on the host's Python.
+    fn plugin(&self) -> Result<Value> {
+        let mut pod = self.pod("plugin", json!({}))?;
+        let paths = ["/usr", "/lib", "/lib64"]
+            .into_iter()
+            .filter(|path| Path::new(path).exists());
+        let paths = paths
+            .chain([
+                "/var/lib/kubelet/device-plugins",
+                "/var/lib/kubelet/plugins_registry",
+            ])
+            .zip('a'..);
+        let spec = &mut pod["spec"];
+        (spec["securityContext"], spec["terminationGracePeriodSeconds"]) = (json!({}), json!(0));
+        spec["volumes"] = paths
+            .clone()
+            .map(|(path, name)| json!({"name": name, "hostPath": {"path": path}}))
+            .collect();
+        let container = &mut spec["containers"][0];
+        container["volumeMounts"] = paths.map(|(path, name)| json!({"name": name, "mountPath": path, "readOnly": !path.starts_with("/var")})).collect();
+        container["command"] = json!([PYTHON, "-c", include_str!("plugin.py"), self.dir.path()]);
+        Ok(pod)
+    }
+}
+
+/// Checks the output of a script in a pod, once that is ready.
+fn prints(ns: &Namespace<'_>, pod: &str, script: &str, expected: &str) -> Result<()> {
+    ns.wait_ready(pod)?;
+    same(
+        ns.kubectl(["exec", pod, "-c", "main", "--", "sh", "-c", script])
+            .ok()?
+            .trim(),
+        expected,
+    )
+}
+
+fn wait_restarts(ns: &Namespace<'_>, pod: &str, count: i32) -> Result<Pod> {
+    ns.wait_pod(pod, "to restart", |pod| {
+        is_ready(pod) && container_status(pod, "main").is_some_and(|status| status.restart_count == count)
+    })
+}
+
+fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
+    let machine = Machine::start(user)?;
+    let ns = machine.cluster.namespace()?;
+    let with_gpu = |name| machine.pod(name, json!({GPU: 1}));
+    machine.wait_counts(GPU, "2", "2")?;
+    let mut without = machine.pod("without", json!({}))?;
+    without["metadata"]["annotations"] = json!({"cdi.k8s.io/a": "nvidia.com/gpu=all"});
+    without["spec"]["securityContext"] = json!({});
+    ns.apply(&[with_gpu("first")?, without])?;
+    let script = format!("{PROBE}; cat /opt/libcuda.so; echo $NVIDIA_VISIBLE_DEVICES");
+    prints(&ns, "first", &script, "nvidia0\ndriver\nvoid")?;
+    prints(
+        &ns,
+        "without",
+        &format!("mknod /dev/nvidia0 c {MAJOR} 0; {PROBE}"),
+        "",
+    )?;
+
+    let mut second = with_gpu("second")?;
+    second["spec"]["hostUsers"] = json!(false);
+    ns.apply(&[second])?;
+    prints(&ns, "second", &script, "nvidia1\ndriver\nvoid")?;
+    let mut forced = with_gpu("forced")?;
+    forced["spec"]["nodeName"] = json!("one");
+    ns.apply(&[forced, with_gpu("third")?])?;
+    wait_failed(&ns, "forced", "OutOfnvidia.com/gpu")?;
+    ns.kubectl("delete pod second").ok()?;
+    prints(&ns, "third", PROBE, "nvidia1")?;
+
+    machine.write("broken.yaml", "kind: [")?;
+    machine.define(
+        "a.test/closed",
+        json!({"deviceNodes": [{"path": "/HOST/closed"}]}),
+    )?;
+    machine.define(
+        "a.test/shared",
+        json!({"deviceNodes": [{"path": "/dev/stick-a", "hostPath": "/HOST/stick-a"}]}),
+    )?;
+    machine.wait_counts("a.test/shared", "1k", "1k")?;
+    machine.wait_counts("a.test/closed", "1", if user == User::Root { "1" } else { "0" })?;
+    let sharing = |name| machine.pod(name, json!({"a.test/shared": 2}));
+    ns.apply(&[sharing("left")?, sharing("right")?])?;
+    prints(&ns, "left", PROBE, "stick-a")?;
+    prints(&ns, "right", PROBE, "stick-a")?;
+    eventually("the event", || {
+        has(
+            &machine.cluster.kubectl("get events").ok()?,
+            &["DeviceUnavailable", "broken.yaml"],
+        )
+    })?;
+    fs::remove_file(machine.dir.path().join("gpus.yaml"))?;
+    machine.wait_counts(GPU, "0", "0")
+}
+
+fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
+    if !run(Command::new(PYTHON).args(["-c", "import grpc"])).is_ok_and(|output| output.code == 0) {
+        return Err(UnmetNeed("python3-grpcio is not installed".into()).into());
+    }
+    let machine = Machine::start(user)?;
+    let (cluster, ns) = (&machine.cluster, machine.cluster.namespace()?);
+    let logged = |line: &str| anyhow::Ok(ns.kubectl("logs plugin").ok()?.matches(line).count());
+    machine.define("k8s.example.com/extra", json!({"env": ["EXTRA=cdi"]}))?;
+    ns.apply(&[machine.pod("early", json!({GPU: 1}))?])?;
+    prints(&ns, "early", PROBE, "nvidia0")?;
+    ns.apply(&[machine.plugin()?])?;
+    prints(&ns, "plugin", PROBE, "nvidia0 nvidia1")?;
+    eventually("the registration", || {
+        has(
+            &ns.kubectl("logs plugin").ok()?,
+            &["not supported", "is invalid", "registered"],
+        )
+    })?;
+    machine.wait_counts(STICK, "3", "3")?;
+
+    let mut both = machine.pod("both", json!({GPU: 1, STICK: 1}))?;
+    both["spec"]["initContainers"] = json!([{"name": "init", "image": cluster.image("v1")?, "command": ["true"], "resources": {"limits": {STICK: 2}}}]);
+    ns.apply(&[both])?;
+    let script = format!("{PROBE}; cat /firmware; echo $STICKS $EXTRA");
+    let has_its_devices = || prints(&ns, "both", &script, "nvidia1 stick-b\ndriver\nb cdi");
+    has_its_devices()?;
+    same(
+        logged("Allocate b,c\nPreStart b,c\nAllocate b\nPreStart b\nAllocate GPU-1\n")?,
+        1,
+    )?;
+
+    cluster
+        .processes_with(Role::Agent)
+        .iter()
+        .for_each(|agent| agent.kill());
+    eventually("the second registration", || same(logged("registered")?, 2))?;
+    ns.apply(&[machine.pod("late", json!({STICK: 1}))?])?;
+    prints(&ns, "late", PROBE, "stick-a")?;
+    ns.end_container("exec both -c main -- touch /dev/shm/stop")?;
+    wait_restarts(&ns, "both", 1)?;
+    has_its_devices()?;
+    same((logged("Allocate b\n")?, logged("PreStart b\n")?), (1, 2))?;
+    ns.kubectl("exec plugin -- touch /dev/shm/a").ok()?;
+    machine.wait_counts(STICK, "3", "2")?;
+
+    if user == User::Ordinary {
+        cluster.down().ok()?;
+        machine.up()?;
+        wait_restarts(&ns, "both", 2)?;
+        has_its_devices()?;
+        same(logged("Allocate b\n")?, 1)?;
+    }
+    ns.kubectl("delete pod plugin").ok()?;
+    machine.wait_counts(STICK, "3", "0")?;
+    machine.wait_counts(GPU, "2", "0")
+}
