@@ -105,7 +105,7 @@ pub(crate) async fn run(
     .await?;
     tasks.spawn(skiff_plugins::registry::run(
         paths.clone(),
-        vec![Arc::new(devices.clone())],
+        vec![Arc::new(devices.clone()), volumes.csi().handler()],
     ));
     let dependencies = Dependencies {
         devices: devices.clone(),

@@ -1,7 +1,7 @@
 //! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent, and safe at
 //! any time.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use anyhow::Context as _;
 use skiff_pod::supervisors;
@@ -26,6 +26,7 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     }
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
+    unpublish(config)?;
     let mut first = None;
     for (dir, alive) in supervisors::all(&config.run_dir) {
         if let Err(error) = supervisors::stop(&dir, alive) {
@@ -34,6 +35,10 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
                 .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
         }
     }
+    let runtime = runtime()?;
+    runtime.block_on(skiff_csi::offline::unmount_all(&config.data_dir));
+    // Without waiting for an unmount that hangs.
+    runtime.shutdown_background();
     // The network of one of several nodes ends with its namespace, and this process is in the machine's.
     if config.lan.is_none() {
         block_on(skiff_traffic::destroy_network(&config.traffic(entered)))??;
@@ -52,10 +57,29 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     first.map_or(Ok(()), Err)
 }
 
+/// Stops the pods with CSI volumes and releases those while their drivers still run. A pod that fails here is tried again with the rest.
+fn unpublish(config: &Config) -> io::Result<()> {
+    // Then no driver runs either, and the records may be a copy of another node's.
+    if supervisors::any_running(&config.run_dir).is_none() {
+        return Ok(());
+    }
+    let mut stopped = BTreeSet::new();
+    for uid in skiff_csi::offline::pods(&config.data_dir) {
+        let [run, data] = [&config.run_dir, &config.data_dir].map(|dir| dir.join("pods").join(&uid));
+        if supervisors::stop(&run, supervisors::pid(&run)).is_ok()
+            && block_on(volume::remove(&config.dirs(), &[data]))?.is_ok()
+        {
+            stopped.insert(uid);
+        }
+    }
+    block_on(skiff_csi::offline::release(&config.data_dir, &stopped))
+}
+
 /// Runs `work` on a runtime of its own, so that the tasks that it leaves behind end before the next step.
 fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    Ok(runtime.block_on(work))
+    Ok(runtime()?.block_on(work))
+}
+
+fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

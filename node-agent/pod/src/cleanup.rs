@@ -51,6 +51,8 @@ pub(crate) struct Leftovers {
     data: Vec<PathBuf>,
     /// UIDs of pods with devices.
     holders: Vec<String>,
+    /// The UIDs of those with CSI volumes, which outlast the directories.
+    published: BTreeSet<String>,
 }
 
 impl Leftovers {
@@ -61,6 +63,7 @@ impl Leftovers {
             holders: context.devices.holders(),
             run: entries(&run.join("pods")),
             data: [entries(&data.join("pods")), entries(&data.join("logs"))].concat(),
+            published: context.volumes.csi().pods(),
         }
     }
 
@@ -74,6 +77,11 @@ impl Leftovers {
         self.data.retain(is_orphan);
         self.holders.retain(|uid| !known.contains(uid));
         retry(&context, None, || self.remove(&context)).await;
+        let mut unpublishing = Vec::new();
+        for uid in self.published.difference(&known) {
+            unpublishing.push(retry(&context, None, || context.volumes.unpublish(uid)));
+        }
+        futures::future::join_all(unpublishing).await;
     }
 
     async fn remove(&self, context: &Context) -> Result<(), volume::Error> {

@@ -123,6 +123,7 @@ impl Pods {
     /// Admits no more pods; new ones stay pending.
     pub fn begin_shutdown(&self) {
         self.context.is_shutting_down.send_replace(true);
+        self.context.volumes.csi().begin_shutdown();
     }
 
     /// Follows whether [`Self::begin_shutdown`] was called.

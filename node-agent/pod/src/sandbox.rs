@@ -194,6 +194,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
     context.traffic.detach(pod).await;
     // The logs and `pod.json` stay until the object is gone.
     cleanup::retry(context, Some(pod), || volume::tear_down(&dirs)).await;
+    cleanup::retry(context, Some(pod), || context.volumes.unpublish(pod::uid(pod))).await;
 }
 
 fn may_be_running(error: &io::Error) -> bool {

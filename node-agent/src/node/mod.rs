@@ -281,6 +281,10 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             skiff_names::node_feature::ROOTLESS.to_owned(),
             reporter.pods.config().rootless.to_string(),
         ),
+        (
+            "volumes.kubernetes.io/controller-managed-attach-detach".to_owned(),
+            "true".to_owned(),
+        ),
         (NODE_KEY.to_owned(), reporter.node.key().to_owned()),
     ]
     .into();

@@ -1,9 +1,10 @@
-//! Graceful node shutdown: the node stops being ready, then its pods are terminated with their grace periods, critical pods last.
-//! Source: Kubernetes, "Node Shutdowns".
+//! Graceful node shutdown: the node stops being ready, then its pods are terminated with their grace periods, critical pods
+//! after the others, and node plugins last. Source: Kubernetes, "Node Shutdowns".
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use futures::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
 use skiff_node_client::NodeContext;
 use skiff_pod::{PodWorker, Pods, model::Sandbox};
 use skiff_pod_spec::pod;
@@ -21,13 +22,23 @@ pub(crate) async fn run(node: &NodeContext, pods: &Pods) {
     let mut own = node.object.subscribe();
     let is_tainted = own.wait_for(|own| own.as_deref().is_some_and(super::is_tainted_not_ready));
     let _ = timeout(REPORT_TIMEOUT, is_tainted).await;
-    let (critical, ordinary): (Vec<_>, Vec<_>) = pods
+    let (plugins, others): (Vec<_>, Vec<_>) = pods
         .workers()
         .into_iter()
+        .partition(|worker| is_plugin(&worker.state.pod()));
+    let (critical, ordinary): (Vec<_>, Vec<_>) = others
+        .into_iter()
         .partition(|worker| pod::is_critical(&worker.state.pod()));
-    for workers in [ordinary, critical] {
+    for workers in [ordinary, critical, plugins] {
         join_all(workers.iter().map(terminate)).await;
     }
+}
+
+/// Returns whether a pod may be a CSI driver, which has to unpublish the volumes of the others.
+fn is_plugin(pod: &Pod) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut sources = volumes.filter_map(|volume| volume.host_path.as_ref());
+    sources.any(|source| Path::new(&source.path).starts_with(skiff_host_paths::KUBELET))
 }
 
 async fn terminate(worker: &PodWorker) {

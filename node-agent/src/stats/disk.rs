@@ -104,26 +104,35 @@ fn filesystem(dir: &Path) -> Option<Value> {
     }))
 }
 
-/// Returns the `VolumeStats` of a pod's provisioned volumes, which the node measures anyway.
+/// Returns the `VolumeStats` of a pod's provisioned and CSI volumes, which the node measures anyway.
 fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let stats = volumes.filter_map(|volume| {
         let claim = match (&volume.persistent_volume_claim, &volume.ephemeral) {
-            (Some(source), _) => source.claim_name.clone(),
-            (None, Some(_)) => format!("{}-{}", pod::name(pod), volume.name),
-            (None, None) => return None,
+            (Some(source), _) => Some(source.claim_name.clone()),
+            (None, Some(_)) => Some(format!("{}-{}", pod::name(pod), volume.name)),
+            (None, None) => None,
         };
         let namespace = pod::namespace(pod);
-        let sample = claim_stats.of_claim(namespace, &claim)?;
-        Some(json!({
+        let sample = match &claim {
+            Some(claim) => claim_stats.of_claim(namespace, claim)?,
+            None => claim_stats.of_inline(pod::uid(pod), &volume.name)?,
+        };
+        let mut stats = json!({
             "name": volume.name,
-            "pvcRef": {"name": claim, "namespace": namespace},
             "time": time(now),
             "availableBytes": sample.available,
             "capacityBytes": sample.capacity,
             "usedBytes": sample.usage.bytes,
             "inodesUsed": sample.usage.inodes,
-        }))
+        });
+        if let Some(claim) = claim {
+            stats["pvcRef"] = json!({"name": claim, "namespace": namespace});
+        }
+        if let Some((total, free)) = sample.inodes {
+            (stats["inodes"], stats["inodesFree"]) = (total.into(), free.into());
+        }
+        Some(stats)
     });
     stats.collect()
 }

@@ -1,5 +1,5 @@
-//! PersistentVolumeClaims and generic ephemeral volumes, bound to `local` or `hostPath` PersistentVolumes. Containers bind the
-//! volume's own directory, so the pod's directories hold none of its data.
+//! PersistentVolumeClaims and generic ephemeral volumes. Containers bind the volume's own directory or mount, so deleting the pod's
+//! directories cannot reach its data.
 
 use std::{
     fs,
@@ -15,6 +15,7 @@ use skiff_pod_spec::pod;
 use skiff_volume_protocol::PLACEMENT;
 
 use crate::{
+    block, csi,
     error::Error,
     fs::unblock,
     fsgroup::FsGroup,
@@ -44,12 +45,10 @@ impl Plugin for Claim {
                 false,
             ),
         };
-        let volume = bound_volume(request, claim).await?;
+        let volume = bound_volume(request, claim.clone()).await?;
         let spec = volume.spec.clone().unwrap_or_default();
-        if spec.volume_mode.as_deref() == Some("Block") || is_used_as_device(request) {
-            return Err(Error::Block);
-        }
-        if spec.local.is_none() && spec.host_path.is_none() && spec.nfs.is_none() {
+        let is_block = block::check_mode(request, &spec)?;
+        if spec.csi.is_none() && spec.local.is_none() && spec.host_path.is_none() && spec.nfs.is_none() {
             return Err(plugin::unsupported(&spec));
         }
         let name = volume.name_any();
@@ -57,6 +56,11 @@ impl Plugin for Claim {
         let is_placed = volume.annotations().contains_key(PLACEMENT);
         if !is_provisioned && (is_placed || !is_reachable(request, &spec).await?) {
             return Err(Error::NodeAffinity(name));
+        }
+        if let Some(source) = &spec.csi {
+            let read_only = read_only || source.read_only == Some(true);
+            let path = csi::publish(request, claim, name, spec).await?;
+            return Ok(Ready { path, read_only });
         }
         let is_exclusive = spec
             .access_modes
@@ -71,6 +75,10 @@ impl Plugin for Claim {
             hold(request, &name, is_exclusive).await?;
             if let Some(source) = &spec.nfs {
                 return nfs::mount(request, source, &nfs::options_of(&volume), read_only).await;
+            }
+            if let Some(source) = spec.local.as_ref().filter(|_| is_block) {
+                let path = block::local_device(request, &source.path).await?;
+                return Ok(Ready { path, read_only });
             }
             existing_path(request, &spec).await?
         };
@@ -121,13 +129,6 @@ async fn bound_volume(request: &Request<'_>, name: String) -> Result<PersistentV
         uid if uid == claim.uid() => Ok(volume),
         Some(_) => Err(Error::OtherClaim(bound.to_owned())),
     }
-}
-
-fn is_used_as_device(request: &Request<'_>) -> bool {
-    pod::containers(request.pod).iter().any(|(_, container)| {
-        let mut devices = container.volume_devices.iter().flatten();
-        devices.any(|device| device.name == request.volume.name)
-    })
 }
 
 /// Checks the node affinity, which the scheduler has not done for a pod that sets `nodeName`.
@@ -201,27 +202,16 @@ async fn existing_path(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Re
 }
 
 /// Applies `fsGroup`, unless that was done for a pod that still uses the volume: this one before a restart of the agent, or
-/// another. A failure is an event and does not stop the pod, as with a kubelet.
+/// another.
 async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: FsGroup) -> Result<(), Error> {
-    let warn = |reason, message| {
-        request
-            .context
-            .node
-            .events
-            .pod(request.pod, None, true, reason, message)
-    };
+    let node = &request.context.node;
     let holds = request.context.store().holds(volume)?;
     let gid = match holds.iter().find_map(Hold::group) {
         Some(gid) => gid,
         None => {
-            let path = path.to_owned();
-            if let Err(error) = unblock(move || group.apply(&path)).await {
-                let message = format!(
-                    "Cannot set the group of volume {volume} to fsGroup {}: {error}",
-                    group.gid
-                );
-                warn("VolumePermissionChangeFailed", message);
-            }
+            group
+                .apply_or_report(node, request.pod, volume, path.to_owned())
+                .await;
             group.gid
         }
     };
@@ -230,7 +220,8 @@ async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: Fs
             "The requested fsGroup is {}, but the volume {volume} is in use with fsGroup {gid}",
             group.gid
         );
-        warn("AlreadyMountedVolume", message);
+        node.events
+            .pod(request.pod, None, true, "AlreadyMountedVolume", message);
     }
     let own = Hold::new(&request.dirs.run, volume);
     skiff_tasks::offload::in_place(|| own.set_group(gid)).map_err(Error::io("write to", own.path()))

@@ -38,6 +38,7 @@ pub(crate) struct Context {
     pub config: Config,
     pub node: Arc<NodeContext>,
     pub puller: Puller,
+    pub csi: skiff_csi::Csi,
     /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
     pub objects: Arc<Objects>,
     /// By pod UID, then by account, audience and lifetime.
@@ -46,7 +47,7 @@ pub(crate) struct Context {
     pub exposed: Exposed,
     /// Starts the task that follows the host's `/var/log` and `/var/lib`.
     pub mirrors: std::sync::Once,
-    /// The latest usage of provisioned volumes.
+    /// The latest usage of provisioned and CSI volumes.
     pub stats: Stats,
     /// Cancelled when a volume of this node first has a placement.
     pub has_placement: CancellationToken,

@@ -16,8 +16,10 @@ pub enum Error {
     UnsupportedKind(String),
     #[error("this kind of projected source is not supported")]
     UnsupportedProjection,
-    #[error("raw block volumes (volumeMode Block, volumeDevices) are not supported by skiff")]
-    Block,
+    #[error(transparent)]
+    Block(#[from] crate::block::BlockError),
+    #[error(transparent)]
+    Csi(#[from] skiff_csi::Error),
     #[error("emptyDir volumes with the medium {0:?} are not supported by skiff")]
     UnsupportedMedium(String),
     #[error("{}", .0.message)]

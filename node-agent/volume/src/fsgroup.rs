@@ -1,12 +1,19 @@
 //! Gives a persistent volume's files to a pod's `fsGroup`. Source: Kubernetes, "Configure volume permission and ownership change
 //! policy for Pods".
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, chmod, chownat};
+use skiff_node_client::NodeContext;
 
-use crate::walk::{Entry, at, walk};
+use crate::{
+    fs::unblock,
+    walk::{Entry, at, walk},
+};
 
 /// The `fsGroup` of a pod, with its `fsGroupChangePolicy`.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +30,16 @@ impl FsGroup {
             gid: u32::try_from(context.fs_group?).ok()?,
             on_root_mismatch: context.fs_group_change_policy.as_deref() == Some("OnRootMismatch"),
         })
+    }
+
+    /// Like [`Self::apply`]. A failure is an event and does not stop the pod, as with a kubelet.
+    pub async fn apply_or_report(self, node: &NodeContext, pod: &Pod, volume: &str, path: PathBuf) {
+        if let Err(error) = unblock(move || self.apply(&path)).await {
+            let gid = self.gid;
+            let message = format!("Cannot set the group of volume {volume} to fsGroup {gid}: {error}");
+            node.events
+                .pod(pod, None, true, "VolumePermissionChangeFailed", message);
+        }
     }
 
     /// Changes the group and the permissions of all files at `path`. Follows no symlink. Blocks.

@@ -8,9 +8,11 @@
 
 mod atomic;
 mod bind;
+mod block;
 mod certificate;
 mod claim;
 mod context;
+mod csi;
 mod emptydir;
 mod error;
 mod exposed;
@@ -43,6 +45,7 @@ mod walk;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use skiff_csi::Csi;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_tasks::Tasks;
@@ -50,6 +53,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::{
     bind::{Access, Bind},
+    block::{BlockDevice, BlockError, block_devices},
     context::Config,
     error::Error,
     fs::{entries, unmount},
@@ -73,6 +77,7 @@ impl Volumes {
     /// Starts to follow the PersistentVolumes of this node.
     pub fn start(config: Config, node: Arc<NodeContext>, puller: Puller, tasks: &Tasks) -> Self {
         let context = Arc::new(Context {
+            csi: Csi::start(&config.dirs.data, Arc::clone(&node), tasks),
             objects: Objects::start(node.client.clone(), tasks),
             stats: Stats::default(),
             tokens: Default::default(),
@@ -96,6 +101,18 @@ impl Volumes {
     /// The first volume that failed. The others stay set up; the caller retries, or tears all down.
     pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, SetUpFailure> {
         setup::set_up(&self.0, pod, leaving).await
+    }
+
+    /// Has the drivers unpublish the CSI volumes of a pod. Follows [`tear_down`], because a sub-path keeps its volume in use.
+    pub async fn unpublish(&self, pod_uid: &str) -> Result<(), Error> {
+        let released = self.0.csi.release(pod_uid).await;
+        self.0.stats.forget_pod(pod_uid);
+        Ok(released?)
+    }
+
+    /// Returns the CSI drivers and volumes.
+    pub fn csi(&self) -> &Csi {
+        &self.0.csi
     }
 
     /// Keeps the ConfigMap, Secret, downward API and projected volumes of a pod up to date; `None` if it has none.
@@ -134,7 +151,7 @@ impl Volumes {
         &self.0.has_placement
     }
 
-    /// Returns the latest usage of the provisioned volumes.
+    /// Returns the latest usage of the provisioned and CSI volumes.
     pub fn stats(&self) -> &Stats {
         &self.0.stats
     }

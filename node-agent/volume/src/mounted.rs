@@ -52,7 +52,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    fn volume(&self, name: &str) -> Result<&Ready, BindError> {
+    pub(crate) fn volume(&self, name: &str) -> Result<&Ready, BindError> {
         self.volumes
             .get(name)
             .ok_or_else(|| BindError::UnknownVolume(name.to_owned()))

@@ -110,7 +110,7 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
         }
         if let Some(part) = &source.service_account_token {
             let ownership = defaults.with(None, part.user).of_credential(context, pod);
-            let file = ownership.file(token(context, pod, part).await?.into_bytes());
+            let file = ownership.file(token(context, pod, part).await?.text.into_bytes());
             return Ok([(part.path.clone(), file)].into());
         }
         if let Some(part) = &source.pod_certificate {
@@ -320,11 +320,11 @@ fn downward(
 }
 
 /// Returns a ServiceAccount token that is bound to the pod. It is cached for four fifths of its lifetime.
-async fn token(
+pub(super) async fn token(
     context: &Context,
     pod: &Pod,
     wanted: &ServiceAccountTokenProjection,
-) -> Result<String, Error> {
+) -> Result<Token, Error> {
     let account = pod
         .spec
         .as_ref()
@@ -345,7 +345,7 @@ async fn token(
         && token.is_fresh(now, requested_at)
         && token.renewals == renewals
     {
-        return Ok(token.text.clone());
+        return Ok(token.clone());
     }
     let request = TokenRequest {
         spec: Some(TokenRequestSpec {
@@ -367,20 +367,18 @@ async fn token(
         .await
         .map_err(|error| Error::Token(Some(Box::new(error))))?;
     let status = answer.status.unwrap_or_default();
-    let token = status.token.ok_or(Error::Token(None))?;
+    let text = status.token.ok_or(Error::Token(None))?;
     let granted = answer.spec.and_then(|spec| spec.expiration_seconds);
+    let token = Token {
+        text,
+        lifetime: jiff::SignedDuration::from_secs(granted.unwrap_or(seconds)),
+        expires_at: status.expiration_timestamp.map_or(now, |at| at.0),
+        requested_at,
+        renewals,
+    };
     let mut tokens = context.tokens.lock();
     let tokens = tokens.entry(uid(pod).to_owned()).or_default();
-    tokens.insert(
-        key,
-        Token {
-            text: token.clone(),
-            lifetime: jiff::SignedDuration::from_secs(granted.unwrap_or(seconds)),
-            expires_at: status.expiration_timestamp.map_or(now, |at| at.0),
-            requested_at,
-            renewals,
-        },
-    );
+    tokens.insert(key, token.clone());
     Ok(token)
 }
 

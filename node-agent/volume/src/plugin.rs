@@ -16,7 +16,7 @@ use crate::{context::Context, error::Error, fs::unmount, record::Record};
 /// One volume of one pod.
 pub(super) struct Request<'a> {
     pub context: &'a Arc<Context>,
-    pub pod: &'a Pod,
+    pub pod: &'a Arc<Pod>,
     pub dirs: &'a PodDirs,
     pub volume: &'a Volume,
     /// Cancelled when the pod has ended.
@@ -126,11 +126,7 @@ pub(super) fn unsupported(source: &impl serde::Serialize) -> Error {
     let fields = serde_json::to_value(source).unwrap_or_default();
     let mut fields = fields.as_object().into_iter().flatten();
     let found = fields.find(|(name, value)| value.is_object() && !OTHERS.contains(&name.as_str()));
-    Error::UnsupportedKind(match found {
-        Some((name, csi)) if name == "csi" => format!("CSI (driver {})", csi["driver"]),
-        Some((name, _)) => name.clone(),
-        None => "such".into(),
-    })
+    Error::UnsupportedKind(found.map_or("such", |(name, _)| name).into())
 }
 
 #[cfg(test)]
@@ -141,11 +137,6 @@ mod tests {
 
     #[test]
     fn an_unsupported_source_is_named() {
-        let inline = json!({"name": "v", "csi": {"driver": "example.com/disk"}});
-        assert_eq!(
-            unsupported(&inline).to_string(),
-            "CSI (driver \"example.com/disk\") volumes are not supported by skiff"
-        );
         let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {}, "iscsi": {"lun": 0}});
         assert_eq!(
             unsupported(&spec).to_string(),

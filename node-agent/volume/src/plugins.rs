@@ -2,6 +2,7 @@
 
 use crate::{
     claim::Claim,
+    csi::InlineCsi,
     emptydir::EmptyDir,
     error::Error,
     hostpath::HostPath,
@@ -13,7 +14,15 @@ use crate::{
 };
 
 /// All kinds of volume that pods can use.
-const PLUGINS: [&dyn Plugin; 6] = [&EmptyDir, &Projected, &HostPath, &Claim, &ImageVolume, &Nfs];
+const PLUGINS: [&dyn Plugin; 7] = [
+    &EmptyDir,
+    &Projected,
+    &HostPath,
+    &Claim,
+    &ImageVolume,
+    &Nfs,
+    &InlineCsi,
+];
 
 /// Records a volume, and sets it up with the plugin for its kind.
 pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {

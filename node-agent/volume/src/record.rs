@@ -3,9 +3,9 @@
 //! It is written before the set-up begins, and deleted with the pod's directory after the teardown. It holds no path, so a copy of
 //! the data directory never leads to the original's mounts.
 //!
-//! The work of the present plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not
-//! synced, and one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. A plugin
-//! that cannot tear down without its record needs both to be strict, and a new version, which earlier releases never overwrite.
+//! The work of the plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not
+//! synced, and one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. The work of
+//! CSI drivers does, so `skiff-csi` has strict records of its own.
 
 use std::{
     collections::BTreeMap,

@@ -247,7 +247,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_volume_that_cannot_be_torn_down_keeps_its_pod_directory_and_no_other() {
-        for record in [r#"{"version":1,"plugin":"csi"}"#, r#"{"version":2}"#] {
+        for record in [r#"{"version":1,"plugin":"future"}"#, r#"{"version":2}"#] {
             let root = tempfile::tempdir().unwrap();
             let pods = ["data/pods/a", "data/pods/b"].map(|name| root.path().join(name));
             for pod in &pods {

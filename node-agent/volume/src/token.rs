@@ -9,6 +9,7 @@ const MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
 /// Servers refuse a token that is younger than this.
 const MIN_AGE: SignedDuration = SignedDuration::from_secs(-60);
 
+#[derive(Clone)]
 pub(crate) struct Token {
     pub text: String,
     pub lifetime: SignedDuration,

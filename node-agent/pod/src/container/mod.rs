@@ -187,7 +187,7 @@ fn build(
     process: &skiff_image::ImageProcess,
     given: &[(String, String)],
     pid_of: Option<u32>,
-    edits: Edits,
+    mut edits: Edits,
 ) -> Result<(supervisor::Container, Option<String>), CreateError> {
     let pod = &*request.pod;
     let container = &request.container;
@@ -337,6 +337,9 @@ fn build(
     });
     if let Some(profile) = apparmor_profile {
         value["process"]["apparmorProfile"] = profile.into();
+    }
+    for device in volume::block_devices(&request.mounted, container)? {
+        edits.add_node(device.source, device.target, device.access);
     }
     let hook_config = devices::apply(context, pod, &edits, &rootfs, &mut value)?;
     // The process template for exec, which must survive a restart of the agent.

@@ -260,6 +260,7 @@ impl Worker {
                 }
                 if relabelled {
                     self.context.traffic.note_relabelled();
+                    self.context.volumes.csi().refresh(pod::uid(&self.pod));
                 }
                 // Files with labels, annotations and resources follow at once.
                 if let Some(refresh) = self.refresh.as_ref().filter(|_| relabelled || resized) {

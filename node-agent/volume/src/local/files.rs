@@ -16,6 +16,9 @@ const VERSION: u64 = 1;
 /// Why the volume store refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
+    /// A purge has found data at a staging or publish path.
+    #[error("a CSI driver has left a mount or files at {0:?}; move or delete them, and purge again")]
+    CsiRemains(PathBuf),
     /// A file operation failed.
     #[error("{action} {path:?}")]
     Io {

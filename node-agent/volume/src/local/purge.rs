@@ -23,6 +23,9 @@ impl Store {
     /// # Errors
     /// The first failure, such as a named volume that is not this node's. Running it again continues.
     pub fn purge(&self, names: &[String], keeps_host_paths: bool) -> Result<(), StoreError> {
+        if let Some(path) = skiff_csi::offline::remains(&self.data_dir).pop() {
+            return Err(StoreError::CsiRemains(path));
+        }
         let (doomed, others): (Vec<_>, Vec<_>) = self
             .list()?
             .into_iter()

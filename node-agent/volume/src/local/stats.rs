@@ -1,4 +1,4 @@
-//! The latest usage of each provisioned volume, as metrics with the kubelet's names.
+//! The latest usage of each provisioned or CSI volume, as metrics with the kubelet's names.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -13,14 +13,16 @@ type Labels = [(&'static str, String); 2];
 /// One measurement.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The metrics' labels, which name the claim.
-    labels: Labels,
+    /// The metrics' labels, which name the claim; `None` for an inline volume.
+    labels: Option<Labels>,
     /// The space that the files take.
     pub usage: Usage,
     /// The claim's size in bytes.
     pub capacity: u64,
     /// Bytes left of the capacity, or on the disk if that is less.
     pub available: u64,
+    /// The total and the free inodes, which only CSI volumes have of their own.
+    pub inodes: Option<(u64, u64)>,
 }
 
 impl Sample {
@@ -32,13 +34,34 @@ impl Sample {
         let [namespace, name] =
             [&claim.namespace, &claim.name].map(|text| text.as_deref().unwrap_or_default());
         Ok(Self {
-            labels: labels(namespace, name),
+            labels: Some(labels(namespace, name)),
+            inodes: None,
             usage,
             capacity,
             available: capacity
                 .saturating_sub(usage.bytes)
                 .min(disk.f_bavail * disk.f_frsize),
         })
+    }
+
+    /// Converts the measurement of a CSI driver.
+    pub(crate) fn reported(
+        namespace: &str,
+        claim: Option<&str>,
+        bytes: skiff_csi::Usage,
+        inodes: skiff_csi::Usage,
+    ) -> Self {
+        let amount = |value: i64| u64::try_from(value).unwrap_or_default();
+        Self {
+            labels: claim.map(|claim| labels(namespace, claim)),
+            usage: Usage {
+                bytes: amount(bytes.used),
+                inodes: amount(inodes.used),
+            },
+            capacity: amount(bytes.total),
+            available: amount(bytes.available),
+            inodes: Some((amount(inodes.total), amount(inodes.available))),
+        }
     }
 
     pub(crate) fn is_over_capacity(&self) -> bool {
@@ -53,7 +76,7 @@ fn labels(namespace: &str, claim: &str) -> Labels {
     ]
 }
 
-/// The samples by volume name.
+/// The samples by the name of a provisioned volume, or for CSI by `<pod UID>/<name in the pod>`.
 #[derive(Debug, Default)]
 pub struct Stats {
     samples: Mutex<BTreeMap<String, Sample>>,
@@ -72,9 +95,29 @@ impl Stats {
         samples.extend(sample.map(|sample| (volume.to_owned(), sample)));
     }
 
+    pub(crate) fn set_for_pod(&self, pod_uid: &str, volume: &str, sample: Sample) {
+        let mut samples = self.samples.lock();
+        // Other pods of the claim have older samples.
+        let shared = samples
+            .values_mut()
+            .filter(|old| old.labels.is_some() && old.labels == sample.labels);
+        shared.for_each(|old| old.clone_from(&sample));
+        samples.insert(format!("{pod_uid}/{volume}"), sample);
+    }
+
+    pub(crate) fn forget_pod(&self, pod_uid: &str) {
+        let prefix = format!("{pod_uid}/");
+        self.samples.lock().retain(|key, _| !key.starts_with(&prefix));
+    }
+
+    /// Returns the latest sample of a pod's inline CSI volume.
+    pub fn of_inline(&self, pod_uid: &str, volume: &str) -> Option<Sample> {
+        self.samples.lock().get(&format!("{pod_uid}/{volume}")).cloned()
+    }
+
     /// Returns the latest sample of the volume that is bound to a claim.
     pub fn of_claim(&self, namespace: &str, name: &str) -> Option<Sample> {
-        let labels = labels(namespace, name);
+        let labels = Some(labels(namespace, name));
         self.samples
             .lock()
             .values()
@@ -84,25 +127,30 @@ impl Stats {
 
     /// Returns a copy of the samples, for one scrape.
     pub fn metrics(&self) -> impl Collector + use<> {
-        Gauges(self.samples.lock().values().cloned().collect())
+        let by_claim = |sample: &Sample| Some((sample.labels.clone()?, sample.clone()));
+        Gauges(self.samples.lock().values().filter_map(by_claim).collect())
     }
 }
 
 #[derive(Debug)]
-struct Gauges(Vec<Sample>);
+struct Gauges(BTreeMap<Labels, Sample>);
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut gauge = |name: &str, help: &str, value: fn(&Sample) -> u64| {
+        let mut gauge = |name: &str, help: &str, value: fn(&Sample) -> Option<u64>| {
             let name = format!("kubelet_volume_stats_{name}");
             let mut metric = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
-            self.0
+            let mut values = self
+                .0
                 .iter()
-                .try_for_each(|sample| metric.encode_family(&sample.labels)?.encode_gauge(&value(sample)))
+                .filter_map(|(labels, sample)| Some((labels, value(sample)?)));
+            values.try_for_each(|(labels, value)| metric.encode_family(labels)?.encode_gauge(&value))
         };
-        gauge("used_bytes", "Bytes in use.", |sample| sample.usage.bytes)?;
-        gauge("capacity_bytes", "Size of the claim.", |sample| sample.capacity)?;
-        gauge("available_bytes", "Bytes left.", |sample| sample.available)?;
-        gauge("inodes_used", "Inodes in use.", |sample| sample.usage.inodes)
+        gauge("used_bytes", "Bytes in use.", |one| Some(one.usage.bytes))?;
+        gauge("capacity_bytes", "Size of the claim.", |one| Some(one.capacity))?;
+        gauge("available_bytes", "Bytes left.", |one| Some(one.available))?;
+        gauge("inodes", "Inodes in total.", |one| Some(one.inodes?.0))?;
+        gauge("inodes_free", "Inodes left.", |one| Some(one.inodes?.1))?;
+        gauge("inodes_used", "Inodes in use.", |one| Some(one.usage.inodes))
     }
 }

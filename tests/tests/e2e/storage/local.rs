@@ -186,8 +186,11 @@ fn volumes_of_an_administrator_are_mounted_and_never_deleted(cluster: &Cluster) 
     let failures = [
         "-far\" does not match this node",
         "none\": No such file or directory",
-        "raw block volumes",
-        "CSI (driver \"disk.example.com\") volumes are not supported",
+        match cluster.user() {
+            User::Root => "has volumeMode Block, but is listed in volumeMounts",
+            User::Ordinary => "raw block volumes need a node that runs as root",
+        },
+        "driver name disk.example.com not found",
     ];
     wait_event(&ns, &failures)?;
     ns.kubectl("delete pods,pvc --all").ok()?;

@@ -1,0 +1,173 @@
+//! The calls that stage and publish a volume, each recorded before it is made.
+
+use serde_json::{Value, json};
+use skiff_tasks::offload::on_path;
+
+use crate::{
+    api::items,
+    context::{Context, State},
+    driver::Driver,
+    error::Error,
+    layout::Place,
+    messages::{Capability, Map, Publish, Stage},
+    record::{Record, Staging},
+    request::Request,
+};
+
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+
+/// The inputs of the calls for one target. They are gathered without the volume's lock.
+pub(crate) struct Operation<'a> {
+    pub context: &'a Context,
+    pub request: &'a Request,
+    pub driver: Driver,
+    /// The spec of the CSIDriver, or null.
+    pub spec: Value,
+    pub publish_context: Map,
+}
+
+impl<'a> Operation<'a> {
+    /// Queries the driver and its CSIDriver. The publish context is left empty.
+    pub async fn new(context: &'a Context, request: &'a Request) -> Result<Self, Error> {
+        // First, because only the name of a registered driver is known to be safe in paths.
+        let client = context.client(&request.source.driver).await?;
+        let spec = context.api.driver_spec(&request.source.driver).await?;
+        request.check_lifecycle(&spec)?;
+        let driver = Driver::query(client).await?;
+        Ok(Self {
+            context,
+            request,
+            driver,
+            spec,
+            publish_context: Map::new(),
+        })
+    }
+
+    /// Takes the steps up to a published target.
+    pub async fn set_up(&self, state: &mut State) -> Result<(), Error> {
+        let (request, target) = (self.request, &self.request.target);
+        let is_shared = state.record.targets.iter().any(|other| other.pod != target.pod);
+        if is_shared && request.has_mode("ReadWriteOncePod") {
+            return Err(Error::InUse(target.name.clone()));
+        }
+        if !state.is_staged && request.claim.is_some() && self.driver.has(Capability::Stage) {
+            self.stage(&mut state.record).await?;
+            state.is_staged = true;
+        }
+        self.publish(&mut state.record).await
+    }
+
+    /// Adds the facts that any teardown needs.
+    fn describe(&self, record: &mut Record) {
+        record.set_client(&self.driver.client);
+        record.is_attached |= self.request.needs_attachment(&self.spec);
+    }
+
+    async fn create(&self, place: Place) -> Result<(), Error> {
+        let vol_data = self.request.vol_data(&self.context.node.name);
+        on_path(&place.for_agent(), move || place.create(&vol_data)).await
+    }
+
+    async fn stage(&self, record: &mut Record) -> Result<(), Error> {
+        let Request { source, target, .. } = self.request;
+        let is_first = record.staging.is_none();
+        let staging = record.staging.clone().unwrap_or_else(|| match target.is_block {
+            true => Staging::Block(target.name.clone()),
+            false => Staging::Filesystem,
+        });
+        let place = record.place_of(&staging);
+        let message = Stage {
+            volume_id: source.volume_handle.clone(),
+            publish_context: self.publish_context.clone(),
+            staging_target_path: place.for_driver(),
+            volume_capability: Some(self.request.capability(&self.driver)),
+            secrets: self
+                .context
+                .api
+                .secrets(source.node_stage_secret_ref.as_ref())
+                .await?,
+            volume_context: source.volume_attributes.clone().unwrap_or_default(),
+        };
+        let begin = |record: &mut Record| {
+            self.describe(record);
+            record.staging = Some(staging);
+        };
+        record.update(begin).await?;
+        self.create(place.clone()).await?;
+        let staged = self.driver.call("/csi.v1.Node/NodeStageVolume", &message).await;
+        // A refusal says nothing about an earlier call. If the path cannot be removed, the step stays to be undone.
+        if is_first && staged.as_ref().is_err_and(Error::is_final) {
+            let _ = record.remove_staging(place).await;
+        }
+        staged
+    }
+
+    async fn publish(&self, record: &mut Record) -> Result<(), Error> {
+        let target = &self.request.target;
+        let is_first = !record.targets.contains(target);
+        let message = self.message(record).await?;
+        let begin = |record: &mut Record| {
+            self.describe(record);
+            record.targets.extend(is_first.then(|| target.clone()));
+            record.ready.retain(|other| other != target);
+        };
+        record.update(begin).await?;
+        self.create(record.place(target)).await?;
+        let published = self.send(record, &message).await;
+        if is_first && published.as_ref().is_err_and(Error::is_final) {
+            let _ = record.remove_target(target).await;
+        }
+        published
+    }
+
+    /// Publishes a published target again, with the present Secret and tokens. After a failure it stays as it was.
+    pub async fn republish(&self, record: &Record) -> Result<(), Error> {
+        self.send(record, &self.message(record).await?).await
+    }
+
+    async fn send(&self, record: &Record, message: &Publish) -> Result<(), Error> {
+        self.driver
+            .call("/csi.v1.Node/NodePublishVolume", message)
+            .await?;
+        if self.request.takes_fs_group(&self.driver, &self.spec) {
+            let path = record.place(&self.request.target).for_agent();
+            self.request.hooks.apply_fs_group(path).await;
+        }
+        Ok(())
+    }
+
+    async fn message(&self, record: &Record) -> Result<Publish, Error> {
+        let (request, source) = (self.request, &self.request.source);
+        let mut message = Publish {
+            volume_id: source.volume_handle.clone(),
+            publish_context: self.publish_context.clone(),
+            staging_target_path: record.staging_path(),
+            target_path: record.place(&request.target).for_driver(),
+            volume_capability: Some(request.capability(&self.driver)),
+            readonly: request.read_only,
+            secrets: self
+                .context
+                .api
+                .secrets(source.node_publish_secret_ref.as_ref())
+                .await?,
+            volume_context: request.volume_context(&self.spec),
+        };
+        let mut tokens = Value::Null;
+        for wanted in items(&self.spec["tokenRequests"]) {
+            let audience = wanted["audience"].as_str().unwrap_or_default();
+            let token = request
+                .hooks
+                .token(audience, wanted["expirationSeconds"].as_i64())
+                .await?;
+            tokens[audience] = json!(token);
+        }
+        if !tokens.is_null() {
+            let field = match self.spec["serviceAccountTokenInSecrets"].as_bool() {
+                Some(true) => &mut message.secrets,
+                _ => &mut message.volume_context,
+            };
+            field.insert(TOKENS.into(), tokens.to_string());
+        }
+        Ok(message)
+    }
+}

@@ -1,0 +1,109 @@
+//! CSI volumes, inline or behind a claim. `skiff-csi` calls the drivers and keeps its own records.
+
+use std::{path::PathBuf, sync::Arc};
+
+use async_trait::async_trait;
+use k8s_openapi::{
+    api::core::v1::{PersistentVolumeSpec, Pod, ServiceAccountTokenProjection, Volume},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use skiff_csi::{Hooks, Token, Usage};
+use skiff_pod_spec::pod;
+
+use crate::{
+    context::Context,
+    error::Error,
+    fsgroup::FsGroup,
+    local::stats::Sample,
+    payload,
+    plugin::{Plugin, Ready, Request, Teardown},
+};
+
+pub(super) struct InlineCsi;
+
+#[async_trait]
+impl Plugin for InlineCsi {
+    fn name(&self) -> &'static str {
+        "csi"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        volume.csi.is_some()
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let source = request.volume.csi.clone().unwrap_or_default();
+        let hooks = PodVolume::new(request, None);
+        let wanted = skiff_csi::Request::inline(Arc::clone(&hooks.pod), &request.volume.name, &source, hooks);
+        let path = request.context.csi.publish(wanted, request.leaving).await?;
+        let read_only = source.read_only == Some(true);
+        Ok(Ready { path, read_only })
+    }
+
+    /// The pod's directories hold nothing of it. See [`crate::Volumes::unpublish`].
+    async fn tear_down(&self, _: &Teardown<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// Publishes the PersistentVolume `name`, and returns its directory or device.
+pub(super) async fn publish(
+    request: &Request<'_>,
+    claim: String,
+    name: String,
+    spec: PersistentVolumeSpec,
+) -> Result<PathBuf, Error> {
+    let hooks = PodVolume::new(request, Some(claim.clone()));
+    let wanted = skiff_csi::Request::persistent(Arc::clone(&hooks.pod), claim, name, spec, hooks)?;
+    Ok(request.context.csi.publish(wanted, request.leaving).await?)
+}
+
+struct PodVolume {
+    context: Arc<Context>,
+    pod: Arc<Pod>,
+    name: String,
+    claim: Option<String>,
+}
+
+impl PodVolume {
+    fn new(request: &Request<'_>, claim: Option<String>) -> Box<Self> {
+        Box::new(Self {
+            context: Arc::clone(request.context),
+            pod: Arc::clone(request.pod),
+            name: request.volume.name.clone(),
+            claim,
+        })
+    }
+}
+
+#[async_trait]
+impl Hooks for PodVolume {
+    async fn token(&self, audience: &str, seconds: Option<i64>) -> Result<Token, skiff_csi::Error> {
+        let wanted = ServiceAccountTokenProjection {
+            audience: Some(audience.to_owned()),
+            expiration_seconds: seconds,
+            ..Default::default()
+        };
+        let issued = payload::token(&self.context, &self.pod, &wanted).await;
+        let issued = issued.map_err(|error| skiff_csi::Error::Token(error.into()))?;
+        Ok(Token {
+            token: issued.text,
+            expiration_timestamp: Time(issued.expires_at),
+        })
+    }
+
+    async fn apply_fs_group(&self, path: PathBuf) {
+        if let Some(group) = FsGroup::of(&self.pod) {
+            group
+                .apply_or_report(&self.context.node, &self.pod, &self.name, path)
+                .await;
+        }
+    }
+
+    fn measured(&self, bytes: Usage, inodes: Usage) {
+        let sample = Sample::reported(pod::namespace(&self.pod), self.claim.as_deref(), bytes, inodes);
+        self.context
+            .stats
+            .set_for_pod(pod::uid(&self.pod), &self.name, sample);
+    }
+}
