@@ -16,6 +16,13 @@ fn main() {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
     if is("CARGO_CFG_TARGET_FEATURE", "crt-static") {
+        // Every process reads the whole relocation table at its start, and packing shrinks it by 5 MB. A C library before 2.36
+        // links such a program but cannot start it.
+        const PACK: &str = "-Wl,-z,pack-relative-relocs";
+        let probe = Path::new(&std::env::var("OUT_DIR").unwrap_or_default()).join("probe");
+        if linker_accepts(PACK) && Command::new(probe).output().is_ok_and(|ran| ran.status.success()) {
+            println!("cargo:rustc-link-arg-bins={PACK}");
+        }
         return;
     }
     for (archive, library) in [
@@ -50,7 +57,7 @@ fn commit() -> Option<String> {
     rev_parse(&["HEAD"])
 }
 
-/// Returns whether an empty program links the way cargo will link ours, with one more argument.
+/// Returns whether an empty program, `$OUT_DIR/probe`, links the way cargo will link ours, with one more argument.
 fn linker_accepts(argument: &str) -> bool {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let source = Path::new(&variable("OUT_DIR")).join("probe.rs");

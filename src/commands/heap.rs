@@ -9,17 +9,27 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const BURST: Duration = Duration::from_millis(250);
 
 /// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load.
+///
+/// It also unmaps the binary once, because most code that ran at the start never runs again. The rest faults back in from the page cache.
 pub async fn trim_after_bursts() {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
     let (mut before, mut bursts) = (cpu_time(), BurstDetector::default());
+    tokio::time::sleep(INTERVAL).await;
+    let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {
-        tokio::time::sleep(INTERVAL).await;
         if bursts.has_ended(cpu_time().saturating_sub(before)) {
             // It fails only when the runtime is shutting down.
             let _ = tokio::task::spawn_blocking(skiff_sys::process::trim_heap).await;
         }
         before = cpu_time();
+        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Releases the code and the heap that only the start of the process needed.
+fn release_startup_memory() {
+    let _ = skiff_sys::process::forget_unused_pages();
+    skiff_sys::process::trim_heap();
 }
 
 #[derive(Default)]

@@ -135,6 +135,7 @@ fn supervise(
         say(READY);
     };
     let mut kept = FdStore::new();
+    let _ = skiff_sys::process::forget_unused_pages();
     let mut is_serving = server.as_ref().is_none_or(|server| server.running.is_some());
     if is_serving {
         report_ready(agent.as_mut());
