@@ -79,6 +79,8 @@ impl Handle {
                             if error.kind() != io::ErrorKind::UnexpectedEof {
                                 warn!(%error, "failed to read events of a supervisor");
                             }
+                            // No exit will be reported any more.
+                            handle.execs.lock().clear();
                             listener(Notice::Gone(handle.pid()));
                             return;
                         }

@@ -132,7 +132,13 @@ fn failures_heal(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
         ensure!(all.len() == 1, "{all:?}");
         all.pop().context("a redirector")
     })?;
-    redirector.kill();
+    // An exec ends with the pod.
+    std::thread::scope(|scope| {
+        let exec = scope.spawn(|| ns.kubectl("exec plain -- sleep 1000"));
+        eventually("the exec", || inside(ns, "plain", "busybox pidof sleep"))?;
+        redirector.kill();
+        exec.join().expect("no panic").fails(1)
+    })?;
     ns.wait_pod("plain", "to run again", |pod| {
         is_ready(pod) && container_status(pod, "main").is_some_and(|status| status.restart_count == 1)
     })?;
