@@ -76,7 +76,6 @@ fn sandbox(dir: &Path, uid: &str) -> Sandbox {
         shared_pid: false,
         host_pid: false,
         users: None,
-        redirect: None,
         sysctls: Vec::new(),
         cgroup: None,
         resources: None,

@@ -38,7 +38,6 @@
 //!         shared_pid: false,
 //!         host_pid: false,
 //!         users: None,
-//!         redirect: None,
 //!         sysctls: Vec::new(),
 //!         cgroup: None,
 //!         resources: None,

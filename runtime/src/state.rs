@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cgroup::Cgroup,
     error::Context,
-    supervisor::{ContainerState, Sandbox},
+    supervisor::{ContainerState, Redirect, Sandbox},
 };
 
 /// Replaces the content of `path` (mode 0600). Not synced to disk: run directories do not survive a reboot, and nor do
@@ -113,6 +113,8 @@ pub(crate) struct PodState {
     pub start_time: u64,
     /// The sandbox as requested.
     pub sandbox: Sandbox,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<Redirect>,
     /// The pod's cgroup.
     pub cgroup: Option<Cgroup>,
     /// First process of the shared PID namespace, with its start time.

@@ -163,7 +163,7 @@ fn runtime_role(pid: i32) -> Option<Role> {
         "skiff-draining" => Some(Role::Draining),
         "skiff-spare" => Some(Role::Spare),
         "skiff-quiesce" => Some(Role::Watchdog),
-        "skiff-redirect" => Some(Role::Redirector),
+        "skiff-connect" => Some(Role::Redirector),
         "skiff-pod" => Some(Role::Supervisor),
         _ => None,
     }

@@ -72,7 +72,6 @@ pub(crate) async fn create(
         uid: uid(pod).to_owned(),
         hostname: (!host_network).then(|| context.hostname(pod)),
         net: !host_network,
-        redirect: None,
         ipc: !spec.host_ipc.unwrap_or(false),
         shared_pid: spec.share_process_namespace.unwrap_or(false),
         host_pid: spec.host_pid.unwrap_or(false),
@@ -96,12 +95,12 @@ pub(crate) async fn create(
     let own_users = pod::own_users(pod) && !context.config.rootless;
     let supervisor = blocking(move || {
         supervisors::clean_after_crash(&sandbox.dir)?;
-        sandbox.redirect = redirect::settings(&owner, &object);
+        let redirect = redirect::settings(&owner, &object);
         let _guard = match own_users {
             true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),
             false => None,
         };
-        match owner.spawner.create_pod(&sandbox) {
+        match owner.spawner.create_pod_with(&sandbox, redirect.as_ref()) {
             // The previous agent requested this sandbox just before it exited, so adoption missed it.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let found = supervisor::Pod::adopt(&sandbox.dir)?;

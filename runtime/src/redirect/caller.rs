@@ -26,6 +26,10 @@ impl Caller {
     }
 
     pub fn file(&self, fd: RawFd) -> io::Result<OwnedFd> {
+        // rustix asserts this.
+        if fd < 0 {
+            return Err(rustix::io::Errno::BADF.into());
+        }
         Ok(pidfd_getfd(&self.pidfd, fd, PidfdGetfdFlags::empty())?)
     }
 

@@ -100,7 +100,7 @@ impl AsFd for Redirector {
 /// The redirector's process. It first tries on a `socket` of the supervisor what it will do to those of the pod.
 fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> io::Result<()> {
     process::close_inherited(&[link.as_fd()])?;
-    skiff_sys::title::set(c"skiff-redirect")?;
+    skiff_sys::title::set(c"skiff-connect")?;
     process::raise_fd_limit()?;
     let trial = || {
         let copy = Caller::open(supervisor)?.file(socket);

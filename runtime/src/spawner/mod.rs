@@ -22,7 +22,7 @@ use skiff_sys::process::{Child, Forked, clone3, fork};
 use crate::{
     error::{Context, Failure},
     seccomp::Filter,
-    supervisor::{self, Hello, Pod, Sandbox},
+    supervisor::{self, Hello, Pod, Redirect, Sandbox},
     wire,
 };
 
@@ -80,11 +80,16 @@ impl Spawner {
     /// `AddrInUse` when the pod's supervisor is running already ([`Pod::adopt`] it); `BrokenPipe` or `UnexpectedEof`
     /// when the spawner is gone. After an error nothing is left of the pod.
     pub fn create_pod(&self, sandbox: &Sandbox) -> io::Result<Pod> {
+        self.create_pod_with(sandbox, None)
+    }
+
+    /// Like [`Spawner::create_pod`]. With `redirect`, the pod's sockets for some addresses come from another network namespace.
+    pub fn create_pod_with(&self, sandbox: &Sandbox, redirect: Option<&Redirect>) -> io::Result<Pod> {
         let socket = self
             .socket
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        wire::send(&*socket, sandbox, &[])?;
+        wire::send(&*socket, &(sandbox, redirect), &[])?;
         let (hello, fds) = wire::receive::<Result<Hello, Failure>>(&*socket)?;
         Pod::from_spawner(&sandbox.dir, hello?, fds)
     }
@@ -126,12 +131,12 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
             }
             skiff_sys::process::trim_heap();
         }
-        let sandbox = match wire::receive::<Sandbox>(socket) {
-            Ok((sandbox, _)) => sandbox,
+        let (sandbox, redirect) = match wire::receive::<(Sandbox, Option<Redirect>)>(socket) {
+            Ok((pod, _)) => pod,
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(e) => return Err(e),
         };
-        let done = spawn(&sandbox, &mut spare);
+        let done = spawn(&sandbox, redirect.as_ref(), &mut spare);
         let sent = match done {
             Ok((hello, fds, supervisor)) => {
                 last = Some(supervisor);
@@ -203,7 +208,11 @@ pub(crate) fn namespaces(sandbox: &Sandbox) -> u64 {
 
 /// Starts a pod's supervisor. Uses the spare one if it matches and is alive, because creating namespaces is the slowest step.
 /// Returns the supervisor's identity, the file descriptors for [`Pod::from_spawner`], and the connection for [`is_idle`].
-fn spawn(sandbox: &Sandbox, spare: &mut Option<Supervisor>) -> io::Result<(Hello, Vec<OwnedFd>, OwnedFd)> {
+fn spawn(
+    sandbox: &Sandbox,
+    redirect: Option<&Redirect>,
+    spare: &mut Option<Supervisor>,
+) -> io::Result<(Hello, Vec<OwnedFd>, OwnedFd)> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -213,7 +222,7 @@ fn spawn(sandbox: &Sandbox, spare: &mut Option<Supervisor>) -> io::Result<(Hello
     let wanted = sandbox.users.map_or_else(|| namespaces(sandbox), |_| 0);
     let fits = spare.take_if(|spare| wanted == DEFAULT_NAMESPACES && is_alive(&spare.child));
     let chosen = fits.map_or_else(|| Supervisor::make(wanted), Ok)?;
-    match supervisor::prepared(&chosen.socket, sandbox) {
+    match supervisor::prepared(&chosen.socket, sandbox, redirect) {
         Ok((hello, mut fds)) => {
             fds.push(chosen.child.pidfd);
             Ok((hello, fds, chosen.socket))

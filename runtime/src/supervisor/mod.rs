@@ -53,9 +53,6 @@ pub struct Sandbox {
     pub hostname: Option<String>,
     /// New network namespace (false: `hostNetwork`).
     pub net: bool,
-    /// Without `net`: sockets for some addresses come from another network namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub redirect: Option<Redirect>,
     /// New IPC namespace.
     pub ipc: bool,
     /// One PID namespace for all containers (`shareProcessNamespace`).

@@ -369,10 +369,10 @@ pub fn users(dir: &Path) -> io::Result<Option<u32>> {
     })
 }
 
-/// Returns [`Sandbox::redirect`](super::Sandbox::redirect) of the pod with this run directory, with the obstacle that its supervisor met.
+/// Returns the redirection of the pod with this run directory, with the obstacle that its supervisor met.
 pub fn redirect(dir: &Path) -> io::Result<Option<Redirect>> {
     Ok(match saved::read(dir)? {
-        StateFile::State(state) => state.sandbox.redirect,
+        StateFile::State(state) => state.redirect,
         StateFile::Absent | StateFile::Torn => None,
     })
 }

@@ -16,7 +16,7 @@ use rustix::{
 };
 
 use super::{
-    Event, Sandbox,
+    Event, Redirect, Sandbox,
     pod::{remove_files, socket_address},
     protocol::{Hello, Reply, Request},
     tasks::{MOUNTPOINT, Tasks},
@@ -45,8 +45,12 @@ pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
 }
 
 /// Assigns a pod to a prepared supervisor. Returns its identity, a connection for requests and one for events.
-pub(crate) fn prepared(supervisor: &OwnedFd, sandbox: &Sandbox) -> io::Result<(Hello, Vec<OwnedFd>)> {
-    wire::send(supervisor, sandbox, &[])?;
+pub(crate) fn prepared(
+    supervisor: &OwnedFd,
+    sandbox: &Sandbox,
+    redirect: Option<&Redirect>,
+) -> io::Result<(Hello, Vec<OwnedFd>)> {
+    wire::send(supervisor, &(sandbox, redirect), &[])?;
     let (hello, fds) = wire::receive::<Result<Hello, Failure>>(supervisor)?;
     Ok((hello?, fds))
 }
@@ -57,8 +61,8 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     if net {
         skiff_sys::device::loopback_up().context(|| "bring up the loopback device".into())?;
     }
-    let mut sandbox = match wire::receive::<Sandbox>(spawner) {
-        Ok((sandbox, _)) => sandbox,
+    let (sandbox, redirect) = match wire::receive::<(Sandbox, Option<Redirect>)>(spawner) {
+        Ok((pod, _)) => pod,
         // The spawner has exited or dropped this supervisor.
         Err(_) => return Ok(()),
     };
@@ -69,8 +73,7 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
             remove_files(&sandbox.dir);
         }
     })?;
-    let redirector = sandbox.redirect.as_mut().and_then(Redirector::start);
-    let mut server = match Server::new(&sandbox, users, listener, redirector) {
+    let mut server = match Server::new(&sandbox, users, listener, redirect) {
         Ok(server) => server,
         Err(e) => {
             remove_files(&sandbox.dir);
@@ -264,8 +267,9 @@ impl<'a> Server<'a> {
         sandbox: &'a Sandbox,
         users: Option<OwnedFd>,
         listener: OwnedFd,
-        redirector: Option<Redirector>,
+        mut redirect: Option<Redirect>,
     ) -> io::Result<Self> {
+        let redirector = redirect.as_mut().and_then(Redirector::start);
         let mut poll = Poll::new()?;
         poll.add(&listener, Source::Listener, EventFlags::IN)?;
         if let Some(redirector) = &redirector {
@@ -278,7 +282,7 @@ impl<'a> Server<'a> {
         poll.add(&signals, Source::Signals, EventFlags::IN)?;
         let pid = rustix::process::getpid().as_raw_nonzero().get() as u32;
         let start_time = exec::start_time(pid)?;
-        let tasks = Tasks::new(sandbox, users, pid, start_time)?;
+        let tasks = Tasks::new(sandbox, redirect, users, pid, start_time)?;
         Ok(Server {
             sandbox,
             poll,

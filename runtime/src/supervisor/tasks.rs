@@ -18,7 +18,7 @@ use rustix::{
 use skiff_sys::process::{Child, Forked, pidfd_signal};
 
 use super::{
-    Container, ContainerState, Event, Exec, Exit, Sandbox,
+    Container, ContainerState, Event, Exec, Exit, Redirect, Sandbox,
     log::Log,
     output::{Stream, duplicate},
     protocol::{self, STATE, StreamKinds},
@@ -62,6 +62,7 @@ struct Pause {
 /// The containers and exec processes of a pod.
 pub(super) struct Tasks<'a> {
     sandbox: &'a Sandbox,
+    redirect: Option<Redirect>,
     /// The pod's user namespace, if it has one.
     users: Option<OwnedFd>,
     pid: u32,
@@ -92,10 +93,17 @@ fn not_found(id: &str) -> io::Error {
 
 impl<'a> Tasks<'a> {
     /// Creates the pod's cgroup and, when asked for, its shared PID namespace.
-    pub fn new(sandbox: &'a Sandbox, users: Option<OwnedFd>, pid: u32, start_time: u64) -> io::Result<Self> {
+    pub fn new(
+        sandbox: &'a Sandbox,
+        redirect: Option<Redirect>,
+        users: Option<OwnedFd>,
+        pid: u32,
+        start_time: u64,
+    ) -> io::Result<Self> {
         let cgroup = sandbox.cgroup.as_deref().map(Cgroup::create).transpose()?;
         let mut tasks = Tasks {
             sandbox,
+            redirect,
             users,
             pid,
             start_time,
@@ -162,6 +170,7 @@ impl<'a> Tasks<'a> {
             pid: self.pid,
             start_time: self.start_time,
             sandbox: self.sandbox.clone(),
+            redirect: self.redirect.clone(),
             cgroup: self.cgroup.clone(),
             pause: self.pause.as_ref().map(|p| (p.child.pid, p.start_time)),
             containers: self

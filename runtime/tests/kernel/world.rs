@@ -172,7 +172,6 @@ impl World {
             shared_pid: false,
             host_pid: false,
             users: None,
-            redirect: None,
             sysctls: Vec::new(),
             cgroup: None,
             resources: None,
