@@ -1,6 +1,8 @@
 //! The calls that stage and publish a volume, each recorded before it is made.
 
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+use serde_json::Value;
 use skiff_tasks::offload::on_path;
 
 use crate::{
@@ -152,21 +154,22 @@ impl<'a> Operation<'a> {
                 .await?,
             volume_context: request.volume_context(&self.spec),
         };
-        let mut tokens = Value::Null;
+        let mut tokens = BTreeMap::new();
         for wanted in items(&self.spec["tokenRequests"]) {
             let audience = wanted["audience"].as_str().unwrap_or_default();
             let token = request
                 .hooks
                 .token(audience, wanted["expirationSeconds"].as_i64())
                 .await?;
-            tokens[audience] = json!(token);
+            tokens.insert(audience, token);
         }
-        if !tokens.is_null() {
+        if !tokens.is_empty() {
             let field = match self.spec["serviceAccountTokenInSecrets"].as_bool() {
                 Some(true) => &mut message.secrets,
                 _ => &mut message.volume_context,
             };
-            field.insert(TOKENS.into(), tokens.to_string());
+            let text = serde_json::to_string(&tokens).map_err(|error| Error::Token(error.into()))?;
+            field.insert(TOKENS.into(), text);
         }
         Ok(message)
     }
