@@ -37,7 +37,7 @@ fn volume(cluster: &Cluster, name: &str, mode: &str) {
 
 fn pod(cluster: &Cluster, name: &str, node: &str, claim: &str) {
     cluster.api.put::<Pod>(json!({"metadata": {"namespace": "default", "name": name},
-        "spec": {"nodeName": node, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}}));
+        "spec": {"nodeName": node, "terminationGracePeriodSeconds": 30, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}}));
 }
 
 fn finish(cluster: &Cluster, pod: &str) {
