@@ -87,7 +87,7 @@ class Sidecars:
         self.provisioned.add(meta["uid"])
 
     def registration(self, node: str, driver: str) -> Json:
-        return next(entry for entry in self.api.request("GET", path("CSINode", name=node))["spec"]["drivers"] if entry["name"] == driver)
+        return next(dict(entry) for entry in self.api.request("GET", path("CSINode", name=node))["spec"]["drivers"] if entry["name"] == driver)
 
     def reclaim(self, volume: Json) -> None:
         meta = volume["metadata"]

@@ -30,6 +30,7 @@ CALLS: dict[str, tuple[Callable[[Volume], Json | None], str, str]] = {
     "NodeExpandVolume": (Volume.expand, "EXPAND_VOLUME", "volume_path capacity_range"),
     "NodeGetVolumeStats": (Volume.stats, "GET_VOLUME_STATS", "volume_path"),
 }
+CODES: dict[type, str] = {TimeoutError: "DEADLINE_EXCEEDED", FileNotFoundError: "NOT_FOUND"}
 lock = threading.Lock()
 in_flight: dict[grpc.ServicerContext, tuple[str, str | None]] = {}
 
@@ -111,7 +112,7 @@ def handle(method: str, request: Json, context: grpc.ServicerContext) -> Json:
         context.set_code(grpc.StatusCode.FAILED_PRECONDITION)
         context.set_details(str(error))
     except (OSError, subprocess.CalledProcessError) as error:
-        code = {TimeoutError: "DEADLINE_EXCEEDED", FileNotFoundError: "NOT_FOUND"}.get(type(error), "INTERNAL")
+        code = CODES.get(type(error), "INTERNAL")
         record(method, request, code)
         context.set_code(grpc.StatusCode[code])
         context.set_details(repr(error))
