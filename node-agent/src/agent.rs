@@ -148,6 +148,7 @@ pub(crate) async fn run(
         pods: pods.clone(),
         images,
         kubelet_port: kubelet.port(),
+        csi: volumes.csi().clone(),
         devices,
     };
     reporter.start(traffic.status(), &tasks);

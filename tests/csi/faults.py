@@ -3,8 +3,8 @@
 import os
 import signal
 
-from case import STAGE, Case
-from features import NO_ATTACH
+from case import CLAIM, STAGE, Case
+from features import NO_ATTACH, request_size
 
 
 def start(case: Case, pod: str = "user") -> None:
@@ -63,6 +63,17 @@ def errors(case: Case) -> None:
     case.inject()
     case.wait_running("user")
     case.note_calls()
+
+
+def expansion_refused(case: Case) -> None:
+    case.install("EXPAND_VOLUME", spec=NO_ATTACH)
+    start(case, "data")
+    case.inject(NodeExpandVolume="fail")
+    request_size(case, "2Gi")
+    case.wait("the condition", lambda: "NodeResizeError" in str(case.get(CLAIM, "data", "status", "conditions")))
+    case.inject()
+    case.wait("the new size", lambda: case.get(CLAIM, "data", "status", "capacity", "storage") == "2Gi")
+    assert not case.get(CLAIM, "data", "status", "conditions")
 
 
 def driver_restart(case: Case) -> None:
@@ -180,4 +191,4 @@ def left_running(case: Case) -> None:
     start(case)
 
 
-SCENARIOS = [out_of_service, timeouts, abandoned, errors, driver_restart, hung_driver, mount_left, agent_killed, left_running]
+SCENARIOS = [out_of_service, timeouts, abandoned, errors, expansion_refused, driver_restart, hung_driver, mount_left, agent_killed, left_running]

@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 
 from api import Json, at, path
 from case import CLAIM, NODE, STAGE, Case
@@ -179,6 +180,25 @@ def block(case: Case) -> None:
     case.note_calls(fields=True)
 
 
+def block_local(case: Case) -> None:
+    """A `local` volume on a loop device. The driver has no part in it."""
+    case.install(spec=NO_ATTACH)
+    disk = case.dir / "disk"
+    disk.write_bytes(bytes(1 << 20))
+    device = subprocess.check_output(["losetup", "--find", "--show", disk], text=True).strip()
+    try:
+        size, both = {"storage": "1Mi"}, {"storageClassName": case.name, "accessModes": ["ReadWriteOnce"], "volumeMode": "Block"}
+        affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}
+        case.create("PersistentVolume", case.name, spec={**both, "capacity": size, "local": {"path": device}, "nodeAffinity": affinity})
+        case.create(CLAIM, "data", spec={**both, "resources": {"requests": size}})
+        for pod in ("writer", "reader"):
+            case.pod(pod, {"persistentVolumeClaim": {"claimName": "data", "readOnly": pod == "reader"}},
+                     container={"volumeMounts": [], "volumeDevices": [{"name": "data", "devicePath": "/dev/data"}]})
+            assert case.shell(pod, f"echo {pod} >/dev/data; busybox head -c 6 /dev/data").endswith("writer")
+    finally:
+        subprocess.check_call(["losetup", "--detach", device])
+
+
 def attach_limit(case: Case) -> None:
     case.install(spec={}, limit=1)
     case.claim("first")
@@ -202,4 +222,4 @@ def capacity(case: Case) -> None:
 
 
 SCENARIOS = [lifecycle, host_path, group_by_default, expansion, registration, old_version, topology_collision, no_driver_object, republish,
-             group_never, group_by_driver, block, attach_limit, capacity]
+             group_never, group_by_driver, block, block_local, attach_limit, capacity]

@@ -16,6 +16,34 @@ use crate::{
 /// A JSON object from driver names to node IDs.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
+/// How long the drivers of an earlier agent have to register again.
+const EXPIRY: Duration = Duration::from_secs(60);
+
+/// Removes the drivers that left while no agent ran.
+pub(crate) async fn expire(context: Arc<Context>) {
+    let mut own = context.node.object.subscribe();
+    let node = own
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|node| node.clone());
+    let Some(ids) = node.and_then(|node| Some(parse_ids(node.metadata.annotations.as_ref()?.get(NODE_IDS)?)))
+    else {
+        return;
+    };
+    tokio::time::sleep(EXPIRY).await;
+    context.drivers.send_modify(|drivers| {
+        for name in ids.into_keys() {
+            drivers.entry(name).or_default();
+        }
+    });
+    context.announce.notify_one();
+}
+
+fn parse_ids(text: &str) -> Map {
+    strings(&serde_json::from_str(text).unwrap_or_default())
+}
+
 /// Announces all drivers after a deregistration, a failed write, or the recreation of the Node.
 pub(crate) async fn keep(context: Arc<Context>) {
     let mut own = context.node.object.subscribe();
@@ -85,7 +113,7 @@ fn node_patch(metadata: &Value, driver: &str, info: Option<&NodeInfo>) -> Result
         }
     }
     let text = metadata["annotations"][NODE_IDS].as_str().unwrap_or_default();
-    let mut ids = strings(&serde_json::from_str(text).unwrap_or_default());
+    let mut ids = parse_ids(text);
     let id = info.map(|info| info.node_id.clone());
     if ids.remove(driver) == id && labels.is_empty() {
         return Ok(None);

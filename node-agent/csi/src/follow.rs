@@ -113,7 +113,12 @@ impl Follower {
         if self.request.needs_attachment(&operation.spec) {
             operation.publish_context = attach::publish_context(&self.context, &self.request).await?;
         }
-        operation.republish(&self.volume.state.lock().await.record).await
+        let state = self.volume.state.lock().await;
+        operation.republish(&state.record).await?;
+        let path = state.record.place(&self.request.target).for_agent();
+        drop(state);
+        operation.apply_fs_group(&path).await;
+        Ok(())
     }
 
     async fn measure(&self, operation: &Operation<'_>) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! The node's side of the Container Storage Interface, with the calls, paths and API objects of a kubelet.
 //!
 //! ```text
-//! publish.rs:  volumesInUse ─► attached ─► NodeStage ─► NodePublish ─► fsGroup ─► NodeExpand
+//! publish.rs:  volumesInUse ─► attached ─► NodeStage ─► NodePublish ─► NodeExpand ─► fsGroup
 //! follow.rs:   NodeGetVolumeStats, NodeExpand and NodePublish, while the pod runs
 //! release.rs:  NodeUnpublish ─► NodeUnstage after the last pod ─► volumesInUse
 //! ```
@@ -56,6 +56,7 @@ impl Csi {
         let context = Arc::new(Context::load(data_dir, node));
         tasks.spawn_until_stop(attach::report_in_use(Arc::clone(&context)));
         tasks.spawn_until_stop(announce::keep(Arc::clone(&context)));
+        tasks.spawn_until_stop(announce::expire(Arc::clone(&context)));
         for volume in context.volumes() {
             tasks.spawn_until_stop(release::retire(Arc::clone(&context), volume));
         }
@@ -106,6 +107,11 @@ impl Csi {
             .iter()
             .flat_map(|volume| volume.pods.lock().clone())
             .collect()
+    }
+
+    /// Returns the `volumesInUse` for a new Node object.
+    pub fn volumes_in_use(&self) -> Vec<String> {
+        self.0.in_use.borrow().keys().cloned().collect()
     }
 
     /// Limits each wait for a driver to ten seconds from now on.

@@ -1,6 +1,6 @@
 //! The calls that stage and publish a volume, each recorded before it is made.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use serde_json::Value;
 use skiff_tasks::offload::on_path;
@@ -16,6 +16,7 @@ use crate::{
     request::Request,
 };
 
+const PUBLISH: &str = "/csi.v1.Node/NodePublishVolume";
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// The inputs of the calls for one target. They are gathered without the volume's lock.
@@ -115,7 +116,7 @@ impl<'a> Operation<'a> {
         };
         record.update(begin).await?;
         self.create(record.place(target)).await?;
-        let published = self.send(record, &message).await;
+        let published = self.driver.call(PUBLISH, &message).await;
         if is_first && published.as_ref().is_err_and(Error::is_final) {
             let _ = record.remove_target(target).await;
         }
@@ -124,18 +125,14 @@ impl<'a> Operation<'a> {
 
     /// Publishes a published target again, with the present Secret and tokens. After a failure it stays as it was.
     pub async fn republish(&self, record: &Record) -> Result<(), Error> {
-        self.send(record, &self.message(record).await?).await
+        self.driver.call(PUBLISH, &self.message(record).await?).await
     }
 
-    async fn send(&self, record: &Record, message: &Publish) -> Result<(), Error> {
-        self.driver
-            .call("/csi.v1.Node/NodePublishVolume", message)
-            .await?;
+    /// Applies `fsGroup`. The caller must not hold the volume's lock: on a hung filesystem, only unpublishing ends the walk.
+    pub async fn apply_fs_group(&self, path: &Path) {
         if self.request.takes_fs_group(&self.driver, &self.spec) {
-            let path = record.place(&self.request.target).for_agent();
-            self.request.hooks.apply_fs_group(path).await;
+            self.request.hooks.apply_fs_group(path.to_owned()).await;
         }
-        Ok(())
     }
 
     async fn message(&self, record: &Record) -> Result<Publish, Error> {

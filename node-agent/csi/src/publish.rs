@@ -53,22 +53,26 @@ pub(crate) async fn publish(
         Ok((operation, volume.state.lock().await))
     });
     let (operation, mut state) = prepared.await.unwrap_or(Err(Error::PodEnded))?;
-    // The pod may name the claim twice.
-    if !state.followers.contains_key(target) {
-        let outcome = set_up(&operation, &mut state).await;
-        if outcome.as_ref().is_err_and(|error| error.code().is_some()) {
-            state.failures.insert(target.pod.clone(), failures + 1);
-        }
-        outcome?;
-        follow(&mut state, false);
+    let outcome = set_up(&operation, &mut state).await;
+    if outcome.as_ref().is_err_and(|error| error.code().is_some()) {
+        state.failures.insert(target.pod.clone(), failures + 1);
     }
+    outcome?;
+    drop(state);
+
+    let applied = leaving.run_until_cancelled(operation.apply_fs_group(&path));
+    applied.await.ok_or(Error::PodEnded)?;
+    let mut state = volume.state.lock().await;
+    state
+        .record
+        .update(|record| record.ready.push(target.clone()))
+        .await?;
+    follow(&mut state, false);
     Ok(path)
 }
 
 async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Error> {
     operation.set_up(state).await?;
     state.expands_offline_only = false;
-    expand::expand(operation, state).await?;
-    let target = operation.request.target.clone();
-    state.record.update(|record| record.ready.push(target)).await
+    expand::expand(operation, state).await.map(drop)
 }

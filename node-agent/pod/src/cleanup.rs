@@ -1,7 +1,12 @@
 //! Removes the files of pods. A failure, such as an unknown mount below a volume, is reported as an event and retried until it
 //! clears: the data behind a mount is never deleted, and nothing leaks silently.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
@@ -69,19 +74,26 @@ impl Leftovers {
 
     /// Stops and removes the pods whose uid is not in `known`: they were deleted while no agent ran.
     pub async fn remove_unknown(mut self, context: Arc<Context>, known: BTreeSet<String>) {
-        let is_orphan = |path: &PathBuf| {
-            let name = path.file_name().and_then(|name| name.to_str());
-            name.is_some_and(|name| !known.contains(name.rsplit_once('_').map_or(name, |(_, uid)| uid)))
-        };
+        let is_orphan = |path: &PathBuf| uid_of(path).is_some_and(|uid| !known.contains(uid));
         self.run.retain(is_orphan);
         self.data.retain(is_orphan);
         self.holders.retain(|uid| !known.contains(uid));
-        retry(&context, None, || self.remove(&context)).await;
-        let mut unpublishing = Vec::new();
-        for uid in self.published.difference(&known) {
-            unpublishing.push(retry(&context, None, || context.volumes.unpublish(uid)));
+        // Each on its own, so that another pod's failure cannot keep a volume attached.
+        let mut groups = Vec::new();
+        for uid in std::mem::take(&mut self.published).difference(&known) {
+            let is_own = |path: &mut PathBuf| uid_of(path) == Some(uid);
+            groups.push(Self {
+                run: self.run.extract_if(.., is_own).collect(),
+                data: self.data.extract_if(.., is_own).collect(),
+                holders: self.holders.extract_if(.., |holder| holder == uid).collect(),
+                published: [uid.clone()].into(),
+            });
         }
-        futures::future::join_all(unpublishing).await;
+        let mut removals = Vec::new();
+        for group in groups.iter().chain([&self]) {
+            removals.push(retry(&context, None, || group.remove(&context)));
+        }
+        futures::future::join_all(removals).await;
     }
 
     async fn remove(&self, context: &Context) -> Result<(), volume::Error> {
@@ -95,6 +107,15 @@ impl Leftovers {
             context.devices.release(uid).await;
         }
         debug!(leftovers = ?self, "remove the files of deleted pods");
-        volume::remove(&context.config.dirs, &[&self.data[..], &self.run].concat()).await
+        volume::remove(&context.config.dirs, &[&self.data[..], &self.run].concat()).await?;
+        for uid in &self.published {
+            context.volumes.unpublish(uid).await?;
+        }
+        Ok(())
     }
+}
+
+/// Returns the UID in the name of a pod's data, run or log directory.
+fn uid_of(dir: &Path) -> Option<&str> {
+    dir.file_name()?.to_str()?.rsplit('_').next()
 }

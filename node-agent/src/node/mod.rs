@@ -71,6 +71,7 @@ pub(crate) struct Reporter {
     pub node: Arc<NodeContext>,
     pub pods: Pods,
     pub images: ImageStore,
+    pub csi: skiff_csi::Csi,
     pub devices: skiff_devices::Devices,
     /// The port of the kubelet endpoint; 0 if it is off.
     pub kubelet_port: u16,
@@ -304,6 +305,15 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             .await
             .context("label the Node");
     }
+    let mut status = status::status(
+        reporter,
+        &NetworkStatus::default(),
+        None,
+        &status::Machine::default(),
+        Timestamp::now(),
+    );
+    // A Node that was deleted would otherwise have its mounted volumes detached.
+    status.volumes_in_use = Some(reporter.csi.volumes_in_use()).filter(|names| !names.is_empty());
     let node = Node {
         metadata: ObjectMeta {
             name: Some(name.clone()),
@@ -315,13 +325,7 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             taints: Some(reporter.config.taints.iter().map(Taint::to_api).collect()),
             ..NodeSpec::default()
         }),
-        status: Some(status::status(
-            reporter,
-            &NetworkStatus::default(),
-            None,
-            &status::Machine::default(),
-            Timestamp::now(),
-        )),
+        status: Some(status),
     };
     match api.create(&PostParams::default(), &node).await {
         Err(kube::Error::Api(answer)) if answer.code == 409 => api.get(name).await.context("get the Node"),

@@ -4,17 +4,19 @@ use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use k8s_openapi::{
-    api::core::v1::{PersistentVolumeSpec, Pod, ServiceAccountTokenProjection, Volume},
+    api::core::v1::{Container, PersistentVolumeSpec, Pod, ServiceAccountTokenProjection, Volume},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use skiff_csi::{Hooks, Token, Usage};
 use skiff_pod_spec::pod;
+use skiff_tasks::offload::on_host_path;
 
 use crate::{
     context::Context,
     error::Error,
     fsgroup::FsGroup,
     local::stats::Sample,
+    mounted::{BindError, Mounted},
     payload,
     plugin::{Plugin, Ready, Request, Teardown},
 };
@@ -56,6 +58,19 @@ pub(super) async fn publish(
     let hooks = PodVolume::new(request, Some(claim.clone()));
     let wanted = skiff_csi::Request::persistent(Arc::clone(&hooks.pod), claim, name, spec, hooks)?;
     Ok(request.context.csi.publish(wanted, request.leaving).await?)
+}
+
+/// Checks that a container's CSI volumes respond. A start that hangs on one cannot be cancelled, and would prevent its unpublishing.
+pub async fn check_csi_mounts(mounted: &Mounted, container: &Container) -> Result<(), BindError> {
+    for mount in container.volume_mounts.as_deref().unwrap_or_default() {
+        let path = mounted.path(&mount.name)?.to_owned();
+        if path.iter().any(|part| part == "kubernetes.io~csi") {
+            // Not in the lane of `path`, which the teardown needs. An error is a response too.
+            let response = on_host_path(&path.join("statfs"), move || rustix::fs::statfs(path).is_ok()).await;
+            response.map_err(|_| BindError::Unresponsive(mount.name.clone()))?;
+        }
+    }
+    Ok(())
 }
 
 struct PodVolume {

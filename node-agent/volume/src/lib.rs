@@ -55,6 +55,7 @@ pub use self::{
     bind::{Access, Bind},
     block::{BlockDevice, BlockError, block_devices},
     context::Config,
+    csi::check_csi_mounts,
     error::Error,
     fs::{entries, unmount},
     ids::{IdError, IdRanges},

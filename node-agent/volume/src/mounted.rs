@@ -28,6 +28,8 @@ pub enum BindError {
     UnknownVolume(String),
     #[error("missing value for {0}")]
     MissingVariables(String),
+    #[error("the filesystem of volume {0:?} does not respond")]
+    Unresponsive(String),
     #[error(transparent)]
     HostPath(#[from] skiff_host_paths::Error),
     #[error("share the mounts of volume {0:?}")]

@@ -117,6 +117,7 @@ async fn prepare(
     let edits = devices::allocate(context, pod, &request.container).await?;
     let pid_of = target(&request).await?;
     let dirs = context.config.dirs.pod(pod);
+    Box::pin(volume::check_csi_mounts(&request.mounted, &request.container)).await?;
     Box::pin(volume::check_nfs_servers(
         &dirs,
         pod,

@@ -71,7 +71,7 @@ fn purge_keeps_the_data(cluster: &Cluster, driver: &Path) -> Result<()> {
 }
 
 fn a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts(user: User) -> Result<()> {
-    let (cluster, driver) = run_scenarios(user, "--skip=block")?;
+    let (cluster, driver) = run_scenarios(user, "(?!block)")?;
     cluster.down().ok()?;
     ensure!(
         !driver.join("state/user").exists(),
