@@ -24,6 +24,8 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
             return Err(error.into());
         }
     }
+    let paths = skiff_host_paths::HostPaths::new(&config.data_dir);
+    let mounts_of_host = paths.mounts();
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
     unpublish(config)?;
@@ -35,8 +37,22 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
                 .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
         }
     }
+    if first.is_none() {
+        // A pod may have left peers of the host's mounts here, whose unmounting must not propagate.
+        enter::detach_mounts()?;
+    }
     let runtime = runtime()?;
     runtime.block_on(skiff_csi::offline::unmount_all(&config.data_dir));
+    for mount in paths
+        .mounts()
+        .into_iter()
+        .filter(|mount| first.is_none() && !mounts_of_host.contains(mount))
+    {
+        // A purge reports one that stays.
+        let _ = runtime.block_on(skiff_tasks::offload::on_host_path(&mount.clone(), move || {
+            volume::unmount(&mount)
+        }));
+    }
     // Without waiting for an unmount that hangs.
     runtime.shutdown_background();
     // The network of one of several nodes ends with its namespace, and this process is in the machine's.

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | `/var/lib/kubelet` | `kubelet` | |
 //! | `/var/log/pods`, `/var/log/containers` | `logs`, `log-links` | [`log_links`] |
-//! | a directory above those | the host's, with those mounted inside; `mirrors` if it lacks the mount points | `view` |
+//! | a directory above those | the host's, with those mounted inside; a mirror in `host` if it lacks the mount points | `view` |
 //! | a path that a rootless user cannot create | `host` | `redirect` |
 //!
 //! Paths are absolute and clean. All functions that take one may block.
@@ -17,6 +17,7 @@ mod view;
 
 use std::{
     fs, io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -36,6 +37,9 @@ const KUBELET_PATHS: [(&str, &str); 3] = [
     ("/var/log/pods", "logs"),
     ("/var/log/containers", log_links::DIR),
 ];
+
+/// The directory of redirected paths and mirrors in the data directory.
+const REDIRECTED: &str = "host";
 
 /// The directories that a kubelet creates at its start. Charts mount them with the type `Directory`.
 const IN_KUBELET: [&str; 5] = [
@@ -101,6 +105,15 @@ impl HostPaths {
         path.starts_with(&self.data)
     }
 
+    /// Returns the mount points in the directories that pods get as host paths, in the caller's mount namespace.
+    pub fn mounts(&self) -> Vec<PathBuf> {
+        let data = self.data.canonicalize().unwrap_or_else(|_| self.data.clone());
+        let mut mounts = redirect::read_mount_points("/proc/self/mounts");
+        let dirs = || KUBELET_PATHS.iter().map(|(_, own)| *own).chain([REDIRECTED]);
+        mounts.retain(|mount| dirs().any(|dir| mount.starts_with(data.join(dir))));
+        mounts
+    }
+
     /// Returns where the agent finds a path that a pod or a plugin names. Creates nothing.
     pub fn locate(&self, path: &Path) -> PathBuf {
         match self.split_kubelet_path(path) {
@@ -118,17 +131,24 @@ impl HostPaths {
 
     /// Creates those of the kubelet's paths that a mount of `path` shows. Returns one of them where the host has files of its own.
     fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
-        let create = |dir: PathBuf| fs::create_dir_all(&dir).map_err(Error::io("create", &dir));
+        let create = |dir: PathBuf, mode| {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(mode)
+                .create(&dir)
+                .map_err(Error::io("create", &dir))
+        };
         let mut covered = None;
         for (named, own) in KUBELET_PATHS {
             if !path.starts_with(named) && !Path::new(named).starts_with(path) {
                 continue;
             }
-            create(self.data.join(own))?;
+            create(self.data.join(own), 0o755)?;
             if named == KUBELET {
+                // The mode keeps a monitor that mounts `/` without root away from other pods' Secrets.
                 IN_KUBELET
                     .iter()
-                    .try_for_each(|name| create(self.kubelet().join(name)))?;
+                    .try_for_each(|name| create(self.kubelet().join(name), 0o750))?;
                 self.kubelet_used.cancel();
             }
             if Path::new(named).exists() && !is_empty_dir(named.as_ref()) {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Error, HostPaths, entries, join};
+use crate::{Error, HostPaths, REDIRECTED, entries, join, view::HOST};
 
 /// Log collectors mount this path, whose parent only root can search where Docker is installed. It has no log of a pod.
 const DOCKER_LOGS: &str = "/var/lib/docker/containers";
@@ -63,8 +63,8 @@ impl fmt::Display for Notice {
         match self {
             Self::Redirected(place) => write!(
                 f,
-                "cannot be created by this rootless node, so its files are kept in {}. If it belongs on a disk that is not mounted, \
-                 mount the disk and recreate the pod",
+                "is not on the host, and this rootless node could not create it, so its files are kept in {}. If it belongs on a disk \
+                 that is not mounted, mount the disk, create the directory there and recreate the pod",
                 place.display()
             ),
             Self::Superseded(place) => write!(
@@ -97,7 +97,7 @@ pub struct Placed {
 impl HostPaths {
     /// Returns the directory of all redirected paths, unless it holds only directories and sockets.
     pub fn redirected_files(&self) -> Option<PathBuf> {
-        Some(self.data.join("host")).filter(|dir| has_files(dir))
+        Some(self.data.join(REDIRECTED)).filter(|dir| has_files(dir))
     }
 
     /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is never redirected.
@@ -167,7 +167,7 @@ impl HostPaths {
     }
 
     fn redirect(&self, path: &Path) -> PathBuf {
-        join(&self.data.join("host"), &resolve(path))
+        join(&self.data.join(REDIRECTED), &resolve(path))
     }
 
     /// Marks the highest ancestor that the host lacks. Its parents are in the data directory too, but were never redirected.
@@ -206,7 +206,7 @@ fn resolve(path: &Path) -> PathBuf {
         .unwrap_or_else(|| path.to_owned())
 }
 
-/// Returns whether a tree holds more than directories and sockets, or cannot be read.
+/// Returns whether a tree holds more than directories, sockets and a mirror's links, or cannot be read.
 fn has_files(root: &Path) -> bool {
     use std::os::unix::fs::FileTypeExt as _;
 
@@ -216,7 +216,8 @@ fn has_files(root: &Path) -> bool {
             Ok(kind) if kind.is_dir() && fs::read_dir(&path).is_ok() => {
                 pending.extend(entries(&path).map(|entry| entry.path()));
             }
-            Ok(kind) if kind.is_socket() => {}
+            Ok(kind) if kind.is_socket() || path.read_link().is_ok_and(|target| target.starts_with(HOST)) => {
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             _ => return true,
         }
@@ -226,15 +227,18 @@ fn has_files(root: &Path) -> bool {
 
 /// Returns a mount point of `/etc/fstab` at or above `path` where nothing is mounted.
 fn unmounted_disk(path: &Path) -> Option<PathBuf> {
-    let read = |file| mount_points(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()));
-    let mut disks = read("/etc/fstab");
+    let mut disks = read_mount_points("/etc/fstab");
     disks.retain(|disk| disk.parent().is_some() && path.starts_with(disk));
     let mounted = if disks.is_empty() {
         Vec::new()
     } else {
-        read("/proc/self/mounts")
+        read_mount_points("/proc/self/mounts")
     };
     disks.into_iter().find(|disk| !mounted.contains(disk))
+}
+
+pub(crate) fn read_mount_points(file: &str) -> Vec<PathBuf> {
+    mount_points(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()))
 }
 
 /// Returns the mount points of a table in the format of fstab(5).

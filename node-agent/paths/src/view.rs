@@ -2,7 +2,7 @@
 //!
 //! A rootless user cannot create their mount points. The container then gets a *mirror* of the parent directory, which has the host's
 //! directory at `.host`, a mount of each subdirectory, and a symlink into `.host` for each file and each later entry. An overlay or
-//! mounts of single files would go stale when the host rotates a log. Files that pods create in a mirror persist.
+//! mounts of single files would go stale when the host rotates a log. Files that pods create in a mirror are redirected paths.
 
 use std::{
     fs, io,
@@ -11,13 +11,13 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use crate::{Error, HostPaths, KUBELET_PATHS, entries, is_empty_dir, join};
+use crate::{Error, HostPaths, KUBELET_PATHS, REDIRECTED, entries, join};
 
 /// The parents of the kubelet's paths.
 const PARENTS: [&str; 2] = ["/var/lib", "/var/log"];
 
 /// The host's directory in its mirror.
-const HOST: &str = ".host";
+pub(crate) const HOST: &str = ".host";
 
 /// Serializes changes to mirrors.
 static UPDATE: Mutex<()> = Mutex::new(());
@@ -63,8 +63,12 @@ impl HostPaths {
             dirs.retain(|dir| split || is_above_kubelet_paths(dir));
         } else {
             let mirror = self.mirror(top);
-            create_mirror(top, &mirror, &own).map_err(Error::io("update", &mirror))?;
-            dirs.retain(|dir| is_plain_dir(&self.mirror(dir)) && is_empty_dir(&self.mirror(dir)));
+            let last_use = self
+                .data
+                .join("mirrored")
+                .with_extension(top.file_name().unwrap_or_default());
+            create_mirror(top, &mirror, &own, &last_use).map_err(Error::io("update", &mirror))?;
+            dirs.retain(|dir| is_plain_dir(&self.mirror(dir)));
             parts[0].source = mirror;
             parts.push(Part {
                 source: top.to_owned(),
@@ -85,7 +89,7 @@ impl HostPaths {
         let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
         for host in PARENTS.map(Path::new) {
             let mirror = self.mirror(host);
-            if mirror.exists() {
+            if mirror.join(HOST).exists() {
                 update(host, &mirror, false).map_err(Error::io("update", &mirror))?;
             }
         }
@@ -93,11 +97,12 @@ impl HostPaths {
     }
 
     fn mirror(&self, host: &Path) -> PathBuf {
-        join(&self.data.join("mirrors"), host)
+        join(&self.data.join(REDIRECTED), host)
     }
 }
 
-fn create_mirror(host: &Path, mirror: &Path, own: &[Part]) -> io::Result<()> {
+/// The file `last_use` has the ID of the boot in which a container last got the mirror.
+fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> io::Result<()> {
     let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
     for name in own
         .iter()
@@ -107,8 +112,8 @@ fn create_mirror(host: &Path, mirror: &Path, own: &[Part]) -> io::Result<()> {
         fs::create_dir_all(mirror.join(name))?;
     }
     let boot = fs::read("/proc/sys/kernel/random/boot_id")?;
-    let last_use = mirror.with_extension("boot");
-    let is_unused = fs::read(&last_use).ok().is_none_or(|last| last != boot);
+
+    let is_unused = fs::read(last_use).ok().is_none_or(|last| last != boot);
     update(host, mirror, is_unused)?;
     if is_unused {
         fs::write(last_use, boot)

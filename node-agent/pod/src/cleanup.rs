@@ -64,10 +64,20 @@ impl Leftovers {
     pub fn list(context: &Context) -> Self {
         let dirs = &context.config.dirs;
         let (run, data) = (&dirs.run, &dirs.data);
+        let mut logs = entries(&data.join("logs"));
+        // Pods that mount /var/log/pods may have directories of their own there.
+        logs.retain(|dir| {
+            dir.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .split('_')
+                .count()
+                == 3
+        });
         Self {
             holders: context.devices.holders(),
             run: entries(&run.join("pods")),
-            data: [entries(&data.join("pods")), entries(&data.join("logs"))].concat(),
+            data: [entries(&data.join("pods")), logs].concat(),
             published: context.volumes.csi().pods(),
         }
     }

@@ -70,7 +70,7 @@ impl Plugin for Claim {
         request.save_record(self, Some(&name)).await?;
         let path = if is_provisioned {
             hold_provisioned(request, &volume, is_exclusive).await?;
-            provisioned::open(request.context, &volume).await?
+            crate::propagation::confine(request, provisioned::open(request.context, &volume).await?).await?
         } else {
             hold(request, &name, is_exclusive).await?;
             if let Some(source) = &spec.nfs {

@@ -40,18 +40,7 @@ impl Plugin for EmptyDir {
         request
             .on_pod_dir(move || empty_dir(&dir, &source, group, memory))
             .await?;
-        let path = if request.is_bidirectional() {
-            let (dir, name) = (
-                request.dirs.data.join(skiff_pod_spec::dirs::SUBPATHS),
-                request.volume.name.clone(),
-            );
-            let share = move || {
-                crate::propagation::share_within_pod(&dir, &name, &path).map_err(Error::io("share", path))
-            };
-            request.on_pod_dir(share).await?
-        } else {
-            path
-        };
+        let path = crate::propagation::confine(request, path).await?;
         let read_only = false;
         Ok(Ready { path, read_only })
     }

@@ -70,6 +70,10 @@ impl Exposed {
             {
                 tokio::spawn(entry.show());
             }
+            let pods = request.context.config.dirs.data.join("pods");
+            for pod_dir in request.on_pod_dir(move || entries(&pods)).await {
+                self.add_pod(&pod_dir).await;
+            }
         }
         let is_claim = request.volume.persistent_volume_claim.is_some() || request.volume.ephemeral.is_some();
         let plugin = match plugin(request.volume) {
@@ -93,6 +97,19 @@ impl Exposed {
             return own.push(entry);
         }
         entry.show().await;
+    }
+
+    /// Creates the directory of a pod, also of one without volumes. Velero refuses to start if one is missing.
+    pub async fn add_pod(&self, pod_dir: &Path) {
+        if self.0.lock().is_some() {
+            return;
+        }
+        let (dir, pod_dir) = (kubelet_dir(pod_dir), pod_dir.to_owned());
+        let lane = dir.clone();
+        let create = move || pod_dir.exists().then(|| fs::create_dir_all(dir));
+        if let Some(Err(error)) = on_path(&lane, create).await {
+            warn!(%error, dir = ?lane, "failed to show a pod in the kubelet's directory");
+        }
     }
 
     pub fn forget(&self, pod_uid: &str) {

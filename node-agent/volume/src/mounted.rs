@@ -16,7 +16,7 @@ use crate::{
     bind::{Access, Bind},
     fs::attach,
     plugin::Ready,
-    propagation::{BIDIRECTIONAL, HostMounts, holder},
+    propagation::{BIDIRECTIONAL, HostMounts, holder, release},
     subpath,
 };
 
@@ -49,6 +49,7 @@ pub struct Mounted {
     pub(crate) volumes: BTreeMap<String, Ready>,
     /// Where sub-paths are bound.
     pub(crate) subpaths: PathBuf,
+    pub(crate) holders: PathBuf,
     pub(crate) paths: HostPaths,
     pub(crate) host_mounts: Option<Arc<HostMounts>>,
 }
@@ -63,6 +64,36 @@ impl Mounted {
     /// Returns the directory of a volume on the node.
     pub fn path(&self, name: &str) -> Result<&Path, BindError> {
         Ok(&self.volume(name)?.path)
+    }
+
+    /// Unmounts the peers that [`binds`] made for a container, which has its own once it is created. Blocks.
+    pub fn release_peers(&self, container: &str) -> io::Result<()> {
+        release(&self.holders, &format!("{container}_"))
+    }
+
+    /// Returns whether the `Bidirectional` mount `outer` already shows the files of `inner` at its path. Mounting them again would
+    /// propagate, and double the node's mounts with each start.
+    fn repeats(&self, inner: &VolumeMount, outer: &VolumeMount) -> Option<bool> {
+        let is_plain = |mount: &VolumeMount| {
+            let has_sub_path = [&mount.sub_path, &mount.sub_path_expr]
+                .into_iter()
+                .flatten()
+                .any(|sub| !sub.is_empty());
+            !has_sub_path
+                && mount.read_only != Some(true)
+                && mount.mount_propagation.as_deref() == Some(BIDIRECTIONAL)
+        };
+        let below = Path::new(&inner.mount_path)
+            .strip_prefix(&outer.mount_path)
+            .ok()?;
+        let is_same = below.file_name().is_some()
+            && self.path(&outer.name).ok()?.join(below) == self.path(&inner.name).ok()?;
+        Some(
+            is_same
+                && is_plain(inner)
+                && is_plain(outer)
+                && !is_above_kubelet_paths(self.path(&outer.name).ok()?),
+        )
     }
 
     /// Returns the mounts that make up one `volumeMount`, the outermost first. `slot` names it among those of the pod.
@@ -98,7 +129,7 @@ impl Mounted {
         };
         let mut at = self.subpaths.join(slot);
         if propagation.is_none() {
-            let holder = holder(&self.subpaths, slot).map_err(failed)?;
+            let holder = holder(&self.holders, &format!("{}_{slot}", container.name)).map_err(failed)?;
             self.share_with_host(&mut parts, &holder).map_err(failed)?;
             at = holder.join("subpath");
         }
@@ -147,6 +178,14 @@ pub fn binds(
     let mut binds = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = mounted.volume(&wanted.name)?;
+        if container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|outer| mounted.repeats(wanted, outer) == Some(true))
+        {
+            continue;
+        }
         let sub = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
             Some(text) => Some(expand_sub_path(text, env)?),
             None => wanted.sub_path.clone(),

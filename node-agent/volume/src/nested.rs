@@ -16,7 +16,7 @@ use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
 use crate::{
     bind::{Access, Bind},
-    propagation::EMPTY_DIR,
+    propagation::{SCRATCH_DIR, holders},
 };
 
 /// A mount point could not be created.
@@ -39,7 +39,7 @@ pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPoin
         if let Some((outer, below)) = around.max_by_key(|(outer, _)| outer.target.len())
             && outer.access != Access::Write
             && (outer.source.starts_with(&own)
-                || outer.source.starts_with(&dirs.data) && outer.source.ends_with(EMPTY_DIR))
+                || outer.source.starts_with(holders(&dirs.data)) && outer.source.ends_with(SCRATCH_DIR))
         {
             make(&outer.source, below, inner.source.is_dir()).map_err(|source| MountPointError {
                 inner: inner.target.clone(),

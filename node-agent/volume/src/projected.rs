@@ -56,6 +56,7 @@ impl Plugin for Projected {
         };
         request.on_pod_dir(write).await?;
         let read_only = true;
+        let path = crate::propagation::confine(request, path).await?;
         Ok(Ready { path, read_only })
     }
 

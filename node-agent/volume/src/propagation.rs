@@ -4,7 +4,8 @@
 //! reach the host too, a container binds a peer of the host's own mount, which the agent fetches from the host's namespace.
 //!
 //! Unmounting a peer would unmount the host's submounts. So each lies in a *holder*, a private tmpfs that [`unmount`] knows by its
-//! extension and makes private with all its content first. All functions block.
+//! extension and makes private with all its content first. Holders are in `<data>/peers/<pod UID>`, where an earlier release
+//! does not clean up after a rollback. The synchronous functions block.
 
 use std::{
     fs::{self, File},
@@ -19,13 +20,17 @@ use rustix::{
     mount::{MountPropagationFlags as Flags, mount_change},
 };
 
-use crate::fs::{HOLDER, attach, clone_tree, is_mount_point, tmpfs, unmount};
+use crate::{
+    error::Error,
+    fs::{HOLDER, attach, clone_tree, entries, is_mount_point, tmpfs, unmount},
+    plugin::Request,
+};
 
 /// The value of `mountPropagation`.
 pub(crate) const BIDIRECTIONAL: &str = "Bidirectional";
 
-/// The name of an emptyDir in its holder.
-pub(crate) const EMPTY_DIR: &str = "emptydir";
+/// The name of a scratch directory in its holder.
+pub(crate) const SCRATCH_DIR: &str = "scratch";
 
 /// The mount namespace that a root agent was started in.
 #[derive(Debug)]
@@ -71,25 +76,63 @@ fn is_shared(mountinfo: &str, id: u64) -> bool {
     optional.any(|field| field.starts_with("shared:"))
 }
 
-/// Makes an empty holder, in place of that of an earlier container instance.
+/// Returns the directory of the holders of the pod with the data directory `<data>/pods/<uid>`.
+pub(crate) fn holders(pod_dir: &Path) -> PathBuf {
+    let pods = pod_dir.parent().unwrap_or(pod_dir);
+    pods.with_file_name("peers")
+        .join(pod_dir.file_name().unwrap_or_default())
+}
+
+/// Removes the holders in `dir` whose names have this prefix, and `dir` if it is then empty.
+pub(crate) fn release(dir: &Path, prefix: &str) -> io::Result<()> {
+    for path in entries(dir) {
+        if path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .starts_with(prefix)
+        {
+            unmount(&path)?;
+            // This detaches the copies in containers that mount the data directory.
+            fs::remove_dir(&path)?;
+        }
+    }
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
+/// Makes an empty holder, in place of one that an interrupted start has left.
 pub(crate) fn holder(dir: &Path, name: &str) -> io::Result<PathBuf> {
-    let path = dir.join(format!("{name}.{HOLDER}"));
-    unmount(&path)?;
-    // This detaches the copies in containers that mount the data directory.
-    skiff_sys::tree::remove(&path)?;
+    let name = format!("{name}.{HOLDER}");
+    release(dir, &name)?;
+    let path = dir.join(name);
     fs::create_dir_all(&path)?;
     tmpfs(&path, None, 0o755)?;
     mount_change(&path, Flags::PRIVATE)?;
     Ok(path)
 }
 
-/// Returns a mount of an emptyDir that is shared only within its pod. Mounts that containers leave in it then end with the pod, instead
-/// of preventing its removal. Idempotent.
-pub(crate) fn share_within_pod(dir: &Path, name: &str, volume: &Path) -> io::Result<PathBuf> {
-    let name = format!("{name}.volume");
-    let at = dir.join(format!("{name}.{HOLDER}")).join(EMPTY_DIR);
+/// For a `Bidirectional` volume that skiff stores, returns a mount that is shared only within its pod. Mounts that containers leave in it
+/// then end with the pod, instead of preventing its removal. Idempotent.
+pub(crate) async fn confine(request: &Request<'_>, path: PathBuf) -> Result<PathBuf, Error> {
+    if !request.is_bidirectional() {
+        return Ok(path);
+    }
+    let (dir, name) = (holders(&request.dirs.data), format!("_{}", request.volume.name));
+    let leaf = if path == request.scratch_dir() {
+        SCRATCH_DIR
+    } else {
+        "claim"
+    };
+    request
+        .on_pod_dir(move || share(&dir, &name, leaf, &path).map_err(Error::io("share", path)))
+        .await
+}
+
+fn share(dir: &Path, name: &str, leaf: &str, volume: &Path) -> io::Result<PathBuf> {
+    let at = dir.join(format!("{name}.{HOLDER}")).join(leaf);
     if !is_mount_point(&at).unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound) {
-        holder(dir, &name)?;
+        holder(dir, name)?;
         attach(&clone_tree(volume, Some(Flags::PRIVATE))?, &at)?;
     }
     mount_change(&at, Flags::SHARED)?;

@@ -18,7 +18,7 @@ use crate::{
     fs::{entries, unblock, unmount},
     holds,
     plugin::Teardown,
-    plugins,
+    plugins, propagation,
     record::Record,
 };
 
@@ -67,8 +67,14 @@ async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
 async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
     let dir = data_dir.to_owned();
     // A sub-path keeps its volume in use.
-    let (unmounted, records) =
-        unblock(move || (unmount_each(&entries(&dir.join(SUBPATHS))), Record::all(&dir))).await;
+    let (unmounted, records) = unblock(move || {
+        let released = propagation::release(&propagation::holders(&dir), "");
+        (
+            unmount_each(&entries(&dir.join(SUBPATHS))).and(released),
+            Record::all(&dir),
+        )
+    })
+    .await;
     let mut outcome = unmounted
         .and(exposed::hide(data_dir).await)
         .map_err(Error::Remove);

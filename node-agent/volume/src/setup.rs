@@ -50,14 +50,20 @@ pub(crate) async fn set_up(
         .into_iter()
         .collect::<Result<_, _>>()?;
     let shm = dirs.shm();
-    on_path(&dirs.data, move || shared_memory(&shm))
-        .await
-        .map_err(|error| SetUpFailure {
-            message: chain(&error),
-            image_reason: None,
-        })?;
+    let data = dirs.data.clone();
+    on_path(&dirs.data, move || {
+        fs::create_dir_all(&data).map_err(Error::io("create", data))?;
+        shared_memory(&shm)
+    })
+    .await
+    .map_err(|error| SetUpFailure {
+        message: chain(&error),
+        image_reason: None,
+    })?;
+    context.exposed.add_pod(&dirs.data).await;
     Ok(Mounted {
         volumes,
+        holders: crate::propagation::holders(&dirs.data),
         paths: context.config.paths.clone(),
         host_mounts: context.config.host_mounts.clone(),
         subpaths: dirs.data.join(skiff_pod_spec::dirs::SUBPATHS),

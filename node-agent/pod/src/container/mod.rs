@@ -69,6 +69,19 @@ pub(crate) async fn start(
     context: &Arc<Context>,
     request: StartRequest,
 ) -> Result<ContainerState, StartError> {
+    let mut mounts = request.container.volume_mounts.iter().flatten();
+    let has_peers = mounts.any(|mount| mount.mount_propagation.as_deref() == Some("Bidirectional"));
+    let (mounted, name) = (Arc::clone(&request.mounted), request.container.name.clone());
+    let dir = context.config.dirs.pod(&request.pod).containers();
+    let started = run(context, request).await;
+    if has_peers {
+        // The pod's teardown tries again, and reports a failure.
+        let _ = on_path(&dir, move || mounted.release_peers(&name)).await;
+    }
+    started
+}
+
+async fn run(context: &Arc<Context>, request: StartRequest) -> Result<ContainerState, StartError> {
     let handle = Arc::clone(&request.handle);
     let bundle = context.config.dirs.pod(&request.pod).run;
     let (container, hook_config) = prepare(context, request).await.map_err(StartError::Create)?;

@@ -20,6 +20,11 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         let machine = || on_host("find /var/lib; grep -v ' /tmp/' /proc/self/mounts");
         let before = machine()?;
         let ns = host.namespace()?;
+        let mut bare = mounting(&ns, "bare", &[("/var", "/v", "None")])?;
+        bare["spec"]["automountServiceAccountToken"] = false.into();
+        bare["spec"]["containers"][0]["securityContext"] = json!({"runAsUser": 65534, "runAsGroup": 65534});
+        ns.apply(&[bare])?;
+        let bare = ns.wait_ready("bare")?.metadata.uid.context("a uid")?;
         let mut sidecar = mounting(
             &ns,
             "sidecar",
@@ -45,9 +50,15 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
             ],
         )?;
         has_event(&ns, "watcher", &["HostPathOfAnotherKubelet"])?;
-        let shown =
-            format!("test ! -e /k/pods/foreign; ls /k/pods/{uid}/volumes/kubernetes.io~empty-dir/v0/file");
+        let shown = format!(
+            "test ! -e /k/pods/foreign; ls /k/pods/{bare} /k/pods/{uid}/volumes/kubernetes.io~empty-dir/v0/file"
+        );
         eventually("another pod's volume", || in_pod(&ns, "watcher", &shown))?;
+
+        crate::has(
+            &ns.kubectl("exec bare -- ls /v/lib/kubelet/pods").fails(1)?,
+            &["Permission denied"],
+        )?;
 
         host.processes_with(Role::Agent).pop().context("an agent")?.kill();
         start(
@@ -56,6 +67,7 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
             &[
                 ("/", "/host", "Bidirectional"),
                 ("/var/lib/mnt", "/m", "Bidirectional"),
+                ("/var/lib/mnt/disk", "/m/disk", "Bidirectional"),
             ],
         )?;
         eventually("the new agent's streams", || in_pod(&ns, "driver", "true"))?;
@@ -67,11 +79,7 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         )?;
         in_pod(&ns, "watcher", "ls /m/a/x /m/b/x /k/plugins/p/x")?;
         on_host("mount -t tmpfs late /var/lib/mnt/late; touch /var/lib/mnt/late/x")?;
-        in_pod(
-            &ns,
-            "driver",
-            "ls /m/late/x /m/disk/data; umount /host/var/lib/kubelet/plugins/p",
-        )?;
+        in_pod(&ns, "driver", "ls /m/late/x /m/disk/data")?;
 
         ns.kubectl("delete pod driver sidecar").ok()?;
         in_pod(

@@ -27,7 +27,11 @@ fn a_redirected_path_persists_and_hides_nothing(user: User) -> Result<()> {
             &[("/var/lib/app", "/app", "None"), ("/", "/host", "None")],
         )?;
         has_event(&ns, "writer", &["HostPathRedirected", &said])?;
-        in_pod(&ns, "writer", "mkdir /app/db; echo data >/app/db/file")?;
+        in_pod(
+            &ns,
+            "writer",
+            "mkdir /app/db; echo data >/host/var/lib/app/db/file",
+        )?;
         let mut reader = mounting(&ns, "reader", &[("/var/lib/app/db", "/db", "None")])?;
         reader["spec"]["volumes"][0]["hostPath"]["type"] = "Directory".into();
         ns.apply(&[reader])?;
