@@ -31,11 +31,12 @@ pub(crate) struct StandIn {
     pub namespace: OnceLock<Arc<Namespace>>,
     /// The host's own networks within the cluster's ranges. They win, as their routes would on a root node.
     overlaps: RwLock<Vec<IpNet>>,
-    changing: tokio::sync::Mutex<()>,
+    /// Holds the routes that were last written.
+    changing: tokio::sync::Mutex<String>,
 }
 
 impl PodNetwork {
-    /// Creates or adopts the stand-in of a rootless host. Idempotent.
+    /// Creates or adopts the stand-in of a rootless host, and updates its routes.
     ///
     /// # Errors
     /// The kernel refused a request; the call can be repeated.
@@ -80,7 +81,7 @@ impl PodNetwork {
     }
 
     pub(crate) async fn write_host_routes(&self) -> Result<(), Error> {
-        let _changing = self.stand_in.changing.lock().await;
+        let mut written = self.stand_in.changing.lock().await;
         if self.stand_in.namespace.get().is_none() {
             return Ok(());
         }
@@ -99,9 +100,13 @@ impl PodNetwork {
             .chain(cluster.iter().map(|range| format!("cluster {range}\n")))
             .collect();
         *self.stand_in.overlaps.write() = overlaps;
-        AtomicFile::new(&self.config.dir.join(ROUTES))
-            .unsynced()
-            .write(text)
-            .map_err(failed)
+        if text != *written {
+            AtomicFile::new(&self.config.dir.join(ROUTES))
+                .unsynced()
+                .write(&text)
+                .map_err(failed)?;
+            *written = text;
+        }
+        Ok(())
     }
 }

@@ -1,13 +1,39 @@
 //! The descriptor table of a thread that waits in a call. Source: proc_pid_fdinfo(5).
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, Read as _},
     os::fd::{AsFd, OwnedFd, RawFd},
+    time::Instant,
 };
 
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use skiff_sys::{descriptors, notify::Call};
+
+/// Bounds the search for a socket's duplicates and epoll sets, which costs two calls per descriptor because the kernel does not say who
+/// refers to a file. Between full searches it covers the likely numbers: the kernel always assigns the lowest free one.
+#[derive(Default)]
+pub(super) struct Search {
+    next_full: Option<Instant>,
+    /// The numbers at which epoll sets were found.
+    sets: BTreeSet<RawFd>,
+}
+
+impl Search {
+    const FIRST: RawFd = 256;
+    const NEAR: RawFd = 32;
+    /// The pause after a full search, as a multiple of its duration.
+    const PAUSE: u32 = 20;
+
+    fn likely(&self, fd: RawFd) -> BTreeSet<RawFd> {
+        let near = (fd - Self::NEAR).max(0)..=fd.saturating_add(Self::NEAR);
+        (0..Self::FIRST)
+            .chain(near)
+            .chain(self.sets.iter().copied())
+            .collect()
+    }
+}
 
 pub(super) struct Caller {
     thread: i32,
@@ -34,17 +60,24 @@ impl Caller {
     }
 
     /// Puts `new` wherever the caller has `old`, its descriptor `fd`. Returns the numbers of that and its duplicates.
-    ///
-    /// The kernel does not say who refers to a file, so this takes time in proportion to the caller's descriptors.
     pub fn replace(
         &self,
         call: &Call<'_>,
         fd: RawFd,
         old: &OwnedFd,
         new: &OwnedFd,
+        search: &mut Search,
     ) -> io::Result<Vec<RawFd>> {
         let (mut numbers, mut others) = (Vec::new(), Vec::new());
-        for other in (0..status(self.thread, "FDSize:")?).filter(|other| *other != fd) {
+        let (size, began) = (status(self.thread, "FDSize:")?, Instant::now());
+        let is_large = size > Search::FIRST;
+        let is_partial = is_large && search.next_full.is_some_and(|next| began < next);
+        let candidates = if is_partial {
+            Vec::from_iter(search.likely(fd))
+        } else {
+            Vec::from_iter(0..size)
+        };
+        for other in candidates.into_iter().filter(|other| *other != fd) {
             match descriptors::are_same(self.thread, fd, other) {
                 Ok(true) => numbers.push(other),
                 Ok(false) => others.push(other),
@@ -64,6 +97,7 @@ impl Caller {
                 let Some(entry) = info.lines().find_map(|line| epoll_entry(line, number, inode)) else {
                     continue;
                 };
+                search.sets.insert(set);
                 let set = self.file(set)?;
                 match descriptors::watch_as(set.as_fd(), new.as_fd(), number, Some(entry)) {
                     Ok(()) => sets.push(set),
@@ -78,6 +112,9 @@ impl Caller {
                 // A forked process may keep the old socket open, and so in the set.
                 let _ = descriptors::watch_as(set.as_fd(), old.as_fd(), number, None);
             }
+        }
+        if is_large && !is_partial {
+            search.next_full = Some(began + began.elapsed() * Search::PAUSE);
         }
         Ok(numbers)
     }

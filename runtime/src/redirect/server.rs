@@ -22,14 +22,12 @@ use skiff_sys::{
 
 use super::{
     Redirect,
-    caller::Caller,
+    caller::{Caller, Search},
     calls,
     routes::Routes,
     socket::{Kind, Socket},
 };
 use crate::wire;
-
-const DNS_PORT: u16 = 53;
 
 /// The supervisor may itself be waiting for a process of the pod.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +35,7 @@ const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(2);
 struct Server<'a> {
     supervisor: &'a OwnedFd,
     routes: Routes,
+    search: Search,
     /// The cookie of the host's namespace.
     host: u64,
     /// The numbers at which any process got a socket. Calls on the others pass to the host without a look at the socket.
@@ -53,6 +52,7 @@ pub(super) fn serve(
     let mut server = Server {
         supervisor,
         routes: Routes::default(),
+        search: Search::default(),
         host,
         replaced: BTreeSet::new(),
     };
@@ -102,9 +102,7 @@ impl Server<'_> {
         });
         let Some((caller, old)) = found else { return Ok(()) };
         call.check_waiting()?;
-        // Some resolvers choose their own random ports.
-        let is_query = to.port() == DNS_PORT && old.local.port() >= 1024;
-        if is_for_cluster && old.kind.is_udp && !connects && !is_query && old.is_expected()? {
+        if is_for_cluster && old.kind.is_udp && !connects && old.is_expected(to)? {
             // Moving it would take a server off the host's network.
             return Err(Errno::NETUNREACH.into());
         }
@@ -117,7 +115,8 @@ impl Server<'_> {
         if is_for_cluster {
             old.copy_port(&new);
         }
-        self.replaced.extend(caller.replace(call, fd, &old.file, &new)?);
+        self.replaced
+            .extend(caller.replace(call, fd, &old.file, &new, &mut self.search)?);
         Ok(())
     }
 

@@ -13,6 +13,8 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use skiff_sys::sockopt;
 
+const DNS_PORT: u16 = 53;
+
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Kind {
     is_v6: bool,
@@ -64,11 +66,15 @@ impl Socket {
         })
     }
 
-    /// Whether others may expect this UDP socket where it is: it has a peer, or a port that the program chose. If not, it loses its
-    /// port, because the kernel tells the two kinds of port apart only by what a disconnect keeps.
-    pub fn is_expected(&self) -> io::Result<bool> {
-        if net::getpeername(&self.file).is_ok() {
+    /// Whether others may expect this UDP socket, which is about to send `to`, where it is: it has received, has a peer, or has a port that
+    /// the program chose. If not, it may lose its port, because the kernel tells the two kinds of port apart only by what a disconnect keeps.
+    pub fn is_expected(&self, to: SocketAddr) -> io::Result<bool> {
+        if net::getpeername(&self.file).is_ok() || sockopt::has_received(self.file.as_fd()) {
             return Ok(true);
+        }
+        // Some resolvers choose their own random ports.
+        if to.port() == DNS_PORT && self.local.port() >= 1024 {
+            return Ok(false);
         }
         net::connect_unspec(&self.file)?;
         Ok(local_address(&self.file)?.port() != 0)

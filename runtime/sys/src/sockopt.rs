@@ -71,6 +71,14 @@ pub fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(u64::from_ne_bytes(get(socket, SOL_SOCKET, SO_NETNS_COOKIE)?.0))
 }
 
+/// Whether a datagram has been read from this socket: only then does it have a last timestamp.
+pub fn has_received(socket: BorrowedFd<'_>) -> bool {
+    const SIOCGSTAMP_OLD: Ioctl = 0x8906;
+    let mut time = [0_u64; 2];
+    // SAFETY: the kernel writes two longs at most, which live through the call.
+    unsafe { ioctl(socket.as_raw_fd(), SIOCGSTAMP_OLD, time.as_mut_ptr()) == 0 }
+}
+
 /// Whether a socket is bound to an interface.
 pub fn has_device(socket: BorrowedFd<'_>) -> bool {
     get(socket, SOL_SOCKET, SO_BINDTOIFINDEX).is_ok_and(|(index, _)| index != [0; 4])

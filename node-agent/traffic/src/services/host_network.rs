@@ -11,7 +11,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -29,6 +29,8 @@ use crate::context::Context;
 
 /// How long such a pod waits for the pod network. It must also run on a node that has none.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
+
+const ROUTES_INTERVAL: Duration = Duration::from_secs(10);
 
 const DNS_PORT: u16 = 53;
 /// Tried in order.
@@ -69,7 +71,13 @@ pub(crate) async fn attach(
         ));
     }
     if obstacle.is_none() {
-        obstacle = attach_host(Arc::clone(context)).await;
+        requests
+            .keeper
+            .get_or_init(|| tokio::spawn(keep_attached(Arc::clone(context))));
+        match tokio::time::timeout(NETWORK_TIMEOUT, context.network()).await {
+Ok(network) => obstacle = network.attach_host().await.err().map(|error| chain(&error)),
+Err(_) => limited("This hostNetwork pod may not reach cluster IPs or pod IPs until the node's pod network is up.".into()),
+}
     }
     let Some(obstacle) = obstacle else { return Ok(()) };
     limited(format!(
@@ -79,14 +87,18 @@ pub(crate) async fn attach(
     adapt_names(context, requests, pod, dir).await
 }
 
-/// Attaches the host's stand-in, in the background if the network is late. Returns the cause of a timely failure.
-async fn attach_host(context: Arc<Context>) -> Option<String> {
-    let attached = tokio::spawn(async move {
-        let error = chain(&context.network().await.attach_host().await.err()?);
-        warn!(error, "hostNetwork pods cannot reach the cluster");
-        Some(error)
-    });
-    tokio::time::timeout(NETWORK_TIMEOUT, attached).await.ok()?.ok()?
+/// Attaches the host's stand-in once the network is up, and follows the host's routes.
+async fn keep_attached(context: Arc<Context>) {
+    let network = context.network().await;
+    loop {
+        if let Err(error) = network.attach_host().await {
+            warn!(
+                error = chain(&error),
+                "hostNetwork pods may not reach the cluster"
+            );
+        }
+        tokio::time::sleep(ROUTES_INTERVAL).await;
+    }
 }
 
 /// Makes the name files in `dir`, just written, work without cluster IPs. Waits for the first list of services.
@@ -156,6 +168,8 @@ fn redirect(text: &str, cluster_dns: Ipv4Addr, local: Option<SocketAddr>, host: 
 pub(crate) struct Requests {
     waiting: Mutex<Vec<Request>>,
     pub arrived: Notify,
+    /// Runs from the first redirected pod on.
+    keeper: OnceLock<tokio::task::JoinHandle<()>>,
 }
 
 #[derive(Debug)]

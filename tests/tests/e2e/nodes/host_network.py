@@ -114,6 +114,13 @@ def a_udp_server_stays_on_the_host(to):
         assert client.recv(100)
         client.sendto(b"here", (address, 7001))
         assert server.recv(100) == b"here"
+    server = new(SOCK_DGRAM)
+    server.bind(("", 0))
+    for port in (PORT, 53, PORT):
+        client.sendto(b"here", ("127.0.0.1", server.getsockname()[1]))
+        assert server.recv(100) == b"here"
+        with fails(errno.ENETUNREACH):
+            server.sendto(b"?", (to[0], port))
 
 
 def the_kernel_judges_bad_calls(to):
@@ -147,6 +154,10 @@ def habits(host):
     a_udp_server_stays_on_the_host(to)
     the_kernel_judges_bad_calls(to)
     threads_connect_under_signals(to)
+    for _ in range(600):
+        os.dup(1)
+    epoll_entries_survive(to)
+    settings_and_duplicates_survive(to)
 
 
 {"serve": serve, "reach": reach, "habits": habits}[sys.argv[1]](*sys.argv[2:])
