@@ -37,6 +37,11 @@ pub enum ApplyError {
     /// The host has another kind of file there.
     #[error("{0:?} is not a device node of the expected type")]
     WrongType(PathBuf),
+    /// The hook would run as the pod's root, who may not enter the run directory with the bundle.
+    #[error(
+        "the device's createContainer hook {0:?} cannot run with hostUsers: false on a root node; remove that field"
+    )]
+    HookWithoutBundle(PathBuf),
 }
 
 impl Edits {
@@ -77,6 +82,9 @@ impl Edits {
             );
         }
         for hook in &self.hooks {
+            if users == Users::Pod && hook.hook_name == "createContainer" {
+                return Err(ApplyError::HookWithoutBundle(hook.path.clone()));
+            }
             // Without an environment it would get the container's, whose LD_PRELOAD would then run on the host.
             let env: Vec<_> = [HOOK_PATH]
                 .into_iter()

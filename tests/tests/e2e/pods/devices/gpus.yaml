@@ -42,5 +42,5 @@ containerEdits:
         - |
           config=$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')/config.json
           root=$(sed 's/.*"root":{"path":"\([^"]*\)".*/\1/' "$config")
-          if { env; cat "$config"; } | grep OF_POD; then exit 1; fi
+          if { env; cat "$config"; } | grep -q 'OF_PO[D]'; then exit 1; fi
           ln -s libcuda.so.1 "${root:?}/opt/libcuda.so"

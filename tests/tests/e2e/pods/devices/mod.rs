@@ -49,7 +49,7 @@ impl Machine {
             ("nvidia0", 0o660),
             ("nvidia1", 0o666),
             ("nvidiactl", 0o666),
-            ("stick-a", 0o660),
+            ("stick-a", 0o666),
             ("stick-b", 0o660),
             ("stick-c", 0o660),
             ("closed", 0o600),
@@ -200,7 +200,15 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     let mut second = with_gpu("second")?;
     second["spec"]["hostUsers"] = json!(false);
     ns.apply(&[second])?;
-    prints(&ns, "second", &script, "nvidia1\ndriver\nvoid")?;
+    if user == User::Root {
+        ns.wait_pod("second", "to be refused", |pod| {
+            json!(pod.status)
+                .to_string()
+                .contains("cannot run with hostUsers")
+        })?;
+    } else {
+        prints(&ns, "second", &script, "nvidia1\ndriver\nvoid")?;
+    }
     let mut forced = with_gpu("forced")?;
     forced["spec"]["nodeName"] = json!("one");
     ns.apply(&[forced, with_gpu("third")?])?;
@@ -220,7 +228,9 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     machine.wait_counts("a.test/shared", "1k", "1k")?;
     machine.wait_counts("a.test/closed", "1", if user == User::Root { "1" } else { "0" })?;
     let sharing = |name| machine.pod(name, json!({"a.test/shared": 2}));
-    ns.apply(&[sharing("left")?, sharing("right")?])?;
+    let mut right = sharing("right")?;
+    right["spec"]["hostUsers"] = json!(false);
+    ns.apply(&[sharing("left")?, right])?;
     prints(&ns, "left", PROBE, "stick-a")?;
     prints(&ns, "right", PROBE, "stick-a")?;
     eventually("the event", || {
