@@ -91,7 +91,12 @@ impl Devices {
         Ok(edits)
     }
 
-    /// Returns NVIDIA's driver and all its GPUs without allocating them, for the device plugin that is to list them.
+    /// Returns whether a CDI file has NVIDIA GPUs.
+    pub fn has_nvidia_gpus(&self) -> bool {
+        !self.0.state.borrow().catalog.names_of(NVIDIA_KIND).is_empty()
+    }
+
+    /// Returns NVIDIA's driver and all its GPUs without allocating them, for the containers that manage them.
     pub async fn all_nvidia_gpus(&self) -> Result<Edits, ResolveError> {
         self.read_cdi(false).await;
         let catalog = Arc::clone(&self.0.state.borrow().catalog);

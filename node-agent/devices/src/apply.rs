@@ -70,7 +70,11 @@ impl Edits {
             add_mount(spec, &mount.host_path, &mount.container_path, kind, &options);
         }
         for node in &self.device_nodes {
-            add_node(spec, node, users, &mut warnings)?;
+            if let Some(host) = add_node(spec, node, users)?
+                && !self.is_dispensable(node, spec)
+            {
+                grant_access(spec, node, &host, users, &mut warnings);
+            }
         }
         for rule in &self.device_cgroup_rules {
             allow(
@@ -103,6 +107,16 @@ impl Edits {
             add_group(spec, gid);
         }
         Ok(warnings)
+    }
+
+    /// Returns whether a node is not worth the host's groups: NVIDIA's files list DRM nodes, which CUDA does not use.
+    fn is_dispensable(&self, node: &Node, spec: &Value) -> bool {
+        let is = |node: &Node, prefix| node.path.to_string_lossy().starts_with(prefix);
+        is(node, "/dev/dri/")
+            && self.device_nodes.iter().any(|other| is(other, "/dev/nvidia"))
+            && (is(node, "/dev/dri/card")
+                || needs_own_groups(spec)
+                || access(node.on_host(), Access::READ_OK).is_err())
     }
 
     /// Returns the `config.json` in which hooks look up the container's `root`, if there are hooks. It lacks the pod's arguments and
@@ -161,12 +175,8 @@ fn allow(spec: &mut Value, kind: &str, major: u32, minor: Option<u32>, permissio
     }
 }
 
-fn add_node(
-    spec: &mut Value,
-    node: &Node,
-    users: Users,
-    warnings: &mut Vec<String>,
-) -> Result<(), ApplyError> {
+/// Returns the host's node if that is bound instead of creating one.
+fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metadata>, ApplyError> {
     let path = node.on_host();
     let declared = if node.r#type == "u" { "c" } else { &node.r#type };
     let (kind, major, minor, host) = match path.metadata() {
@@ -184,7 +194,7 @@ fn add_node(
         _ if users == Users::Rootless && node.permissions == "none" => {}
         Some(host) if users != Users::Host => {
             add_mount(spec, path, &node.path, "none", &["bind".into()]);
-            grant_access(spec, node, &host, users, warnings);
+            return Ok(Some(host));
         }
         _ => {
             let user = &spec["process"]["user"];
@@ -199,7 +209,17 @@ fn add_node(
             all.push(device);
         }
     }
-    Ok(())
+    Ok(None)
+}
+
+fn needs_own_groups(spec: &Value) -> bool {
+    let user = &spec["process"]["user"];
+    user["uid"] != 0
+        && user["additionalGids"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|gid| *gid != user["gid"])
 }
 
 fn type_of(file: &Metadata) -> Option<&'static str> {
@@ -237,8 +257,7 @@ fn grant_access(spec: &mut Value, node: &Node, host: &Metadata, users: Users, wa
         }
     } else if std::mem::replace(&mut spec["annotations"][KEEP_GROUPS], json!("1")).is_null() {
         // The host's groups are not mapped here: they can be kept, but not set beside others.
-        let mut groups = user["additionalGids"].as_array().into_iter().flatten();
-        if user["uid"] != 0 && groups.any(|gid| *gid != user["gid"]) {
+        if needs_own_groups(spec) {
             warnings.push(format!(
                 "The container keeps the host user's groups to open {path:?}, so it lacks its fsGroup and \
                  supplementary groups; use runAsGroup instead"

@@ -100,6 +100,11 @@ impl Devices {
         self.0.report.subscribe()
     }
 
+    /// Notes that the Node shows `report`, after which the kinds with a share of 0 are left to the administrator.
+    pub fn note_reported(&self, report: &Report) {
+        self.update(|state| state.forget_withdrawn(report));
+    }
+
     /// Looks for changes that no watch reports: new CDI directories, device nodes, and plugins that stay away. Call it periodically.
     pub fn recheck(&self) {
         self.0.recheck.notify_one();
@@ -110,12 +115,11 @@ impl Devices {
         self.0.state.borrow().ledger.pods.keys().cloned().collect()
     }
 
-    /// Has plugins prepare a pod's devices again, because a new sandbox may follow a reboot.
+    /// Notes that no earlier process of a pod is left, and that the machine may have rebooted.
     pub fn note_new_sandbox(&self, uid: &str) {
         self.0.state.send_if_modified(|state| {
-            let holdings = state.ledger.pods.get_mut(uid).into_iter().flatten();
-            holdings.for_each(|holding| holding.response = None);
-            false
+            state.reset_pod(uid);
+            state.ledger.pods.contains_key(uid)
         });
     }
 
@@ -133,13 +137,18 @@ impl Devices {
     async fn follow_cdi(self, mut watch: Option<skiff_plugins::DirWatch>) {
         loop {
             self.save_or_warn().await;
-            let changed = async {
+            let is_watching = watch.is_some();
+            let mut changed = Box::pin(async {
                 watch?.changed().await;
                 Some(())
-            };
+            });
             tokio::select! {
-                Some(()) = changed => tokio::time::sleep(SETTLE).await,
+                Some(()) = &mut changed => tokio::time::sleep(SETTLE).await,
                 () = self.0.recheck.notified() => {}
+            }
+            if is_watching {
+                // Closing an inotify instance takes milliseconds.
+                self.0.files.run(move || drop(changed)).await;
             }
             watch = self.read_cdi(true).await;
         }
@@ -155,7 +164,8 @@ impl Devices {
             if let Some(watch) = &mut watch {
                 dirs.iter().for_each(|dir| watch.add(dir));
             }
-            let catalog = Arc::new(Catalog::read(&dirs, this.0.rootless));
+            let previous = Arc::clone(&this.0.state.borrow().catalog);
+            let catalog = Arc::new(Catalog::read(&dirs, this.0.rootless, &previous));
             this.update(|state| state.catalog = catalog);
             watch
         };
@@ -175,10 +185,18 @@ impl Devices {
 
     /// Writes the ledger if it has changed.
     async fn save(&self) -> Result<(), LedgerError> {
+        if self
+            .0
+            .saved
+            .try_lock()
+            .is_some_and(|saved| *saved == self.0.state.borrow().ledger)
+        {
+            return Ok(());
+        }
         let inner = Arc::clone(&self.0);
         let write = move || {
-            let ledger = inner.state.borrow().ledger.clone();
             let mut saved = inner.saved.lock();
+            let ledger = inner.state.borrow().ledger.clone();
             if *saved != ledger {
                 ledger.store(&inner.ledger_file)?;
                 *saved = ledger;

@@ -49,7 +49,6 @@ pub(crate) async fn create(
     listener: impl Fn(Notice) -> bool + Send + 'static,
 ) -> Result<(Arc<Handle>, Option<PodAddress>), SandboxError> {
     runtime_class::handler(&context.node.client, pod).await?;
-    context.devices.note_new_sandbox(uid(pod));
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
     // skiff's scheduler leaves such a pod pending, but `nodeName` or another scheduler can place it.
@@ -114,6 +113,7 @@ pub(crate) async fn create(
     })
     .await
     .map_err(SandboxError::StartSupervisor)?;
+    context.devices.note_new_sandbox(uid(pod));
     let handle = Handle::new(supervisor, listener).map_err(SandboxError::WatchSupervisor)?;
     match attach(context, pod, &handle, None, leaving).await {
         Ok(ip) => Ok((handle, ip)),

@@ -11,10 +11,9 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::{Map, Value, json};
-use skiff_devices::Report;
+use skiff_devices::{Devices, Report};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::quantity;
-use tokio::sync::watch;
 use tracing::warn;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -23,13 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MEASURED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Keeps them in `status.capacity` and `status.allocatable`, and emits an event for each new problem with a device.
-pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, mut devices: watch::Receiver<Report>) {
+pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, devices: Devices) {
     let api: Api<Node> = Api::all(context.client.clone());
     let mut nodes = context.object.subscribe();
+    let mut reports = devices.report();
     let mut emitted = BTreeSet::new();
     loop {
         let node = nodes.borrow_and_update().clone();
-        let report = devices.borrow_and_update().clone();
+        let report = reports.borrow_and_update().clone();
         if let Some(node) = &node {
             for problem in report.problems.difference(&emitted) {
                 warn!(problem, "devices are not offered as configured");
@@ -39,10 +39,12 @@ pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, mut devices: watc
             }
             emitted.clone_from(&report.problems);
         }
-        if let Some(node) = node
-            && let Some(changes) = node.status.as_ref().map(|status| changes(status, &report))
-            && !changes.is_null()
-        {
+        let changes = node
+            .as_ref()
+            .and_then(|node| Some(changes(node.status.as_ref()?, &report)));
+        if changes == Some(Value::Null) {
+            devices.note_reported(&report);
+        } else if let Some((node, changes)) = node.zip(changes) {
             let patch = Patch::Merge(json!({
                 "metadata": {"resourceVersion": node.metadata.resource_version},
                 "status": changes,
@@ -61,7 +63,7 @@ pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, mut devices: watc
         }
         tokio::select! {
             Ok(()) = nodes.changed() => {}
-            Ok(()) = devices.changed() => {}
+            Ok(()) = reports.changed() => {}
             else => return,
         }
     }

@@ -84,7 +84,7 @@ impl Reporter {
         tasks.spawn_until_stop(keep_node(Arc::clone(&reporter), network));
         tasks.spawn_until_stop(extended::keep_up_to_date(
             Arc::clone(&reporter.node),
-            reporter.devices.report(),
+            reporter.devices.clone(),
         ));
         tasks.spawn_until_stop(watch_node(Arc::clone(&reporter)));
         tasks.spawn_until_stop(keep_lease(reporter));

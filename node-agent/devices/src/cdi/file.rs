@@ -3,8 +3,10 @@
 use std::{
     collections::BTreeSet,
     fs::File,
+    hash::{DefaultHasher, Hasher as _},
     io::{self, Read as _},
     path::Path,
+    sync::Arc,
 };
 
 use serde::Deserialize;
@@ -50,14 +52,20 @@ pub(super) struct Device {
     pub container_edits: Edits,
 }
 
-pub(super) fn read(path: &Path) -> Result<Spec, FileError> {
+/// Returns the hash and the content of a file, which is parsed only if it differs from `known`.
+pub(super) fn read(path: &Path, known: Option<&(u64, Arc<Spec>)>) -> Result<(u64, Arc<Spec>), FileError> {
     let found = path.metadata()?;
     if !found.is_file() || found.len() > MAX_BYTES {
         return Err(FileError::Size);
     }
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
-    parse(&bytes)
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&bytes);
+    match known {
+        Some(known) if known.0 == hasher.finish() => Ok(known.clone()),
+        _ => Ok((hasher.finish(), Arc::new(parse(&bytes)?))),
+    }
 }
 
 pub(super) fn parse(bytes: &[u8]) -> Result<Spec, FileError> {

@@ -42,16 +42,18 @@ struct Entry {
 pub(crate) struct Catalog {
     /// By `KIND=NAME`.
     entries: BTreeMap<String, Entry>,
+    /// The parsed files, each with the hash of its content.
+    files: BTreeMap<PathBuf, (u64, Arc<file::Spec>)>,
     pub physical: Vec<Physical>,
     pub problems: BTreeSet<String>,
 }
 
 impl Catalog {
     /// Reads the directories, of which later ones take precedence. Blocks.
-    pub fn read(dirs: &[PathBuf], rootless: bool) -> Self {
+    pub fn read(dirs: &[PathBuf], rootless: bool, previous: &Self) -> Self {
         let mut catalog = Self::default();
         for dir in dirs {
-            if let Err(error) = catalog.read_dir(dir) {
+            if let Err(error) = catalog.read_dir(dir, previous) {
                 catalog
                     .problems
                     .insert(format!("Cannot read the CDI directory {dir:?}: {error}"));
@@ -61,10 +63,13 @@ impl Catalog {
         catalog
     }
 
-    fn read_dir(&mut self, dir: &Path) -> std::io::Result<()> {
+    fn read_dir(&mut self, dir: &Path, previous: &Self) -> std::io::Result<()> {
         let is_spec = |path: &PathBuf| {
-            path.extension()
-                .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
+            path.extension().is_some_and(|end| {
+                ["json", "yaml", "yml"]
+                    .iter()
+                    .any(|known| end.eq_ignore_ascii_case(known))
+            })
         };
         let paths: BTreeSet<_> = dir
             .read_dir()?
@@ -74,19 +79,20 @@ impl Catalog {
             .collect();
         let mut origins = BTreeMap::new();
         for path in &paths {
-            let spec = match file::read(path) {
-                Ok(spec) => spec,
+            let (hash, spec) = match file::read(path, previous.files.get(path)) {
+                Ok(read) => read,
                 Err(error) => {
                     self.problems
                         .insert(format!("Ignoring the CDI file {path:?}: {}", chain(&error)));
                     continue;
                 }
             };
-            let common = Arc::new(spec.container_edits);
-            for device in spec.devices {
+            let common = Arc::new(spec.container_edits.clone());
+            self.files.insert(path.clone(), (hash, Arc::clone(&spec)));
+            for device in &spec.devices {
                 let name = format!("{}={}", spec.kind, device.name);
                 let entry = Entry {
-                    edits: device.container_edits,
+                    edits: device.container_edits.clone(),
                     common: Arc::clone(&common),
                 };
                 match origins.insert(name.clone(), path) {

@@ -72,6 +72,20 @@ impl Physical {
         if let Some(node) = nodes.find(|node| (rootless || !node.is_complete()) && !node.on_host().exists()) {
             return Some(format!("{:?} does not exist", node.on_host()));
         }
+        for edits in [&entry.edits, &entry.common] {
+            let hooks = edits
+                .hooks
+                .iter()
+                .filter(|hook| hook.hook_name != "startContainer");
+            let mut files = edits
+                .mounts
+                .iter()
+                .map(|mount| &mount.host_path)
+                .chain(hooks.map(|hook| &hook.path));
+            if let Some(file) = files.find(|file| file.is_absolute() && !file.exists()) {
+                return Some(format!("{file:?} does not exist; generate the CDI file again"));
+            }
+        }
         // One is enough: computing on a GPU does not need its display node.
         let is_closed = rootless
             && !entry.edits.device_nodes.is_empty()

@@ -21,7 +21,11 @@ pub(crate) fn catalog(dirs: &[&[Value]]) -> Catalog {
         }
         dir
     };
-    Catalog::read(&dirs.iter().enumerate().map(write).collect::<Vec<_>>(), false)
+    Catalog::read(
+        &dirs.iter().enumerate().map(write).collect::<Vec<_>>(),
+        false,
+        &Catalog::default(),
+    )
 }
 
 fn offered(devices: &[(&str, &str)]) -> Vec<String> {
@@ -74,6 +78,13 @@ fn a_later_directory_wins_and_a_conflict_within_one_drops_the_device() {
     );
     let conflict = catalog(&[&files]);
     assert_eq!((conflict.physical.len(), conflict.problems.len()), (0, 1));
+}
+
+#[test]
+fn a_device_whose_library_is_gone_is_unhealthy() {
+    let mut stale = spec("a.test/gpu", &[("0", "a")]);
+    stale["containerEdits"] = json!({"mounts": [{"hostPath": "/absent/lib.so", "containerPath": "/lib.so"}]});
+    assert!(!catalog(&[&[stale]]).physical[0].is_healthy);
 }
 
 const YAML: &str = "---\ncdiVersion: 0.5.0\nkind: a.test/gpu\ndevices:\n- name: 0\n  containerEdits:\n    hooks:\n    \

@@ -44,14 +44,14 @@ impl Response {
             .collect();
         // A response with device nodes may work without NVIDIA's runtime.
         if names.is_empty() && (self.devices.is_empty() || !catalog.names_of(NVIDIA_KIND).is_empty()) {
-            names = self.nvidia_names();
+            names = self.nvidia_names(catalog);
         }
         edits.merge(catalog.resolve(&names)?);
         Ok(edits)
     }
 
     /// Returns the CDI devices that NVIDIA's runtime would add. Its variable lists them, or names a directory with a mount for each.
-    fn nvidia_names(&self) -> Vec<String> {
+    fn nvidia_names(&self, catalog: &Catalog) -> Vec<String> {
         let ids: Vec<&str> = match self.envs.get("NVIDIA_VISIBLE_DEVICES").map(String::as_str) {
             None | Some("" | "void" | "none") => Vec::new(),
             Some(dir) if dir.starts_with('/') => {
@@ -63,6 +63,17 @@ impl Response {
             }
             Some(list) => list.split(',').collect(),
         };
+        // The file may lack the plugin's name for the only GPU, such as `tegra`.
+        let gpus: Vec<_> = catalog
+            .physical
+            .iter()
+            .filter(|device| device.kind == NVIDIA_KIND)
+            .collect();
+        if let ([gpu], [id]) = (&gpus[..], &ids[..])
+            && (*id == "tegra" || (id.starts_with("GPU-") && gpu.names == ["all"]))
+        {
+            return vec![gpu.qualified_name()];
+        }
         let qualify = |id: &str| {
             if id.contains('=') {
                 id.to_owned()

@@ -147,7 +147,12 @@ impl State {
             .keys()
             .map(|name| (name.clone(), Count::default()))
             .collect();
-        for device in &self.catalog.physical {
+        for device in self
+            .catalog
+            .physical
+            .iter()
+            .filter(|device| self.shares.get(&device.kind) != Some(&0))
+        {
             let (count, shares) = (
                 resources.entry(device.kind.clone()).or_default(),
                 self.shares_of(device),
@@ -185,6 +190,33 @@ impl State {
                 .collect();
         }
         Report { resources, problems }
+    }
+
+    /// Forgets the kinds with a share of 0 that the Node no longer offers and no pod holds.
+    pub fn forget_withdrawn(&mut self, reported: &Report) {
+        for (kind, _) in self.shares.iter().filter(|(_, shares)| **shares == 0) {
+            if reported.resources.get(kind) == Some(&Count::default())
+                && self
+                    .ledger
+                    .holdings()
+                    .all(|(_, holding)| holding.resource != *kind)
+            {
+                self.ledger.resources.remove(kind);
+            }
+        }
+    }
+
+    /// Has plugins prepare a pod's devices again, and drops the nodes that a reboot may have renumbered.
+    pub fn reset_pod(&mut self, uid: &str) {
+        for holding in self.ledger.pods.get_mut(uid).into_iter().flatten() {
+            holding.response = None;
+            match &mut holding.devices {
+                Held::Cdi(all) => {
+                    all.retain(|(nodes, _)| self.catalog.physical.iter().any(|device| device.nodes == *nodes))
+                }
+                Held::Plugin { nodes, .. } => nodes.clear(),
+            }
+        }
     }
 
     /// Returns how often a CDI device is offered. A plugin may list it under another resource, such as `nvidia.com/gpu.shared`.
@@ -293,7 +325,7 @@ impl State {
         let plugin = self.plugins.get(request.resource).filter(|_| self.owns_machine)?;
         let from_cdi: Vec<_> = self
             .competitors(request)
-            .filter(|other| matches!(other.devices, Held::Cdi(_)))
+            .filter(|other| matches!(&other.devices, Held::Cdi(all) if !all.is_empty()))
             .collect();
         let is_free = |id: &str| {
             match self

@@ -56,6 +56,29 @@ fn add_plugin(state: &mut State, resource: &str, ids: &[&str]) {
 }
 
 #[test]
+fn pods_do_not_block_each_other_after_a_reboot_swaps_their_render_nodes() {
+    let mut state = two_gpus(1);
+    define(&mut state, &[("0", "a r128"), ("1", "b r129")]);
+    assert_eq!(allocate(&mut state, "ab"), "01");
+    define(&mut state, &[("0", "a r129"), ("1", "b r128")]);
+    state.reset_pod("a");
+    state.reset_pod("b");
+    assert_eq!(allocate(&mut state, "ab"), "01");
+}
+
+#[test]
+fn a_kind_with_no_shares_is_zeroed_once_and_then_left_alone() {
+    assert_eq!(two_gpus(0).recount(), Report::default());
+    let mut state = two_gpus(1);
+    state.recount();
+    state.shares.insert(GPU.into(), 0);
+    let report = state.recount();
+    assert_eq!(report.resources[GPU], Count::default());
+    state.forget_withdrawn(&report);
+    assert_eq!(state.recount(), Report::default());
+}
+
+#[test]
 fn shares_are_spread_and_a_lower_factor_counts_the_earlier_holders() {
     let mut state = two_gpus(2);
     assert_eq!(allocate(&mut state, "abcdeb"), "0101-1");

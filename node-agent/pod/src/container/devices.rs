@@ -26,14 +26,32 @@ pub(crate) enum Error {
     RuntimeClass(#[from] runtime_class::Error),
 }
 
-/// Allocates the devices of a container. With the handler `nvidia` a device plugin gets all GPUs, which it could give itself anyway.
+/// Allocates the devices of a container. With the handler `nvidia` a device plugin or a privileged container gets all GPUs, which it
+/// could give itself anyway.
 pub(super) async fn allocate(context: &Context, pod: &Pod, container: &Container) -> Result<Edits, Error> {
     let edits = context.devices.allocate(pod, container).await?;
-    if edits == Edits::default()
-        && is_device_plugin(pod, container)
+    if edits != Edits::default() || !context.devices.has_nvidia_gpus() {
+        return Ok(edits);
+    }
+    let is_privileged = container
+        .security_context
+        .as_ref()
+        .is_some_and(|security| security.privileged == Some(true));
+    if (is_privileged || is_device_plugin(pod, container))
         && runtime_class::handler(&context.node.client, pod).await? == runtime_class::NVIDIA
     {
         return Ok(context.devices.all_nvidia_gpus().await?);
+    }
+    let mut variables = container.env.iter().flatten();
+    if variables.any(|one| {
+        one.name == "NVIDIA_VISIBLE_DEVICES"
+            && !matches!(one.value.as_deref(), None | Some("" | "none" | "void"))
+    }) {
+        let text = "NVIDIA_VISIBLE_DEVICES gives no GPU; add nvidia.com/gpu to the container's limits";
+        context
+            .node
+            .events
+            .pod(pod, None, true, "DeviceAccess", text.into());
     }
     Ok(edits)
 }

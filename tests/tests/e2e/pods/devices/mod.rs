@@ -235,8 +235,8 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     prints(&ns, "right", PROBE, "stick-a")?;
     eventually("the event", || {
         has(
-            &machine.cluster.kubectl("get events").ok()?,
-            &["DeviceUnavailable", "broken.yaml"],
+            &machine.cluster.kubectl("get events --all-namespaces").ok()?,
+            &["gives no GPU", "DeviceUnavailable", "broken.yaml"],
         )
     })?;
     fs::remove_file(machine.dir.path().join("gpus.yaml"))?;
