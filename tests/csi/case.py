@@ -125,6 +125,9 @@ class Case:
 
         volumes = [{"name": os.path.basename(folder), "hostPath": {"path": source, "type": kind}} for folder, (source, kind) in host.items()]
         containers = [container("node", f"{KUBELET}/pods", f"{KUBELET}/plugins", "/dev"), container("registrar", "/registration")]
+        if self.dir.stat().st_uid == 0:
+            # A root node would leave the default's mount point in the machine's /dev.
+            containers[0]["terminationMessagePath"] = "/tmp/termination-log"
         self.create("Pod", "driver", spec={"containers": containers, "volumes": [*volumes, {"name": "code", "configMap": {"name": "code"}}]})
 
     def registration(self) -> Json:

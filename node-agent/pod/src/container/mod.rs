@@ -294,13 +294,20 @@ fn build(
     let source = dirs.termination(&container.name, request.attempt);
     fs::write(&source, "").map_err(CreateError::file(&source))?;
     let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
-    binds.push(Bind {
-        source,
-        target,
-        access: Access::Write,
-        recursive: false,
-        propagation: None,
-    });
+    // Only root can create the mount point in the host's /dev, which most CSI drivers mount.
+    let in_host_dev = target.starts_with("/dev/")
+        && binds
+            .iter()
+            .any(|bind| bind.target.trim_end_matches('/') == "/dev");
+    if !(in_host_dev && context.config.rootless) {
+        binds.push(Bind {
+            source,
+            target,
+            access: Access::Write,
+            recursive: false,
+            propagation: None,
+        });
+    }
 
     declared_volumes::add(&request.source, &instance, &mut binds)?;
 
