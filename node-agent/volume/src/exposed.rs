@@ -139,8 +139,8 @@ impl Entry {
         let (source, lane) = (self.source.clone(), kubelet_dir(&self.pod_dir));
         // Outside the pod's lane, which its teardown needs.
         let clone = move || {
-            source
-                .is_dir()
+            // A stat of an export would keep its thread while the server is down.
+            (self.plugin == "nfs" || source.is_dir())
                 .then(|| clone_tree(&source, Some(MountPropagationFlags::PRIVATE)))
         };
         let shown = match skiff_tasks::offload::on_host_path(&self.source, clone).await {

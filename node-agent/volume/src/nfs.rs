@@ -174,7 +174,10 @@ pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
     };
     if let Some(last) = unblock(detach).await.map_err(Error::Remove)? {
         let permit = RELEASES.acquire().await;
-        tokio::task::spawn_blocking(move || drop((last, permit)));
+        // Not a thread of the runtime, which `skiff down` would wait for.
+        std::thread::Builder::new()
+            .spawn(move || drop((last, permit)))
+            .map_err(Error::Remove)?;
     }
     Ok(())
 }
