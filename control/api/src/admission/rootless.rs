@@ -16,7 +16,7 @@ const BLOCK: &str = "a raw block volume";
 
 /// CSI drivers that are known to need root: the end of the driver's name, the end of its image's repository, and the reason. A pod's
 /// spec cannot tell, because drivers that work rootless ask for the same mounts and privileges.
-const DRIVERS: [(&str, &str, &str); 11] = [
+const DRIVERS: [(&str, &str, &str); 14] = [
     ("nfs.csi.k8s.io", "/nfsplugin", NFS),
     ("smb.csi.k8s.io", "/smbplugin", "mounting SMB"),
     ("iscsi.csi.k8s.io", "/iscsiplugin", DISKS),
@@ -27,6 +27,10 @@ const DRIVERS: [(&str, &str, &str); 11] = [
     ("linstor.csi.linbit.com", "/piraeus-csi", DISKS),
     ("local.csi.openebs.io", "openebs/lvm-driver", DISKS),
     ("zfs.csi.openebs.io", "openebs/zfs-driver", DISKS),
+    // Their image also has a driver for directories.
+    ("democratic-csi.nfs", "", NFS),
+    ("democratic-csi.smb", "", "mounting SMB"),
+    ("democratic-csi.iscsi", "", DISKS),
     ("topolvm.io", "/topolvm-with-sidecar", DISKS),
 ];
 
@@ -129,7 +133,9 @@ impl Needs {
                 .split([':', '@'])
                 .any(|part| part.ends_with(end))
         };
-        let known = DRIVERS.iter().find(|(_, image, _)| is_image(*image));
+        let known = DRIVERS
+            .iter()
+            .find(|(_, image, _)| !image.is_empty() && is_image(*image));
         self.add(prefix, "image", known.map(|(.., reason)| *reason));
         self.add(
             prefix,

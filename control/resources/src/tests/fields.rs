@@ -15,9 +15,10 @@ use crate::Part;
 const COPIED: &str = "PersistentVolumeClaimTemplate";
 
 /// The code that acts on pods and services, from this crate's directory. Validation is not part of it.
-const ACTING: [&str; 10] = [
+const ACTING: [&str; 11] = [
     "../api/src/registry",
     "../../node-agent/src",
+    "../../node-agent/csi/src",
     "../../node-agent/pod/src",
     "../../node-agent/pull/src",
     "../../node-agent/spec/src",

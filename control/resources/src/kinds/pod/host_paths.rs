@@ -6,15 +6,21 @@ use serde_json::Value;
 
 use crate::{validate::Path, value::text};
 
-const CNI: [&str; 3] = ["/etc/cni", "/opt/cni", "/var/lib/cni"];
+const CNI: [&str; 4] = [
+    "/etc/cni",
+    "/opt/cni",
+    "/var/lib/cni",
+    "/var/lib/rancher/k3s/agent/etc/cni",
+];
 
 /// The sockets, settings and image stores of container runtimes. Log collectors mount `/var/lib/docker` or its `containers` just in
 /// case, and work without.
-const RUNTIMES: [(&str, &str); 12] = [
+const RUNTIMES: [(&str, &str); 13] = [
     ("/etc/containerd", "containerd"),
     ("/run/containerd", "containerd"),
     ("/run/k3s/containerd", "containerd"),
     ("/var/lib/containerd", "containerd"),
+    ("/run/nri", "NRI plugins"),
     ("/etc/crio", "CRI-O"),
     ("/run/crio", "CRI-O"),
     ("/var/lib/containers/storage", "CRI-O"),
@@ -37,6 +43,9 @@ fn reason(path: &str) -> Option<String> {
     if CNI.iter().any(|dir| path.starts_with(dir)) {
         return Some("skiff has its own pod network, and never calls CNI plugins".into());
     }
+    if path.starts_with("/var/lib/kubelet/pod-resources") {
+        return Some("skiff does not serve the kubelet's PodResources API".into());
+    }
     let (_, runtime) = RUNTIMES.iter().find(|(dir, _)| path.starts_with(dir))?;
     Some(format!(
         "skiff does not use {runtime}, so this path gives no access to the node's containers or images"
@@ -53,6 +62,7 @@ mod tests {
             ("/etc/cni/net.d/", "CNI"),
             ("/run//containerd/containerd.sock", "containerd"),
             ("/var/run/crio/crio.sock", "CRI-O"),
+            ("/var/lib/kubelet/pod-resources", "PodResources"),
             ("/var/run/docker.sock", "Docker"),
         ] {
             assert!(reason(path).is_some_and(|text| text.contains(named)), "{path}");
