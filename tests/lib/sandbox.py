@@ -103,7 +103,7 @@ class Sandbox:
         self.dir.chmod(0o755)
 
     def protect_host(self) -> None:
-        """Keeps hostPaths from changing the machine: /run and /tmp are empty, /opt and /var overlays like /etc, and / is read-only."""
+        """Keeps hostPaths from changing the machine: /run and /tmp are empty, /opt and /var overlays like /etc, / and /dev read-only."""
         run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")
         run("mount", "-t", "tmpfs", "tmpfs", "/tmp")
         run("mount", "--mkdir", "--bind", self.dir, "/tmp/stage")
@@ -113,7 +113,8 @@ class Sandbox:
             run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir=/{name},upperdir=/tmp/{name},workdir=/tmp/{name}.work", f"/{name}")
         # The data directory cannot be on an overlay.
         run("mount", "--move", "/tmp/stage", self.dir)
-        run("mount", "-o", "remount,bind,ro", "/")
+        for path in ("/", "/dev"):
+            run("mount", "-o", "remount,bind,ro", path)
         # As under systemd. These mounts were private, so they have no peers outside.
         run("mount", "--make-rshared", "/")
 
