@@ -40,6 +40,9 @@ use crate::{
 use demand::{Demand, Need, holds_volumes};
 use plan::Deadlines;
 
+/// How long the cache may lack a VolumeAttachment from a previous leader, or from a create that timed out.
+const LATE_WRITES: Duration = Duration::from_secs(120);
+
 /// A key of the queue.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Task {
@@ -65,6 +68,8 @@ pub struct Controller {
     waiting: Mutex<BTreeSet<String>>,
     /// By node.
     deadlines: Mutex<HashMap<String, Deadlines>>,
+    /// The start, or the last failed create. All other creates enter the cache at once.
+    uncertain_since: Mutex<Instant>,
 }
 
 impl machinery::Controller for Controller {
@@ -105,6 +110,7 @@ impl Controller {
             queue: Arc::default(),
             waiting: Mutex::default(),
             deadlines: Mutex::default(),
+            uncertain_since: Mutex::new(Instant::now()),
         };
         this.follow::<Pod>(|caches, old, new| {
             let [old, new] = [old, new].map(|pod| pod.filter(|pod| holds_volumes(pod)));
@@ -246,7 +252,8 @@ impl Controller {
                 events::explain_conflict(&self.client, need, &other);
                 return Ok(());
             }
-            // The cache may lack one from a previous leader, or from a create that timed out.
+        }
+        if need.is_exclusive() && self.uncertain_since.lock().elapsed() < LATE_WRITES {
             let resource = resource_of::<VolumeAttachment>();
             let live = self.client.api.list(resource, "").await;
             for other in live.map_err(api_error("list", resource, "", ""))? {
@@ -265,9 +272,10 @@ impl Controller {
         attachment.spec.node_name = node.into();
         attachment.spec.source.persistent_volume_name = Some(need.volume.name().into());
         let created = self.client.create(&attachment).await;
-        created
-            .map(drop)
-            .inspect_err(|error| events::report_failure(&self.client, need, &api_message(error)))
+        created.map(drop).inspect_err(|error| {
+            *self.uncertain_since.lock() = Instant::now();
+            events::report_failure(&self.client, need, &api_message(error));
+        })
     }
 }
 
