@@ -203,7 +203,8 @@ class Case:
         self.wait_released()
         assert not self.calls(result="VIOLATION")
         if self.get("Pod", "driver"):
-            self.delete("Pod", "driver")
+            # A refused registrar restarts, and ignores SIGTERM until it has a handler.
+            self.delete("Pod", "driver", gracePeriodSeconds=1)
 
     # The transcript, which must equal that of Kubernetes
 

@@ -185,10 +185,19 @@ def agent_killed(case: Case) -> None:
     assert_kept(case, "resumed")
 
 
+def strictness(case: Case) -> None:
+    """Tests the driver, not the node."""
+    case.install(STAGE, spec=NO_ATTACH)
+    case.claim("data")
+    output = case.shell("driver", "python3 /code/misuse.py")
+    assert output == "strict" and len(case.calls(result="VIOLATION")) == 6, output
+    (case.dir / "calls").write_text("")
+
+
 def left_running(case: Case) -> None:
     """Leaves a mounted volume for the caller of run.py."""
     case.install(STAGE, spec={})
     start(case)
 
 
-SCENARIOS = [out_of_service, timeouts, abandoned, errors, expansion_refused, driver_restart, hung_driver, mount_left, agent_killed, left_running]
+SCENARIOS = [out_of_service, timeouts, abandoned, errors, expansion_refused, driver_restart, hung_driver, mount_left, agent_killed, strictness, left_running]

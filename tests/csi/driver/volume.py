@@ -110,7 +110,8 @@ class Volume:
             pathlib.Path(self.target).mkdir(0o750, exist_ok=True)
         run("mount", "-o", "bind", source, self.target)
         if self.request.get("readonly"):
-            run("mount", "-o", "bind,remount,ro", source, self.target)
+            # Without a source, mount(8) repeats flags such as nosuid, which a user namespace may not clear.
+            run("mount", "-o", "bind,remount,ro", self.target)
 
     def unpublish(self) -> None:
         self.release(self.published, self.target)
@@ -126,7 +127,8 @@ class Volume:
 
     def expand(self) -> Json:
         require(self.published.get(self.target) or self.staged.get(self.target), "neither staged nor published at this path")
-        require(not self.staging or self.staged.get(self.staging), "not staged at this path")
+        # The kubelet also sends a staging path to a driver that does not stage.
+        require(not (self.staging and self.staged) or self.staged.get(self.staging), "not staged at this path")
         return {"capacity_bytes": self.request["capacity_range"]["required_bytes"]}
 
     def stats(self) -> Json:
