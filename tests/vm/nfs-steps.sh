@@ -24,8 +24,11 @@ check() {
     until "${@:2}"; do
         if [ $SECONDS -gt $deadline ]; then
             echo "FAILED $1"
-            api events?fieldSelector=type=Warning | jq -r '.items[] | "  \(.involvedObject.name): \(.message)"'
-            grep -ls 'nfs\|rpc_wait' /proc/[0-9]*/task/*/stack | while read -r stack; do cat "${stack%stack}comm" "$stack"; done || true
+            api events?fieldSelector=type=Warning | jq -r '.items[] | "  \(.involvedObject.name): \(.message)"' || true
+            grep -ls 'nfs\|rpc_wait' /proc/[0-9]*/task/*/stack | while read -r stack; do
+                xargs -0 <"${stack%stack}cmdline"
+                cat "$stack"
+            done || true
             failed=1
             return
         fi
@@ -128,8 +131,8 @@ check "no mount is left" is_unmounted
 pod last 1 "$claim" true
 check "the claim is mounted again" is_running last
 kill -STOP $server
-timeout 120 ./skiff down --purge --yes
-echo "ok     skiff down does not wait for the server ($SECONDS s)"
+./skiff down --purge --yes && touch down &
+check "skiff down does not wait for the server" test -e down
 check "no file was deleted" ls $share/{large,one,two,both,patient,"a b,ro/sub/file"}
 check "fsGroup changed no file" test -z "$(find $share -gid 4242)"
 exit $failed
