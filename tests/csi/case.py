@@ -44,6 +44,7 @@ class Case:
         self.transcript: list[str] = []
         self.masks: dict[str, str] = {}
         self.noted_calls = 0
+        self.last_shell = ""
         self.pods: set[str] = set()
 
     def create(self, kind: str, name: str, **fields: Any) -> Json:
@@ -193,7 +194,9 @@ class Case:
     def shell(self, pod: str, script: str) -> str:
         """Returns the output of a script, with its errors."""
         command = ["kubectl", "--namespace", self.name, "exec", pod, "--", "sh", "-c", f"exec 2>&1; {script}"]
-        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=self.cluster.timeout).stdout.strip()
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=self.cluster.timeout)
+        self.last_shell = f"{pod}: exit code {done.returncode}, {done.stdout!r}, {done.stderr!r}"
+        return done.stdout.strip()
 
     def finish(self) -> None:
         """Deletes the pods, and checks that the node left nothing behind and broke no rule."""

@@ -45,7 +45,7 @@ def passes(scenario: Callable[[Case], None]) -> bool:
         problems = list(difflib.unified_diff(expected, case.transcript, "Kubernetes", "this cluster", n=1, lineterm=""))
     except Exception:  # noqa: BLE001 - the other scenarios go on
         calls = [f"{call['method']} {call['request'].get('volume_id', '')} {call['result']}" for call in case.calls()]
-        problems = [traceback.format_exc(), *dict.fromkeys(calls), *case.events()[-6:]]
+        problems = [traceback.format_exc(), case.last_shell, *dict.fromkeys(calls), *case.events()[-6:]]
     print("\n    ".join([f"{'FAILED' if problems else 'ok'} {scenario.__name__} ({time.monotonic() - start:.1f} s)", *problems]), flush=True)
     return not problems
 
