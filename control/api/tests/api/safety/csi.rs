@@ -1,4 +1,4 @@
-//! What a node may read and write for CSI volumes.
+//! The Node authorizer and NodeRestriction for CSI volumes.
 
 use serde_json::{Value, json};
 
