@@ -1,14 +1,30 @@
 //! Names and messages of scale to zero. Nodes report activity when the leader asks, and push demand to any server.
 
+mod reason;
+mod settings;
+
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+
+pub use reason::Reason;
+pub use settings::{DEFAULT_WAKE_TIMEOUT, InvalidSetting, MAX_WAKE_TIMEOUT, Monitors, Settings};
 
 /// On a Service: the idle time after which its workloads scale to zero, such as `10m`.
 pub const SLEEP_AFTER: &str = "skiff.dev/sleep-after";
 /// On a Service: the longest time for which a connection is held.
 pub const WAKE_TIMEOUT: &str = "skiff.dev/wake-timeout";
-/// The type of the Service's condition. It is `True` while asleep, and its reason is the state.
+/// On a Service: the addresses and CIDRs of [`Monitors`], separated by commas.
+pub const IGNORE_SOURCES: &str = "skiff.dev/sleep-ignore-sources";
+/// On a Service: the namespaces whose pods are [`Monitors`], separated by commas.
+pub const IGNORE_NAMESPACES: &str = "skiff.dev/sleep-ignore-namespaces";
+/// On a Service: the exact paths that [`Monitors`] request, separated by commas.
+pub const IGNORE_PATHS: &str = "skiff.dev/sleep-ignore-paths";
+/// On a Service: parts of the `User-Agent` of [`Monitors`], in any case, separated by commas.
+pub const IGNORE_USER_AGENTS: &str = "skiff.dev/sleep-ignore-user-agents";
+/// On a workload that sleep scaled to zero: the number of replicas to restore.
+pub const SAVED_REPLICAS: &str = "skiff.dev/sleeping-replicas";
+/// The type of the Service's condition. It is `True` while asleep, and its [`Reason`] is the state.
 pub const CONDITION: &str = "skiff.dev/Sleeping";
 /// On an EndpointSlice whose endpoints are withdrawn: the id of that attempt to sleep.
 pub const WITHDRAWAL: &str = "skiff.dev/withdrawal";
