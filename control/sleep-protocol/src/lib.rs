@@ -1,5 +1,6 @@
 //! Names and messages of scale to zero. Nodes report activity when the leader asks, and push demand to any server.
 
+mod footprint;
 mod reason;
 mod settings;
 
@@ -7,6 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub use footprint::{FOOTPRINT, Footprint};
 pub use reason::Reason;
 pub use settings::{DEFAULT_WAKE_TIMEOUT, InvalidSetting, MAX_WAKE_TIMEOUT, Monitors, Settings};
 
