@@ -45,7 +45,6 @@ mod table;
 mod tunnels;
 mod usage;
 mod watch;
-pub mod yaml;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -54,6 +53,7 @@ pub use skiff_names::pki::AUTHORITIES;
 pub use skiff_names::pki::AUTHORITY;
 pub use skiff_names::pki::NODE_KEY;
 use skiff_store::Store;
+pub use skiff_yaml as yaml;
 
 pub use admission::node::is_restricted as is_restricted_node_label;
 pub use aggregation::{ExtensionResource, Extensions};

@@ -1,4 +1,4 @@
-//! YAML as Kubernetes reads it, for request bodies, audit policies and manifests.
+//! YAML as Kubernetes reads it, for request bodies, audit policies, manifests and the dashboard's editor.
 //!
 //! The text is UTF-8, or UTF-16 with a byte order mark. The first document counts, and of two equal keys the last. Numbers that begin
 //! with 0 are octal, as in YAML 1.1: file modes are written so.
@@ -20,7 +20,7 @@ const MAX_DEPTH: usize = 64;
 ///
 /// # Errors
 /// A sentence for the author, with line and column if they are known.
-pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>), String> {
+pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>), String> {
     let (documents, mut problems) = parse_all(bytes)?;
     if documents.len() > 1 {
         problems.push("only the first YAML document is read, and there are several".into());
@@ -155,10 +155,9 @@ fn describe(error: &Error) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use skiff_schema::Literal;
 
     fn read(bytes: impl AsRef<[u8]>) -> Result<(Value, Vec<String>), String> {
-        super::parse(bytes.as_ref()).map(|(Literal(value), problems)| (value, problems))
+        super::parse(bytes.as_ref())
     }
 
     #[test]
