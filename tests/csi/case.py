@@ -194,7 +194,9 @@ class Case:
     def shell(self, pod: str, script: str) -> str:
         """Returns the output of a script, with its errors."""
         command = ["kubectl", "--namespace", self.name, "exec", pod, "--", "sh", "-c", f"exec 2>&1; {script}"]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=self.cluster.timeout)
+        # On a busy machine, kubectl 1.30 to 1.33 drop the first output of a WebSocket.
+        env = os.environ | {"KUBECTL_REMOTE_COMMAND_WEBSOCKETS": "false"}
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=self.cluster.timeout, env=env)
         self.last_shell = f"{pod}: exit code {done.returncode}, {done.stdout!r}, {done.stderr!r}"
         return done.stdout.strip()
 
