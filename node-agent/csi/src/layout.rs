@@ -9,10 +9,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::{
-    fs::{Mode, OFlags, ResolveFlags},
-    io::Errno,
-};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use skiff_atomic_file::AtomicFile;
@@ -161,15 +157,9 @@ pub(crate) fn prune_pod(kubelet: &Path, pod: &str) {
     }
 }
 
-/// Returns whether `path` is a mount point, also of a bind mount. Source: openat2(2).
+/// Returns whether `path` is known to be a mount point.
 pub(crate) fn is_mounted(path: &Path) -> bool {
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return false;
-    };
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let opened = rustix::fs::open(parent, flags, Mode::empty())
-        .and_then(|parent| rustix::fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV));
-    opened.err() == Some(Errno::XDEV)
+    skiff_host_paths::is_mount_point(path).unwrap_or(false)
 }
 
 /// Treats one kind of error as success.

@@ -9,11 +9,8 @@ use std::{
 
 use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;
-use rustix::{
-    fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx},
-    mount::MountPropagationFlags,
-};
-use skiff_host_paths::{HostPaths, is_above_kubelet_paths};
+use rustix::mount::MountPropagationFlags;
+use skiff_host_paths::{HostPaths, is_above_kubelet_paths, is_mount_point};
 use skiff_pod_spec::pod;
 use skiff_tasks::offload::on_path;
 use tracing::warn;
@@ -163,8 +160,7 @@ impl Entry {
         };
         let at = plugin_dir(&self.pod_dir, self.plugin)
             .join(record.handle.filter(|_| self.is_claim).unwrap_or(name));
-        let found = statx(CWD, &at, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
-        if found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) {
+        if is_mount_point(&at)? {
             return Ok(());
         }
         attach(tree, &at)

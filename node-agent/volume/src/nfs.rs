@@ -3,15 +3,13 @@
 //! A server may stop answering at any time, so calls that reach it run in child processes, which can be killed. Such a process may
 //! outlive its agent and mount late. That is harmless: deletion stops at a mount point, and a deleted directory takes no mount.
 
-use std::{ffi::OsStr, fs, io, net::Ipv6Addr, path::Path, process::Stdio, time::Duration};
+use std::{ffi::OsStr, fs, io, net::Ipv6Addr, process::Stdio, time::Duration};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, PersistentVolume, Pod, Volume};
 use kube::ResourceExt as _;
-use rustix::{
-    fs::{Mode, OFlags, ResolveFlags, open, openat2},
-    io::Errno,
-};
+use rustix::fs::{Mode, OFlags, open};
+use skiff_host_paths::is_mount_point;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use tokio::{process::Command, sync::Semaphore, time::timeout};
 
@@ -162,7 +160,7 @@ pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
     let dir = volume.data_dir.join(SCRATCH).join(volume.name);
     // Whoever drops the last reference to a mount waits for the server, so a descriptor keeps one for another thread.
     let detach = move || {
-        if !is_mounted(&dir)? {
+        if !is_mount_point(&dir)? {
             return Ok(None);
         }
         // The open fails if the export is gone.
@@ -217,7 +215,7 @@ fn all_options(given: &str, read_only: bool) -> String {
 async fn make_mount_point(request: &Request<'_>) -> Result<bool, Error> {
     let dir = request.scratch_dir();
     let make = move || {
-        if is_mounted(&dir)? {
+        if is_mount_point(&dir)? {
             return Ok(true);
         }
         fs::create_dir_all(&dir).map(|()| false)
@@ -226,21 +224,6 @@ async fn make_mount_point(request: &Request<'_>) -> Result<bool, Error> {
         .on_pod_dir(make)
         .await
         .map_err(Error::io("create", request.scratch_dir()))
-}
-
-/// Returns whether `dir` is a mount point, without a call to the mounted filesystem. Blocks.
-fn is_mounted(dir: &Path) -> io::Result<bool> {
-    let (flags, name) = (
-        OFlags::PATH | OFlags::CLOEXEC,
-        dir.file_name().unwrap_or_default(),
-    );
-    let opened = open(dir.parent().unwrap_or(dir), flags, Mode::empty())
-        .and_then(|parent| openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV));
-    match opened {
-        Err(Errno::XDEV) => Ok(true),
-        Ok(_) | Err(Errno::NOENT) => Ok(false),
-        Err(errno) => Err(errno.into()),
-    }
 }
 
 async fn within<T>(limit: Duration, call: impl Future<Output = T>) -> Result<T, NfsError> {
