@@ -1,7 +1,9 @@
 """Scenarios in which the driver, the agent or a node fails."""
 
 import os
+import pathlib
 import signal
+import subprocess
 
 from case import CLAIM, STAGE, Case
 from features import NO_ATTACH, request_size
@@ -136,6 +138,22 @@ def mount_left(case: Case) -> None:
     assert_kept(case)
 
 
+def mounted_on_host(case: Case) -> None:
+    """The driver mounts from the host's namespace. The pod must not start on an empty directory."""
+    assert "csi /var/lib tmpfs" in pathlib.Path("/proc/self/mounts").read_text(), "run this through tests/compare/csi"
+    case.install(spec=NO_ATTACH)
+    case.inject(NodePublishVolume="fail")
+    case.claim("data")
+    case.pod("user", "data", wait=False)
+    case.wait_event("user FailedMount")
+    target = case.calls("NodePublishVolume")[0]["request"]["target_path"]
+    subprocess.run(["mount", "--mkdir", "--types", "tmpfs", "volume", target], check=True)
+    case.inject(NodePublishVolume="lie")
+    case.wait_event("user FailedMount .*host's mount namespace")
+    assert case.get("Pod", "user", "status", "phase") == "Pending"
+    subprocess.run(["umount", target], check=True)
+
+
 def out_of_service(case: Case) -> None:
     """A volume stays with a dead node that reported it in use, until the taint."""
     case.install(STAGE, spec={})
@@ -200,4 +218,5 @@ def left_running(case: Case) -> None:
     start(case)
 
 
-SCENARIOS = [out_of_service, timeouts, abandoned, errors, expansion_refused, driver_restart, hung_driver, mount_left, agent_killed, strictness, left_running]
+SCENARIOS = [out_of_service, timeouts, abandoned, errors, expansion_refused, driver_restart, hung_driver, mount_left, mounted_on_host,
+             agent_killed, strictness, left_running]

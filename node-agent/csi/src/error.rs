@@ -29,6 +29,10 @@ pub enum Error {
     InUse(String),
     #[error("the pod's inline CSI volume {0:?} has the name of a PersistentVolume that it uses; rename it")]
     NameClash(String),
+    #[error(
+        "the driver mounted the volume in the host's mount namespace, but skiff's /var/lib/kubelet exists only in pods"
+    )]
+    MountedOnHost,
     #[error("VolumeAttachment {name} is not attached: {reason}")]
     NotAttached { name: String, reason: String },
     #[error("the key {key:?} of Secret {secret} is not UTF-8 text, which CSI requires")]

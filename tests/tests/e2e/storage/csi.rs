@@ -33,6 +33,7 @@ fn run_scenarios(user: User, selection: &str) -> Result<(Cluster, PathBuf)> {
         .args([
             "-B",
             concat!(env!("CARGO_MANIFEST_DIR"), "/csi/run.py"),
+            "--skip=mounted_on_host",
             selection,
         ])
         .args([
