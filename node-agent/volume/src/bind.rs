@@ -27,6 +27,28 @@ impl Access {
     }
 }
 
+/// A `mountPropagation`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Propagation {
+    /// A private mount.
+    None,
+    /// A slave mount.
+    HostToContainer,
+    /// A shared mount.
+    Bidirectional,
+}
+
+impl Propagation {
+    /// Returns the propagation that `mount` requests.
+    pub fn of(mount: &VolumeMount) -> Self {
+        match mount.mount_propagation.as_deref() {
+            Some("HostToContainer") => Self::HostToContainer,
+            Some("Bidirectional") => Self::Bidirectional,
+            _ => Self::None,
+        }
+    }
+}
+
 /// A directory or file of the host that a container sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bind {
@@ -38,6 +60,6 @@ pub struct Bind {
     pub access: Access,
     /// Whether submounts are included.
     pub recursive: bool,
-    /// `None`, `HostToContainer` or `Bidirectional`.
-    pub propagation: Option<String>,
+    /// The directions in which later mounts propagate.
+    pub propagation: Propagation,
 }

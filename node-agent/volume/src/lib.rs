@@ -52,7 +52,7 @@ use skiff_tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    bind::{Access, Bind},
+    bind::{Access, Bind, Propagation},
     block::{BlockDevice, BlockError, block_devices},
     context::Config,
     csi::check_csi_mounts,

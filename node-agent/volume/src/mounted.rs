@@ -13,10 +13,10 @@ use skiff_host_paths::{HostPaths, Part, is_above_kubelet_paths};
 use skiff_pod_spec::{expand::expand, path};
 
 use crate::{
-    bind::{Access, Bind},
+    bind::{Access, Bind, Propagation},
     fs::attach,
     plugin::Ready,
-    propagation::{BIDIRECTIONAL, HostMounts, holder, release},
+    propagation::{HostMounts, holder, release},
     subpath,
 };
 
@@ -81,7 +81,7 @@ impl Mounted {
                 .any(|sub| !sub.is_empty());
             !has_sub_path
                 && mount.read_only != Some(true)
-                && mount.mount_propagation.as_deref() == Some(BIDIRECTIONAL)
+                && Propagation::of(mount) == Propagation::Bidirectional
         };
         let below = Path::new(&inner.mount_path)
             .strip_prefix(&outer.mount_path)
@@ -114,10 +114,10 @@ impl Mounted {
                 (top, sub) = (named, String::new());
             }
         }
-        let propagation = match wanted.mount_propagation.as_deref() {
-            Some(BIDIRECTIONAL) => None,
-            Some("HostToContainer") => Some(MountPropagationFlags::DOWNSTREAM),
-            _ => Some(MountPropagationFlags::PRIVATE),
+        let propagation = match Propagation::of(wanted) {
+            Propagation::Bidirectional => None,
+            Propagation::HostToContainer => Some(MountPropagationFlags::DOWNSTREAM),
+            Propagation::None => Some(MountPropagationFlags::PRIVATE),
         };
         let mut parts = if sub.is_empty() {
             self.paths.view(&top, propagation.is_none())?
@@ -213,9 +213,9 @@ pub fn binds(
                     asked => asked,
                 },
                 recursive: true,
-                propagation: match wanted.mount_propagation.as_deref() {
-                    Some(BIDIRECTIONAL) if has_inner(part, &parts) => Some("HostToContainer".into()),
-                    asked => asked.map(str::to_owned),
+                propagation: match Propagation::of(wanted) {
+                    Propagation::Bidirectional if has_inner(part, &parts) => Propagation::HostToContainer,
+                    asked => asked,
                 },
             });
         }

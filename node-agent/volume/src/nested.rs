@@ -106,7 +106,7 @@ mod tests {
             target: target.into(),
             access: Access::Read,
             recursive: true,
-            propagation: None,
+            propagation: crate::Propagation::None,
         });
         make_mount_points(&dirs, &binds).unwrap();
         assert!(at("volumes/inner/key").is_file());

@@ -11,7 +11,7 @@ use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_tasks::offload;
 use tokio_util::sync::CancellationToken;
 
-use crate::{context::Context, error::Error, fs::unmount, record::Record};
+use crate::{bind::Propagation, context::Context, error::Error, fs::unmount, record::Record};
 
 /// One volume of one pod.
 pub(super) struct Request<'a> {
@@ -39,8 +39,7 @@ impl Request<'_> {
         containers
             .flat_map(|container| container.volume_mounts.iter().flatten())
             .any(|mount| {
-                mount.name == self.volume.name
-                    && mount.mount_propagation.as_deref() == Some(crate::propagation::BIDIRECTIONAL)
+                mount.name == self.volume.name && Propagation::of(mount) == Propagation::Bidirectional
             })
     }
 

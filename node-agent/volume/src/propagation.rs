@@ -26,9 +26,6 @@ use crate::{
     plugin::Request,
 };
 
-/// The value of `mountPropagation`.
-pub(crate) const BIDIRECTIONAL: &str = "Bidirectional";
-
 /// The name of a scratch directory in its holder.
 pub(crate) const SCRATCH_DIR: &str = "scratch";
 

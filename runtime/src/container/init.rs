@@ -303,8 +303,11 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             let (ours, theirs) = process::terminal(root.as_fd(), *size, *relayed, process.user().uid())?;
             wire::send(socket, &FromChild::Console, &[ours.as_fd()])?;
             let path = format!("/proc/self/fd/{}", theirs.as_raw_fd());
-            root.console(Path::new(&path))
-                .context(|| "bind the terminal to /dev/console".into())?;
+            // It would replace the host's console for good.
+            if !rootfs::mounts::shares_dev(mounts) {
+                root.console(Path::new(&path))
+                    .context(|| "bind the terminal to /dev/console".into())?;
+            }
             Some(theirs)
         }
         _ => None,

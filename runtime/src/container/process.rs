@@ -326,6 +326,29 @@ impl Program {
 /// Source: Linux, uapi/linux/magic.h.
 const DEVPTS_SUPER_MAGIC: i64 = 0x1cd1;
 
+/// Opens a new terminal of the devpts at `/dev/pts` below `root`.
+fn open_master(root: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let open = |path: &str, flags| skiff_sys::path::open_in_root(root, Path::new(path), flags, Mode::empty());
+    let flags = OFlags::RDWR | OFlags::NOCTTY;
+    let opened = open("/dev/pts/ptmx", flags);
+    // In the host's /dev that node has mode 0. Users open the device 5:2, which finds the devpts beside it.
+    if opened
+        .as_ref()
+        .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+        && let Ok(master) = open("/dev/ptmx", flags | OFlags::NOFOLLOW)
+        && let found = rustix::fs::fstat(&master)?
+        && rustix::fs::FileType::from_raw_mode(found.st_mode).is_char_device()
+        && found.st_rdev == rustix::fs::makedev(5, 2)
+    {
+        return Ok(master);
+    }
+    let master = opened.context(|| "open /dev/pts/ptmx in the container".into())?;
+    if rustix::fs::fstatfs(&master)?.f_type as i64 != DEVPTS_SUPER_MAGIC {
+        return Err(invalid("/dev/pts in the container is not a devpts mount"));
+    }
+    Ok(master)
+}
+
 /// Opens a terminal in the devpts at `/dev/pts` below `root`. Returns its master and its slave.
 pub(super) fn terminal(
     root: BorrowedFd<'_>,
@@ -333,16 +356,7 @@ pub(super) fn terminal(
     relayed: bool,
     uid: u32,
 ) -> io::Result<(OwnedFd, OwnedFd)> {
-    let ours = skiff_sys::path::open_in_root(
-        root,
-        Path::new("/dev/pts/ptmx"),
-        OFlags::RDWR | OFlags::NOCTTY,
-        Mode::empty(),
-    )
-    .context(|| "open /dev/pts/ptmx in the container".into())?;
-    if rustix::fs::fstatfs(&ours)?.f_type as i64 != DEVPTS_SUPER_MAGIC {
-        return Err(invalid("/dev/pts in the container is not a devpts mount"));
-    }
+    let ours = open_master(root)?;
     let theirs = skiff_sys::pty::open_peer(ours.as_fd()).context(|| "open the terminal".into())?;
     if let Some((columns, rows)) = size {
         let size = termios::Winsize {

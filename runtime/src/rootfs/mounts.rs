@@ -52,6 +52,13 @@ pub(crate) fn bind_dev(mounts: &[Mount]) -> bool {
     })
 }
 
+/// Whether a mount in the container's `/dev` would propagate to the directory that it is bound from.
+pub(crate) fn shares_dev(mounts: &[Mount]) -> bool {
+    let dev = mounts.iter().filter(|mount| is_dev(mount));
+    let mut options = dev.flat_map(|mount| mount.options().iter().flatten());
+    bind_dev(mounts) && options.any(|option| matches!(option.as_str(), "shared" | "rshared"))
+}
+
 fn is_dev(mount: &Mount) -> bool {
     let destination = mount.destination().components();
     destination.eq(Path::new("/dev").components())

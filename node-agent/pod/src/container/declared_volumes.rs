@@ -9,7 +9,7 @@ use std::{
 
 use skiff_image::Image;
 use skiff_image_pull::Source;
-use skiff_volume::{Access, Bind};
+use skiff_volume::{Access, Bind, Propagation};
 
 /// Directory in the instance's directory that holds the copies.
 pub(crate) const DIR: &str = "volumes";
@@ -59,7 +59,7 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error>
                 target: path.to_string_lossy().into_owned(),
                 access: Access::Write,
                 recursive: false,
-                propagation: None,
+                propagation: Propagation::None,
             }),
             // A file cannot be a volume, and stays as it is.
             Err(error) if error.kind() == ErrorKind::NotADirectory => {}

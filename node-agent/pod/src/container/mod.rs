@@ -29,7 +29,7 @@ use skiff_pod_spec::{
 };
 use skiff_runtime::supervisor::{self, ContainerState, RootFs};
 use skiff_tasks::offload::on_path;
-use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted};
+use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted, Propagation};
 
 use self::error::CreateError;
 pub(crate) use self::{error::StartError, objects::ObjectCache};
@@ -70,7 +70,7 @@ pub(crate) async fn start(
     request: StartRequest,
 ) -> Result<ContainerState, StartError> {
     let mut mounts = request.container.volume_mounts.iter().flatten();
-    let has_peers = mounts.any(|mount| mount.mount_propagation.as_deref() == Some("Bidirectional"));
+    let has_peers = mounts.any(|mount| Propagation::of(mount) == Propagation::Bidirectional);
     let (mounted, name) = (Arc::clone(&request.mounted), request.container.name.clone());
     let dir = context.config.dirs.pod(&request.pod).containers();
     let started = run(context, request).await;
@@ -272,17 +272,25 @@ fn build(
     let rootfs = rootfs::create(context, &request.source, &instance)?;
     let mut binds = volume::binds(&request.mounted, container, given)?;
     binds.extend(files(&dirs, container));
+    // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a Bidirectional one would stay
+    // on the host.
+    let keeps_dev = binds.iter().any(|bind| {
+        let dev = Path::new("/dev");
+        Path::new(&bind.target) == dev
+            && (bind.propagation == Propagation::Bidirectional
+                || context.config.rootless && bind.source == dev)
+    });
     let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
     let shm = if host_ipc {
         // Message queues are visible through a mount of their IPC namespace, so bind the host's.
         let queues = PathBuf::from("/dev/mqueue");
-        if queues.is_dir() {
+        if queues.is_dir() && !keeps_dev {
             binds.push(Bind {
                 source: queues,
                 target: "/dev/mqueue".into(),
                 access: Access::Write,
                 recursive: false,
-                propagation: None,
+                propagation: Propagation::None,
             });
         }
         PathBuf::from("/dev/shm")
@@ -294,18 +302,13 @@ fn build(
     let source = dirs.termination(&container.name, request.attempt);
     fs::write(&source, "").map_err(CreateError::file(&source))?;
     let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
-    // Only root can create the mount point in the host's /dev, which most CSI drivers mount.
-    let in_host_dev = target.starts_with("/dev/")
-        && binds
-            .iter()
-            .any(|bind| bind.target.trim_end_matches('/') == "/dev");
-    if !(in_host_dev && context.config.rootless) {
+    if !(keeps_dev && target.starts_with("/dev/")) {
         binds.push(Bind {
             source,
             target,
             access: Access::Write,
             recursive: false,
-            propagation: None,
+            propagation: Propagation::None,
         });
     }
 
@@ -452,7 +455,7 @@ fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
             Access::Write
         },
         recursive: false,
-        propagation: None,
+        propagation: Propagation::None,
     })
     .collect()
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use serde_json::{Value, json};
 use skiff_pod_spec::{path, pod};
-use skiff_volume::{Access, Bind};
+use skiff_volume::{Access, Bind, Propagation};
 
 use super::user::User;
 
@@ -175,7 +175,7 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
     if input
         .binds
         .iter()
-        .any(|bind| bind.propagation.as_deref() == Some("Bidirectional"))
+        .any(|bind| bind.propagation == Propagation::Bidirectional)
     {
         linux["rootfsPropagation"] = "rshared".into();
     }
@@ -374,10 +374,10 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     let mut binds: Vec<&Bind> = input.binds.iter().collect();
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     for bind in binds {
-        let propagation = match bind.propagation.as_deref() {
-            Some("HostToContainer") => "rslave",
-            Some("Bidirectional") => "rshared",
-            _ => "rprivate",
+        let propagation = match bind.propagation {
+            Propagation::HostToContainer => "rslave",
+            Propagation::Bidirectional => "rshared",
+            Propagation::None => "rprivate",
         };
         let access = match bind.access {
             Access::Write => "rw",
@@ -425,7 +425,7 @@ mod tests {
             target: (*target).into(),
             access: Access::Read,
             recursive: false,
-            propagation: None,
+            propagation: Propagation::None,
         };
         check(spec(&Input {
             pod: &pod,

@@ -8,7 +8,8 @@ use super::{has_event, in_pod, mounting, on_host, on_own_machine, start};
 use crate::same;
 
 skiff_tests::cases! {
-    own: mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone;
+    own: mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone,
+        a_pod_with_the_hosts_dev_has_a_terminal_and_leaves_no_mount;
 }
 
 fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> Result<()> {
@@ -94,5 +95,20 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         }
         on_host("umount /var/lib/mnt/late")?;
         same(machine()?, before)
+    })
+}
+
+fn a_pod_with_the_hosts_dev_has_a_terminal_and_leaves_no_mount(user: User) -> Result<()> {
+    on_own_machine(user, "", |host| {
+        let mounts = || on_host("grep ' /dev' /proc/self/mounts");
+        let before = mounts()?;
+        let ns = host.namespace()?;
+        let mut pod = mounting(&ns, "driver", &[("/dev", "/dev", "Bidirectional")])?;
+        pod["spec"]["hostIPC"] = true.into();
+        pod["spec"]["containers"][0]["tty"] = true.into();
+        ns.apply(&[pod])?;
+        ns.wait_ready("driver")?;
+        crate::has(&in_pod(&ns, "driver", "readlink /proc/1/fd/1")?, &["/dev/pts/"])?;
+        same(mounts()?, before)
     })
 }
