@@ -126,6 +126,7 @@ pub(crate) async fn run(
     let floor = move || thresholds.floor(&data_dir);
     skiff_replication::start(Arc::clone(&node), volumes.clone(), pods.clone(), floor, &tasks);
     let collector = ImageCollector {
+        traffic: traffic.clone(),
         node: Arc::clone(&node),
         pods: pods.clone(),
         images: images.clone(),

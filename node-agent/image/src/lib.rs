@@ -271,6 +271,19 @@ impl ImageStore {
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
+    /// Keeps the images with these names from garbage collection while the result lives. Skips absent and invalid names.
+    pub fn hold_all(&self, references: &[String]) -> Result<Vec<Image>, Error> {
+        let index = Index::read(&self.inner.config.dir)?;
+        let found: BTreeMap<_, _> = references
+            .iter()
+            .filter_map(|name| index.lookup(name).ok()?)
+            .collect();
+        Ok(found
+            .into_iter()
+            .map(|(id, record)| self.held_image(id, record))
+            .collect())
+    }
+
     /// Returns `localhost/REFERENCE` if that image is here. podman and buildah add this prefix to a name without a registry.
     pub fn find_with_local_prefix(&self, reference: &str) -> Option<String> {
         let name = format!("localhost/{reference}");

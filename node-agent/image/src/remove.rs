@@ -346,6 +346,9 @@ mod tests {
         assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
         assert!(held.layers[0].join("file").exists());
         drop(held);
+        let held = store.hold_all(&["not a name", "absent", "r.test/a:1"].map(String::from));
+        assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
+        drop(held);
         assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 100);
         assert_eq!(store.find("r.test/a:1").unwrap(), None);
     }

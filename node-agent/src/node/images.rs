@@ -14,6 +14,7 @@ use skiff_image::{Image, ImageStore};
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_pod_spec::pod;
+use skiff_traffic::Traffic;
 use tracing::warn;
 
 /// The kubelet's defaults: the check interval, the thresholds in percent of the disk, and the minimum age of an image.
@@ -25,12 +26,13 @@ pub(super) const MIN_AGE: Duration = Duration::from_secs(120);
 /// A goal that removes all unused images, and is not expected to be met.
 const EVERYTHING: u64 = u64::MAX;
 
-/// Removes the images that the pods of this node do not use. Cheap to clone.
+/// Removes the images that neither the pods of this node nor sleeping Services use. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ImageCollector {
     pub node: Arc<NodeContext>,
     pub pods: Pods,
     pub images: ImageStore,
+    pub traffic: Traffic,
 }
 
 impl ImageCollector {
@@ -39,35 +41,54 @@ impl ImageCollector {
         loop {
             // Also before the first check: not all pods are known until the API has answered.
             tokio::time::sleep(PERIOD).await;
-            collect(&self, &self.pods.list(), excess).await;
+            collect(&self, &self.pods.list(), true, excess).await;
         }
     }
 
-    /// Returns the images of the node's pods, once those are known.
+    /// Returns the images of the node's pods and of sleeping Services, once the pods are known.
     pub fn in_use(&self) -> Option<Vec<String>> {
-        self.pods
-            .is_synced()
-            .then(|| self.pods.list().iter().flat_map(|pod| names(pod)).collect())
+        self.pods.is_synced().then(|| {
+            self.pods
+                .list()
+                .iter()
+                .flat_map(|pod| names(pod))
+                .chain(self.traffic.sleeping_images())
+                .collect()
+        })
     }
 
     /// Removes every image that no unfinished pod uses, to relieve disk pressure.
-    pub async fn remove_unused(&self) {
+    pub async fn remove_unused(&self, keep_sleeping: bool) {
         if self.pods.is_synced() {
             let mut active = self.pods.list();
             active.retain(|pod| pod::ended(pod).is_none());
-            collect(self, &active, |_, _| EVERYTHING).await;
+            collect(self, &active, keep_sleeping, |_, _| EVERYTHING).await;
         }
     }
 }
 
 /// Frees the bytes that `goal` returns for the disk's size and available bytes, keeping the images of `pods`.
-async fn collect(collector: &ImageCollector, pods: &[Arc<Pod>], goal: fn(u64, u64) -> u64) {
+async fn collect(
+    collector: &ImageCollector,
+    pods: &[Arc<Pod>],
+    keep_sleeping: bool,
+    goal: fn(u64, u64) -> u64,
+) {
     let names = pods.iter().flat_map(|pod| names(pod)).collect();
     let (store, dir) = (
         collector.images.clone(),
         collector.pods.config().dirs.data.join("images"),
     );
-    let free_space = tokio::task::spawn_blocking(move || free_space(&store, &dir, &names, goal));
+    let sleeping: Vec<_> = collector
+        .traffic
+        .sleeping_images()
+        .filter(|_| keep_sleeping)
+        .collect();
+    let free_space = tokio::task::spawn_blocking(move || {
+        // Not noted as used, which would make them too young to remove under disk pressure.
+        let _held = store.hold_all(&sleeping);
+        free_space(&store, &dir, &names, goal)
+    });
     if let Ok(Err((reason, message))) = free_space.await {
         warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*collector.node.object.borrow() {

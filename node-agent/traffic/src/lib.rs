@@ -229,6 +229,16 @@ impl Traffic {
         let _ = self.policies.send(policy::PodEvent::Relabelled);
     }
 
+    /// Returns whether a Service that wakes from sleep selects the pod.
+    pub fn is_waking(&self, pod: &Pod) -> bool {
+        self.services.is_waking(pod)
+    }
+
+    /// Returns the images that sleeping Services need to wake.
+    pub fn sleeping_images(&self) -> impl Iterator<Item = String> + use<> {
+        self.services.sleeping_images().into_iter()
+    }
+
     /// Returns the service link variables of a pod. Waits for the first list of Services.
     pub async fn service_links(&self, pod: &Pod) -> BTreeMap<String, String> {
         services::links(&self.context, &self.services, pod).await

@@ -1,9 +1,10 @@
 //! Decides one pod's node, or its victims, from the scheduler's state.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use rand::seq::IndexedRandom as _;
+use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Footprint, Reason::Waking};
 
 use super::{
     filter::{PodContext, Reason, named_nodes},
@@ -70,7 +71,8 @@ impl Work {
             Some(names) => Box::new(names.into_iter().filter_map(|name| self.snapshot.node(name))),
             None => Box::new(self.snapshot.existing_after(&cursor)),
         };
-        let enough = if has_preferences(wanted.spec) {
+        let warm = self.nodes_before_sleep(wanted.pod);
+        let enough = if has_preferences(wanted.spec) || !warm.is_empty() {
             usize::MAX
         } else {
             SAMPLE
@@ -88,7 +90,7 @@ impl Work {
             }
         }
         if fitting.len() > 1 {
-            let points = score(wanted, &self.group(wanted.pod), &fitting);
+            let points = score(wanted, &self.group(wanted.pod), &warm, &fitting);
             let best = points.iter().max().copied();
             let mut points = points.into_iter();
             fitting.retain(|_| points.next() == best);
@@ -97,6 +99,27 @@ impl Work {
             .choose(&mut rand::rng())
             .map(|(node, _)| *node)
             .ok_or(refused)
+    }
+
+    /// Returns the nodes on which a woken pod's predecessors ran.
+    fn nodes_before_sleep(&self, pod: &Pod) -> BTreeSet<String> {
+        let services = self
+            .client
+            .caches
+            .services
+            .with_any(pod.namespace(), pod.labels());
+        let footprints = services.iter().filter_map(|service| {
+            let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
+            let is_waking = conditions.any(|one| one.type_ == CONDITION && one.reason == Waking.as_str());
+            let selects = selector::matches_map(service.spec.as_ref()?.selector.as_ref()?, pod.labels());
+            Footprint::parse(
+                service
+                    .annotations()
+                    .get(FOOTPRINT)
+                    .filter(|_| is_waking && selects)?,
+            )
+        });
+        footprints.flat_map(|footprint| footprint.nodes).collect()
     }
 
     fn group<'p>(&self, pod: &'p Pod) -> Group<'p> {

@@ -1,5 +1,7 @@
 //! Scores the nodes that can take a pod. Each rule gives 0 to 100 points, times its weight (Kubernetes' default weights).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::{
@@ -11,6 +13,7 @@ use crate::machinery::{Object, selector};
 const FULL: i64 = 100;
 const LEAST_ALLOCATED: i64 = 1;
 const BALANCED: i64 = 1;
+const IMAGE_LOCALITY: i64 = 1;
 const SPREAD: i64 = 2;
 const POD_AFFINITY: i64 = 2;
 const NODE_AFFINITY: i64 = 2;
@@ -42,8 +45,13 @@ impl Group<'_> {
     }
 }
 
-/// Returns the score of each node, in order.
-pub fn score(wanted: &PodContext<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
+/// Returns the score of each node, in order. The nodes in `warm` are known to have the pod's images.
+pub fn score(
+    wanted: &PodContext<'_>,
+    group: &Group<'_>,
+    warm: &BTreeSet<String>,
+    nodes: &[(&Node, &NodeState)],
+) -> Vec<i64> {
     let mut totals: Vec<i64> = nodes.iter().map(|(_, state)| resources(wanted, state)).collect();
     let mut add = |weight: i64, points: Vec<i64>| {
         totals
@@ -63,6 +71,10 @@ pub fn score(wanted: &PodContext<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeS
     add(
         NODE_AFFINITY,
         most(&raw(&|node, _| node_preference(wanted, node))),
+    );
+    add(
+        IMAGE_LOCALITY,
+        most(&raw(&|node, _| warm.contains(node.name()).into())),
     );
     add(TAINTS, fewest(&raw(&|node, _| discouraging(wanted, node))));
     totals

@@ -2,6 +2,7 @@
 //! Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
 
 mod connect;
+mod early;
 mod http;
 pub(crate) mod metrics;
 mod threshold;
@@ -19,10 +20,13 @@ use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
 pub use self::connect::refused;
-use self::threshold::{Outcome, ThresholdCounter};
 pub(crate) use self::{
     connect::{Client, Endpoint, PortError, trusting_tls},
     http::{Caller, request},
+};
+use self::{
+    early::EarlyAttempts,
+    threshold::{Outcome, ThresholdCounter},
 };
 use crate::{context::Context, exec, handle::Handle, model};
 
@@ -107,7 +111,8 @@ async fn watch(target: &Target, probe: &Probe, kind: &'static str) {
     let name = &target.container.name;
     let record = |is_success, took| target.metrics.record(name, kind, is_success, took);
     let attempt = || run(target, probe, timeout);
-    follow(probe, kind, ran, attempt, &*target.report, record).await;
+    let early = EarlyAttempts::new(kind, target.context.traffic.is_waking(&target.pod));
+    follow(probe, kind, ran, early, attempt, &*target.report, record).await;
 }
 
 /// Returns the kind of a probe as events and metrics spell it.
@@ -121,17 +126,15 @@ fn seconds(value: Option<i32>, default: u64) -> Duration {
     Duration::from_secs(value.filter(|value| *value > 0).unwrap_or(default))
 }
 
-/// Delays before the early attempts, in milliseconds.
-const EARLY_DELAYS_MS: &[u64] = &[0, 50, 100, 200, 400, 800];
-
 /// Probes periodically a container that has been running for `ran`. Ends when the startup probe succeeds or the worker is gone.
 ///
 /// Failures count from one period after the initial delay, which is the most time that the kubelet gives a container. A server is often
-/// only milliseconds from listening, so early attempts run in quick succession before that, and only their successes count.
+/// only milliseconds from listening, so early attempts run in quick succession, and only their successes count.
 async fn follow<F>(
     probe: &Probe,
     kind: &'static str,
     ran: Duration,
+    mut early: EarlyAttempts,
     attempt: impl Fn() -> F,
     report: impl Fn(Verdict) -> bool,
     record: impl Fn(bool, Duration),
@@ -140,14 +143,13 @@ async fn follow<F>(
 {
     let period = seconds(probe.period_seconds, 10);
     let delay = seconds(probe.initial_delay_seconds, 0).saturating_sub(ran);
-    let first = tokio::time::Instant::now() + delay + period;
-    let mut ticks = tokio::time::interval_at(first, period);
+    let start = tokio::time::Instant::now() + delay;
+    let mut ticks = tokio::time::interval_at(start + period, period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut counter = ThresholdCounter::new(probe.success_threshold, probe.failure_threshold);
-    let mut early = if kind == "liveness" { &[] } else { EARLY_DELAYS_MS };
     tokio::time::sleep(delay).await;
     loop {
-        let pause = early.first().map(|ms| Duration::from_millis(*ms));
+        let pause = early.pause();
         let is_early = tokio::select! {
             biased;
             _ = ticks.tick() => false,
@@ -155,13 +157,13 @@ async fn follow<F>(
         };
         let began = tokio::time::Instant::now();
         let result = attempt().await;
-        early = match early {
-            [_, left @ ..] if is_early && result.is_err() => left,
-            _ => &[],
+        early = match result {
+            Ok(()) => EarlyAttempts::NONE,
+            Err(_) => early.after_failure(is_early, began.elapsed(), start.elapsed(), period),
         };
         let is_success = match result {
             Ok(()) => true,
-            Err(_) if !early.is_empty() => continue,
+            Err(_) if is_early && early.pause().is_some() => continue,
             Err(failure) => {
                 if !report(Verdict::Unhealthy(format!("{} probe {failure}", title(kind)))) {
                     return;
@@ -358,7 +360,7 @@ mod tests {
         probe: Value,
         at: impl Fn(u128) -> Result<(), ProbeFailure>,
     ) -> Vec<(u128, Verdict)> {
-        told_later(kind, probe, Duration::ZERO, at).await
+        told_later(kind, probe, Duration::ZERO, false, at).await
     }
 
     /// Like [`told`], for a container that has already been running for `ran`.
@@ -366,6 +368,7 @@ mod tests {
         kind: &'static str,
         probe: Value,
         ran: Duration,
+        is_woken: bool,
         at: impl Fn(u128) -> Result<(), ProbeFailure>,
     ) -> Vec<(u128, Verdict)> {
         let probe = serde_json::from_value(probe).expect("probe");
@@ -376,7 +379,15 @@ mod tests {
             told.lock().push((start.elapsed().as_millis(), verdict));
             true
         };
-        let probing = follow(&probe, kind, ran, attempt, report, |_, _| {});
+        let probing = follow(
+            &probe,
+            kind,
+            ran,
+            EarlyAttempts::new(kind, is_woken),
+            attempt,
+            report,
+            |_, _| {},
+        );
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
         told.into_inner()
     }
@@ -412,9 +423,44 @@ mod tests {
             let told = told(kind, probe.clone(), up_from(1_200)).await;
             assert_eq!(told, [(1_350, verdict.clone())]);
             // Its startup probe took long, or it was adopted from an earlier agent.
-            let told = told_later(kind, probe, Duration::from_secs(3600), up_from(200)).await;
+            let told = told_later(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
             assert_eq!(told, [(350, verdict)]);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_woken_container_is_ready_soon_after_it_listens_and_its_initial_delay() {
+        for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
+            for (delay, up, expected) in [
+                (0, 5, 5..8),
+                (0, 3_000, 3_000..3_200),
+                (0, 12_000, 12_000..12_800),
+                (2, 5, 2_000..2_001),
+            ] {
+                let probe = json!({"initialDelaySeconds": delay});
+                let told = told_later(kind, probe, Duration::ZERO, true, up_from(up)).await;
+                assert!(
+                    told.iter()
+                        .any(|(at, told)| expected.contains(at) && *told == verdict),
+                    "{told:?}"
+                );
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rapid_attempts_are_bounded_and_their_failures_do_not_count() {
+        for (up, most) in [(u128::MAX, 180), (10, 70)] {
+            let attempts = std::cell::Cell::new(0);
+            let at = |now| {
+                attempts.set(attempts.get() + 1);
+                up_from(up)(now)
+            };
+            told_later("readiness", json!({"periodSeconds": 1}), Duration::ZERO, true, at).await;
+            assert!(attempts.get() < most, "{attempts:?}");
+        }
+        let dead = told_later("startup", json!({}), Duration::ZERO, true, |_| Err(failed())).await;
+        assert_eq!((dead.iter().position(is_failing), dead[3].0), (Some(3), 30_000));
     }
 
     #[test]

@@ -150,8 +150,11 @@ impl Evictor {
         let is_disk = |low: &&Observation| low.threshold.signal.condition() == Condition::Disk;
         if let Some(low) = shortages.iter().find(is_disk) {
             self.remove_dead_containers(*low).await;
-            if self.shortages().await.iter().any(|low| is_disk(&low)) {
-                self.images.remove_unused().await;
+            // A slow wake is better than an eviction.
+            for keep_sleeping in [true, false] {
+                if self.shortages().await.iter().any(|low| is_disk(&low)) {
+                    self.images.remove_unused(keep_sleeping).await;
+                }
             }
         }
         let shortages = self.shortages().await;

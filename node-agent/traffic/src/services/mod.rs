@@ -8,6 +8,7 @@ pub(crate) mod host_network;
 mod links;
 pub(crate) mod reserved;
 mod retry;
+mod sleepers;
 pub(crate) mod subscription;
 
 use std::{
