@@ -1,145 +1,24 @@
-// The browser's half of the dashboard: it streams the server-rendered page into the DOM, and handles links, keys, logs and actions.
+// The browser's half of the dashboard: it streams the server-rendered page into the DOM, and handles links, keys and actions.
 
-const RETRY_MS = 2000;
+import { describe, element, here, lines, post, RETRY_MS, request, signIn, sleep, toast, Unauthorized } from "./base.js";
+import { openDrain } from "./drain.js";
+import { openEditor } from "./editor.js";
+import { downloadLog, syncLog } from "./logs.js";
+import { morphTo } from "./morph.js";
+import { openTerminal } from "./terminal.js";
+
 const SEARCH_DELAY_MS = 150;
-const TOAST_MS = 4000;
-const MAX_LOG_LINES = 5000;
-const MAX_LINE_CHARS = 16384;
-const ANSI_ESCAPE = new RegExp(`${String.fromCharCode(27)}\\[[0-9;?]*[A-Za-z]`, "g");
-
-/**
- * Returns an element of the shell.
- * @template {Element} T
- * @param {string} id
- * @param {new () => T} type
- */
-function element(id, type) {
-  const found = document.getElementById(id);
-  if (!(found instanceof type)) throw new Error(`the page has no #${id}`);
-  return found;
-}
 
 const app = element("app", HTMLElement);
 const dialog = element("confirm", HTMLDialogElement);
 const replicas = element("replicas", HTMLInputElement);
 const proceed = element("proceed", HTMLButtonElement);
 
-const here = () => location.pathname + location.search;
-/** @param {number} ms */
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-/** @param {unknown} error */
-const describe = (error) => (error instanceof Error ? error.message : String(error));
-
-// Requests
-
-class Unauthorized extends Error {}
-
-/** Moves the token, or a ticket for it, from the URL fragment to storage, which unlike a cookie is private to this port. */
-async function signIn() {
-  const fragment = new URLSearchParams(location.hash.slice(1));
-  const ticket = fragment.get("ticket");
-  let token = fragment.get("token");
-  if (!ticket && !token) return;
-  history.replaceState(null, "", here());
-  if (ticket) {
-    const response = await fetch("/session", { method: "POST", body: ticket });
-    if (response.ok) token = await response.text();
-  }
-  if (token) localStorage.setItem("token", token);
-}
-
-/**
- * @param {string} path
- * @param {RequestInit} options
- */
-async function request(path, options) {
-  const headers = { authorization: `Bearer ${localStorage.getItem("token")}`, "content-type": "application/json" };
-  const response = await fetch(path, { ...options, headers });
-  if (response.status === 401) throw new Unauthorized("The token is no longer valid.");
-  if (!response.ok) throw new Error(await response.text());
-  return response;
-}
-
-/**
- * @param {string} path
- * @param {object} body
- */
-async function post(path, body) {
-  return (await request(path, { method: "POST", body: JSON.stringify(body) })).text();
-}
-
-/**
- * Yields the lines of a response as they arrive, in batches. EventSource cannot send the token in a header.
- * @param {Response} response
- * @param {number} limit A line that grows beyond this is broken.
- */
-async function* lines(response, limit) {
-  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  while (reader) {
-    const { done, value } = await reader.read();
-    if (done) break;
-    const batch = (rest + value).split("\n");
-    rest = (batch.at(-1) ?? "").length > limit ? "" : (batch.pop() ?? "");
-    yield batch;
-  }
-  if (rest) yield [rest];
-}
-
 // Live page
-
-/** @param {Node} node */
-const keyOf = (node) =>
-  node instanceof Element ? `${node.nodeName} ${node.getAttribute("data-key") ?? node.id}` : node.nodeName;
-
-/**
- * Makes the children of `live` equal those of `fresh`, reusing nodes so that focus, selection and scrolling survive.
- * @param {Element} live
- * @param {ParentNode} fresh
- */
-function morph(live, fresh) {
-  /** @type {Map<string, ChildNode[]>} */
-  const spare = new Map();
-  for (const node of live.childNodes) {
-    const key = keyOf(node);
-    if (!spare.get(key)?.push(node)) spare.set(key, [node]);
-  }
-  const wanted = [...fresh.childNodes].map((node) => {
-    const old = spare.get(keyOf(node))?.shift();
-    if (old instanceof Element && node instanceof Element) update(old, node);
-    else if (old && old.nodeValue !== node.nodeValue) old.nodeValue = node.nodeValue;
-    return old ?? node;
-  });
-  for (const node of [...spare.values()].flat()) node.remove();
-  let next = live.firstChild;
-  for (const node of wanted) {
-    if (node === next) next = node.nextSibling;
-    else live.insertBefore(node, next);
-  }
-}
-
-/**
- * @param {Element} live
- * @param {Element} fresh
- */
-function update(live, fresh) {
-  if (live.hasAttribute("data-keep")) return;
-  const value = fresh instanceof HTMLInputElement || fresh instanceof HTMLSelectElement ? fresh.value : "";
-  const changed = !live.isEqualNode(fresh);
-  if (changed) {
-    for (const name of live.getAttributeNames()) if (!fresh.hasAttribute(name)) live.removeAttribute(name);
-    for (const { name, value } of fresh.attributes) if (live.getAttribute(name) !== value) live.setAttribute(name, value);
-    morph(live, fresh);
-  }
-  if (live instanceof HTMLSelectElement && changed) live.value = value;
-  if (live instanceof HTMLInputElement && live !== document.activeElement) live.value = value;
-}
 
 /** @param {string} html */
 function show(html) {
-  const template = document.createElement("template");
-  template.innerHTML = html;
-  morph(app, template.content);
+  morphTo(app, html);
   app.removeAttribute("aria-busy");
   document.title = `${app.querySelector("h1")?.firstChild?.textContent ?? "Dashboard"} · skiff`;
   syncLog();
@@ -164,7 +43,7 @@ async function connect() {
   while (!signal.aborted && !document.hidden) {
     try {
       const response = await request(`/api/page?url=${encodeURIComponent(here())}`, { signal });
-      for await (const batch of lines(response, Number.POSITIVE_INFINITY)) {
+      for await (const batch of lines(response)) {
         const event = batch.findLast((line) => line.startsWith("data:"));
         if (!event || signal.aborted) continue;
         setConnection("live");
@@ -200,86 +79,10 @@ function applyFilter(control) {
   connect();
 }
 
-// Logs
-
-/** @type {{ view: HTMLElement, stream: AbortController } | undefined} */
-let log;
-
-/** Starts or stops following, to match the page. */
-function syncLog() {
-  const view = document.hidden ? null : app.querySelector("[data-log]");
-  if (log?.view !== view) {
-    log?.stream.abort();
-    log = view instanceof HTMLElement ? { view, stream: new AbortController() } : undefined;
-    if (log) follow(log.view, log.stream.signal);
-  }
-  filterLog(log?.view.children ?? []);
-}
-
-/** @param {Iterable<Element>} rows */
-function filterLog(rows) {
-  const search = new URLSearchParams(location.search).get("q")?.toLowerCase() ?? "";
-  for (const row of rows) row.toggleAttribute("hidden", !row.textContent?.toLowerCase().includes(search));
-}
-
-/**
- * Follows a log, and opens it again when it ends: the container may restart.
- * @param {HTMLElement} view
- * @param {AbortSignal} signal
- */
-async function follow(view, signal) {
-  /** @param {string} text */
-  const report = (text) => signal.aborted || document.getElementById("log-state")?.replaceChildren(text);
-  let ended = false;
-  while (!signal.aborted) {
-    try {
-      const response = await request(`/api/log?url=${encodeURIComponent(view.dataset.log ?? "")}`, { signal });
-      if (!ended) report("Following");
-      // Lines that the view already shows are kept, so that reopening does not disturb the reader.
-      let known = view.firstElementChild;
-      for await (const batch of lines(response, MAX_LINE_CHARS)) {
-        const atEnd = view.scrollHeight - view.scrollTop - view.clientHeight < 40;
-        const rows = [];
-        for (const line of batch.slice(-MAX_LOG_LINES)) {
-          const text = line.replace(ANSI_ESCAPE, "");
-          if (known?.textContent === text) {
-            known = known.nextElementSibling;
-            continue;
-          }
-          while (known?.nextElementSibling) known.nextElementSibling.remove();
-          known?.remove();
-          known = null;
-          rows.push(Object.assign(document.createElement("div"), { textContent: text }));
-        }
-        if (rows.length === 0) continue;
-        report("Following");
-        filterLog(rows);
-        view.append(...rows);
-        for (let excess = view.childElementCount - MAX_LOG_LINES; excess > 0; excess--) view.firstElementChild?.remove();
-        if (atEnd) view.scrollTop = view.scrollHeight;
-      }
-      ended = true;
-      report("End of log");
-    } catch (error) {
-      ended = false;
-      report(describe(error));
-    }
-    await sleep(RETRY_MS);
-  }
-}
-
 // Actions
 
-let toastTimer = 0;
-
-/** @param {string} text */
-function toast(text) {
-  const view = element("toast", HTMLElement);
-  view.textContent = text;
-  view.hidden = false;
-  clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => view.toggleAttribute("hidden", true), TOAST_MS);
-}
+/** @type {Record<string, ((button: HTMLElement) => void) | undefined>} */
+const tools = { terminal: openTerminal, edit: openEditor, create: openEditor, drain: openDrain, download: downloadLog };
 
 /**
  * Asks before an action. What it acts on is fixed now, whatever happens to the page behind the dialog.
@@ -345,7 +148,7 @@ document.addEventListener("click", (event) => {
     navigate(target.href);
   } else if (app.hasAttribute("aria-busy") && target.closest("main")) {
     // The button belongs to the page that is being left.
-  } else if (target.dataset.verb) confirmAction(target);
+  } else if (target.dataset.verb) (tools[target.dataset.verb] ?? confirmAction)(target);
   else if (target.dataset.secret) toggleSecret(target);
   else if (target.id === "cancel") dialog.close();
   else if (target.id === "theme") toggleTheme();

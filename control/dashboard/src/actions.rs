@@ -1,16 +1,14 @@
-//! Changes to the cluster: scale, restart, roll back and delete.
+//! The changes to the cluster that take one confirmation and one write.
 
 use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    api::{Api, DEPLOYMENTS, Failure, JSON, REPLICA_SETS, REVISIONS},
+    api::{Api, DEPLOYMENTS, Failure, JOBS, JSON, MERGE_PATCH, REPLICA_SETS, REVISIONS},
     object::Object as _,
     route::Target,
 };
-
-const MERGE_PATCH: &str = "application/merge-patch+json";
 
 #[derive(Deserialize)]
 #[serde(tag = "verb", rename_all = "lowercase")]
@@ -24,18 +22,23 @@ pub enum Action {
         revision: String,
     },
     Delete,
+    Cordon,
+    Uncordon,
+    Suspend,
+    Resume,
+    Run,
 }
 
 impl Action {
     /// Applies the action to the object that the user saw, identified by `uid`, and describes the result.
     pub async fn apply(&self, api: &Api, target: &Target, uid: &str) -> Result<String, Failure> {
         let (path, name) = (target.api_path(), &target.name);
-        let object = api.get(&path).await?;
-        if object.uid() != uid {
-            return Err(Failure::Refused(format!(
-                "{name} was replaced by another object of the same name"
-            )));
-        }
+        let object = api.get_same(&path, uid).await?;
+        let set = async |field: &str, value: bool, done: &str| {
+            let patch = json!({"metadata": {"uid": uid}, "spec": {field: value}});
+            api.write(Method::PATCH, &path, MERGE_PATCH, &patch).await?;
+            Ok(format!("{done} {name}"))
+        };
         match self {
             Self::Restart | Self::Rollback { .. } if object.is("spec.paused") => {
                 Err(Failure::Refused(format!("{name} is paused; resume it first")))
@@ -69,6 +72,21 @@ impl Action {
                 api.write(Method::PATCH, &path, media, &patch).await?;
                 Ok(format!("Rolling {name} back"))
             }
+            Self::Cordon => set("unschedulable", true, "Cordoned").await,
+            Self::Uncordon => set("unschedulable", false, "Uncordoned").await,
+            Self::Suspend => set("suspend", true, "Suspended").await,
+            Self::Resume => set("suspend", false, "Resumed").await,
+            Self::Run => {
+                let job = api
+                    .write(
+                        Method::POST,
+                        &JOBS.collection(&target.namespace),
+                        JSON,
+                        &manual_job(&object),
+                    )
+                    .await?;
+                Ok(format!("Started Job {}", job.name()))
+            }
             Self::Delete => {
                 let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"});
                 api.write(Method::DELETE, &path, JSON, &options).await?;
@@ -76,6 +94,22 @@ impl Action {
             }
         }
     }
+}
+
+/// Returns the Job of `kubectl create job --from`.
+fn manual_job(cron_job: &Value) -> Value {
+    let template = cron_job.at("spec.jobTemplate");
+    let mut annotations = json!({"cronjob.kubernetes.io/instantiate": "manual"});
+    for (key, value) in template.entries("metadata.annotations") {
+        annotations[key] = value.clone();
+    }
+    let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": cron_job.name(), "uid": cron_job.uid(), "controller": true});
+    json!({"apiVersion": "batch/v1", "kind": "Job", "spec": template["spec"], "metadata": {
+        "generateName": format!("{}-manual-", cron_job.name()),
+        "labels": template.at("metadata.labels"),
+        "annotations": annotations,
+        "ownerReferences": [owner],
+    }})
 }
 
 /// Returns the JSON patch that gives a Deployment the pod template of one of its ReplicaSets.

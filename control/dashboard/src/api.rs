@@ -3,14 +3,19 @@
 use std::{borrow::Cow, error::Error as _, pin::Pin, time::Duration};
 
 use futures::AsyncBufRead;
-use http::{Method, Request, header};
+use http::{Method, Request, StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 pub const JSON: &str = "application/json";
+pub const MERGE_PATCH: &str = "application/merge-patch+json";
 /// Asks for the columns that `kubectl get` prints.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub type Socket = tokio_tungstenite::WebSocketStream<TokioIo<Upgraded>>;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,14 +31,20 @@ pub enum Failure {
     Unreachable(String),
 }
 
+impl Failure {
+    fn of_status(code: u16, message: String) -> Self {
+        match code {
+            403 => Self::Forbidden(message),
+            404 => Self::NotFound(message),
+            _ => Self::Refused(message),
+        }
+    }
+}
+
 impl From<kube::Error> for Failure {
     fn from(error: kube::Error) -> Self {
         if let kube::Error::Api(status) = error {
-            return match status.code {
-                403 => Self::Forbidden(status.message),
-                404 => Self::NotFound(status.message),
-                _ => Self::Refused(status.message),
-            };
+            return Self::of_status(status.code, status.message);
         }
         let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
         Self::Unreachable(cause.map_or_else(|| error.to_string(), ToString::to_string))
@@ -115,6 +126,25 @@ impl Resource {
     }
 }
 
+/// The response to a write.
+pub struct Reply {
+    pub status: StatusCode,
+    pub body: Value,
+    pub warnings: Vec<String>,
+}
+
+impl Reply {
+    pub fn checked(self) -> Result<Self, Failure> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let message = self.body["message"]
+            .as_str()
+            .map_or(self.status.to_string(), Into::into);
+        Err(Failure::of_status(self.status.as_u16(), message))
+    }
+}
+
 #[derive(Clone)]
 pub struct Api(kube::Client);
 
@@ -137,14 +167,62 @@ impl Api {
         in_time(self.0.request(build(request, Vec::new())?)).await
     }
 
-    pub async fn write(&self, method: Method, path: &str, media: &str, body: &Value) -> Result<(), Failure> {
+    /// Gets the object that the user saw, identified by `uid`.
+    pub async fn get_same(&self, path: &str, uid: &str) -> Result<Value, Failure> {
+        let object = self.get(path).await?;
+        let [found, name] =
+            ["metadata.uid", "metadata.name"].map(|field| skiff_json_path::text(&object, field));
+        if found != uid {
+            return Err(Failure::Refused(format!(
+                "{name} was replaced by another object of the same name"
+            )));
+        }
+        Ok(object)
+    }
+
+    pub async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: &Value,
+    ) -> Result<Value, Failure> {
+        Ok(self.send(method, path, media, body).await?.checked()?.body)
+    }
+
+    /// Writes, and leaves an error status to the caller.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: &Value,
+    ) -> Result<Reply, Failure> {
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::CONTENT_TYPE, media);
-        in_time(self.0.request_text(build(request, body.to_string().into())?))
-            .await
-            .map(drop)
+        let request = build(request, body.to_string().into())?.map(Into::into);
+        in_time(async {
+            let (head, body) = self.0.send(request).await?.into_parts();
+            let warnings = head.headers.get_all(header::WARNING).iter().map(|value| {
+                let text = String::from_utf8_lossy(value.as_bytes());
+                serde_json::from_str(text.trim_start_matches("299 - ")).unwrap_or_else(|_| text.into_owned())
+            });
+            Ok(Reply {
+                status: head.status,
+                warnings: warnings.collect(),
+                body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
+            })
+        })
+        .await
+    }
+
+    /// Opens an exec session.
+    pub async fn connect(&self, path: &str) -> Result<Socket, Failure> {
+        Ok(in_time(self.0.connect(build(Request::get(path), Vec::new())?))
+            .await?
+            .into_stream())
     }
 
     /// Opens a watch or a log.

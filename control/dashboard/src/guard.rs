@@ -52,7 +52,16 @@ impl Guard {
         format!("http://{}/#ticket={}", self.address, self.ticket)
     }
 
+    /// A WebSocket offers the token as a subprotocol, and must state its origin.
     pub fn has_token(&self, headers: &HeaderMap) -> bool {
+        if headers.contains_key(header::SEC_WEBSOCKET_KEY) {
+            let offers = text(headers, header::SEC_WEBSOCKET_PROTOCOL).unwrap_or_default();
+            let token = offers
+                .split(',')
+                .find_map(|offer| offer.trim().strip_prefix("token."));
+            return headers.contains_key(header::ORIGIN)
+                && token.is_some_and(|token| is_same_secret(token, &self.token));
+        }
         text(headers, header::AUTHORIZATION)
             .and_then(|value| value.strip_prefix("Bearer "))
             .is_some_and(|token| is_same_secret(token, &self.token))

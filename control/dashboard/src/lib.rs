@@ -3,18 +3,23 @@
 //!
 //! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is the page
 //! rendered again (`views`) from watches and polls that run only while a page reads them (`cache`). `guard` decides which
-//! requests are served, and `actions` holds every write to the cluster.
+//! requests are served. Only `actions`, `drain`, `edit` and `terminal` change the cluster.
 
 mod actions;
 mod api;
 mod cache;
+mod drain;
+mod edit;
 mod format;
 mod guard;
 mod live;
+mod logs;
 mod object;
 mod problems;
 mod route;
 mod server;
+mod styled;
+mod terminal;
 mod views;
 
 use std::{convert::Infallible, io, net::Ipv4Addr, sync::Arc};

@@ -4,7 +4,7 @@ use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use futures::{AsyncReadExt as _, Stream, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
@@ -15,21 +15,29 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::{
     actions::Action,
-    api::{Failure, PODS, SECRETS},
+    api::{Api, Failure, JSON, SECRETS},
     cache::Cache,
+    drain::Drain,
+    edit::{
+        create::Creation,
+        update::{self, Edit},
+    },
     guard::{self, Guard},
     live::LivePage,
+    logs,
     object::Object as _,
-    route::{Page, Route, Target, url},
-    views,
+    route::{Page, Route, Target},
+    terminal,
+    views::{self, dialogs},
 };
 
-const MAX_BODY_BYTES: usize = 16 << 10;
-const LOG_TAIL_LINES: &str = "1000";
-const LOG_CHUNK_BYTES: usize = 64 << 10;
+const MAX_TICKET_BYTES: usize = 1 << 10;
+/// An edit carries two texts, each of an object of up to 3 MiB.
+const MAX_JSON_BYTES: usize = 8 << 20;
 /// After a failed accept, as when descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -72,7 +80,8 @@ pub async fn serve(listener: TcpListener, app: Arc<App>) -> Infallible {
         tokio::spawn(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .serve_connection(TokioIo::new(socket), service),
+                .serve_connection(TokioIo::new(socket), service)
+                .with_upgrades(),
         );
     }
 }
@@ -107,15 +116,37 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
     }
     // The `url` parameter is the URL of the page that the request is about.
     let route = || Route::parse(Route::parse(&head.uri.to_string()).get("url"));
+    let api = &app.cache.api;
     Ok(match (&head.method, path) {
         (&Method::GET, "/api/page") => page(LivePage::new(app, route())),
-        (&Method::GET, "/api/log") => log(&app, &route()).await?,
+        (&Method::GET, "/api/log") => log(app, route()),
+        (&Method::GET, "/api/download") => download(&app, &route()).await?,
+        (&Method::GET, "/api/terminal") => terminal(api, &head)
+            .ok_or_else(|| Refusal(StatusCode::BAD_REQUEST, "expected a WebSocket".into()))?,
         (&Method::POST, "/api/secret") => whole(TEXT, secret(&app, read_json(body).await?).await?),
-        (&Method::POST, "/api/action") => whole(TEXT, action(&app, read_json(body).await?).await?),
+        (&Method::POST, "/api/action") => {
+            let (target, uid, action) = read_about::<Action>(body).await?;
+            whole(TEXT, action.apply(api, &target, &uid).await?)
+        }
+        (&Method::POST, "/api/open") => {
+            let (target, uid, ()) = read_about(body).await?;
+            whole(TEXT, update::open(api, &target.api_path(), &uid).await?)
+        }
+        (&Method::POST, "/api/edit") => {
+            let (target, uid, edit) = read_about::<Edit>(body).await?;
+            let change = edit.apply(api, &target.api_path(), &uid).await?;
+            whole(JSON, dialogs::review(&[change]).to_string())
+        }
+        (&Method::POST, "/api/create") => {
+            let changes = read_json::<Creation>(body).await?.apply(api).await?;
+            whole(JSON, dialogs::review(&changes).to_string())
+        }
+        (&Method::POST, "/api/drain") => drain(api, body).await?,
         (&Method::POST, "/session") => {
-            let token = app
-                .guard
-                .redeem(&String::from_utf8_lossy(&read(body).await?), peer);
+            let token = app.guard.redeem(
+                &String::from_utf8_lossy(&read(body, MAX_TICKET_BYTES).await?),
+                peer,
+            );
             let refusal = || {
                 Refusal(
                     StatusCode::UNAUTHORIZED,
@@ -124,10 +155,16 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
             };
             whole(TEXT, token.ok_or_else(refusal)?.to_owned())
         }
-        (&Method::GET, "/app.js") => {
-            whole("text/javascript; charset=utf-8", include_str!("../assets/app.js"))
+        (&Method::GET, _) if let Some(script) = script(path) => {
+            whole("text/javascript; charset=utf-8", script)
         }
-        (&Method::GET, "/app.css") => whole("text/css; charset=utf-8", include_str!("../assets/app.css")),
+        (&Method::GET, "/app.css") => whole(
+            "text/css; charset=utf-8",
+            concat!(
+                include_str!("../assets/app.css"),
+                include_str!("../assets/tools.css")
+            ),
+        ),
         (&Method::GET, "/icon.svg") => whole("image/svg+xml", include_str!("../assets/icon.svg")),
         (&Method::GET, _) if !path.starts_with("/api/") => {
             whole("text/html; charset=utf-8", views::shell().into_string())
@@ -141,8 +178,22 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
     })
 }
 
-async fn read(body: Incoming) -> Result<Bytes, Refusal> {
-    match Limited::new(body, MAX_BODY_BYTES).collect().await {
+fn script(path: &str) -> Option<&'static str> {
+    Some(match path {
+        "/app.js" => include_str!("../assets/app.js"),
+        "/base.js" => include_str!("../assets/base.js"),
+        "/drain.js" => include_str!("../assets/drain.js"),
+        "/editor.js" => include_str!("../assets/editor.js"),
+        "/logs.js" => include_str!("../assets/logs.js"),
+        "/morph.js" => include_str!("../assets/morph.js"),
+        "/styled.js" => include_str!("../assets/styled.js"),
+        "/terminal.js" => include_str!("../assets/terminal.js"),
+        _ => return None,
+    })
+}
+
+async fn read(body: Incoming, limit: usize) -> Result<Bytes, Refusal> {
+    match Limited::new(body, limit).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) => Err(Refusal(
             StatusCode::BAD_REQUEST,
@@ -152,7 +203,7 @@ async fn read(body: Incoming) -> Result<Bytes, Refusal> {
 }
 
 async fn read_json<T: DeserializeOwned>(body: Incoming) -> Result<T, Refusal> {
-    serde_json::from_slice(&read(body).await?)
+    serde_json::from_slice(&read(body, MAX_JSON_BYTES).await?)
         .map_err(|error| Refusal(StatusCode::BAD_REQUEST, format!("invalid request: {error}")))
 }
 
@@ -193,28 +244,36 @@ fn page(page: LivePage) -> Response {
     streamed("text/event-stream", events)
 }
 
-/// Follows a container's log as plain text.
-async fn log(app: &App, route: &Route) -> Result<Response, Failure> {
-    let pod = target(route)?;
-    let mode = if route.get("previous").is_empty() {
-        "follow"
-    } else {
-        "previous"
-    };
-    let query = [
-        ("container", route.get("container")),
-        ("tailLines", LOG_TAIL_LINES),
-        (mode, "true"),
-    ];
-    let path = url(&format!("{}/log", PODS.object(&pod.namespace, &pod.name)), query);
-    let log = app.cache.api.stream(&path, "*/*").await?;
-    let chunks = stream::try_unfold(log, |mut log| async move {
-        let mut chunk = vec![0; LOG_CHUNK_BYTES];
-        let length = log.read(&mut chunk).await?;
-        chunk.truncate(length);
-        Ok((length > 0).then(|| (Bytes::from(chunk), log)))
+fn log(app: Arc<App>, route: Route) -> Response {
+    let lines = logs::follow(app.cache.api.clone(), move || {
+        views::chosen_logs(&app.cache, &route)
     });
-    Ok(streamed(TEXT, chunks))
+    streamed(TEXT, lines.map(|lines| Ok(lines.into())))
+}
+
+async fn download(app: &App, route: &Route) -> Result<Response, Failure> {
+    let sources = views::chosen_logs(&app.cache, route)
+        .into_iter()
+        .map(|(source, _)| source)
+        .collect();
+    let timestamps = !route.get("timestamps").is_empty();
+    Ok(streamed(
+        TEXT,
+        logs::download(app.cache.api.clone(), sources, timestamps).await?,
+    ))
+}
+
+fn terminal(api: &Api, head: &http::request::Parts) -> Option<Response> {
+    let key = head.headers.get(header::SEC_WEBSOCKET_KEY)?;
+    tokio::spawn(terminal::serve(api.clone(), head.extensions.get().cloned()?));
+    http::Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(header::CONNECTION, "upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()))
+        .header(header::SEC_WEBSOCKET_PROTOCOL, "skiff")
+        .body(Body::default())
+        .ok()
 }
 
 #[derive(Deserialize)]
@@ -242,18 +301,40 @@ async fn secret(app: &App, request: SecretRequest) -> Result<String, Failure> {
     Ok(text.unwrap_or_else(|| format!("binary, in base64: {encoded}")))
 }
 
-#[derive(Deserialize)]
-struct ActionRequest {
-    url: String,
-    uid: String,
-    #[serde(flatten)]
-    action: Action,
+/// Reads a request about the object on a page. Returns the object, the uid that the user saw, and the other fields.
+async fn read_about<T: DeserializeOwned>(body: Incoming) -> Result<(Target, String, T), Refusal> {
+    #[derive(Deserialize)]
+    struct About<T> {
+        url: String,
+        uid: String,
+        #[serde(flatten)]
+        rest: T,
+    }
+    let About { url, uid, rest } = read_json(body).await?;
+    Ok((target(&Route::parse(&url))?.clone(), uid, rest))
 }
 
-async fn action(app: &App, request: ActionRequest) -> Result<String, Failure> {
-    let route = Route::parse(&request.url);
-    request
-        .action
-        .apply(&app.cache.api, target(&route)?, &request.uid)
-        .await
+#[derive(Deserialize)]
+struct DrainRequest {
+    consents: Option<Vec<String>>,
+}
+
+/// Sends the plan or, given the consents, the progress: one JSON string of HTML per line.
+async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
+    let line = |html: maud::Markup| Bytes::from(format!("{}\n", serde_json::json!(html.0)));
+    let (node, uid, DrainRequest { consents }) = read_about(body).await?;
+    let mut drain = Drain::plan(api.clone(), node, uid).await?;
+    let Some(consents) = consents else {
+        return Ok(whole(TEXT, line(dialogs::drain_plan(&drain))));
+    };
+    drain.start(&consents).await?;
+    let first = line(dialogs::drain_progress(&drain));
+    let rest = stream::unfold(drain, move |mut drain| async move {
+        if drain.is_over() {
+            return None;
+        }
+        drain.failure = drain.advance().await.err();
+        Some((line(dialogs::drain_progress(&drain)), drain))
+    });
+    Ok(streamed(TEXT, stream::iter([first]).chain(rest).map(Ok)))
 }

@@ -7,24 +7,24 @@ use serde_json::Value;
 use skiff_volume_protocol::{REQUEST, STATUS};
 
 use super::{
-    Context, FAST_POLL, SLOW_POLL, autoscaler, chart,
+    Context, FAST_POLL, SLOW_POLL, actions, autoscaler, chart,
     claim::Claim,
-    events, kinds, overview, pod,
+    containers, events, kinds, overview, pod,
     widgets::{self, badge, card, fact},
     workload::{self, Workload},
 };
 use crate::{
     api::{
-        AUTOSCALERS, CLAIMS, CONFIG_MAPS, EVENTS, INGRESSES, NAMESPACES, NODE_METRICS, NODES, PODS, SECRETS,
-        SERVICES,
+        AUTOSCALERS, CLAIMS, CONFIG_MAPS, EVENTS, INGRESSES, NODE_METRICS, NODES, PODS, SECRETS, SERVICES,
     },
-    cache::traffic::Flow,
+    cache::{Cache, traffic::Flow},
+    edit::secret::redact,
     format,
+    logs::{Run, Source},
     object::{Object as _, Tone, ingress_rules, plain, pod_state},
-    route::{Target, list_path},
+    route::{Page, Route, Target, list_path},
 };
 
-const HIDDEN: &str = "(hidden)";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Reads the object through a watch or, for a user who may get but not list it, by polling.
@@ -90,16 +90,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
         None if *resource == CLAIMS => Some(Claim::new(object).state()),
         None => object.is_deleting().then_some((Tone::Idle, "Terminating")),
     };
-    let scale = format!("{}/scale", resource.plural);
-    let can_scale = discovery
-        .data
-        .items("resources")
-        .iter()
-        .any(|entry| entry["name"] == scale);
-    // Metrics, for example, can only be read.
-    let is_read_only = entry.is_some_and(|entry| entry.items("verbs").iter().all(|verb| verb != "delete"));
-    let buttons =
-        html! { @if can_scale || !is_read_only { (actions(cx, target, kind, object, workload, can_scale)) } };
+    let buttons = actions::buttons(cx, target, &discovery.data, object, workload);
     let has_logs = workload.is_some() || *resource == PODS;
     let tabs = [
         ("", "Summary"),
@@ -127,57 +118,6 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
             "yaml" => section.card { (yaml(discovery.data.text("groupVersion"), kind, object)) },
             _ => (summary(cx, target, object, workload)),
         }
-    }
-}
-
-/// Replaces a Secret's values, and the annotations in which `kubectl apply` and similar tools keep a copy of them.
-fn redact(secret: &mut Value) {
-    for (pointer, is_data) in [("/data", true), ("/metadata/annotations", false)] {
-        let entries = secret.pointer_mut(pointer).and_then(Value::as_object_mut);
-        for value in entries.into_iter().flat_map(|entries| entries.values_mut()) {
-            if is_data || value.as_str().is_some_and(|text| text.contains(['{', '\n'])) {
-                *value = HIDDEN.into();
-            }
-        }
-    }
-}
-
-fn actions(
-    cx: &Context,
-    target: &Target,
-    kind: &str,
-    object: &Value,
-    workload: Option<Workload>,
-    can_scale: bool,
-) -> Markup {
-    let button = |title: &str, consequence: &str| {
-        let place = if target.namespace.is_empty() {
-            String::new()
-        } else {
-            format!(" in {}", target.namespace)
-        };
-        html! {
-            button.danger[title == "Delete"] data-key=(title) data-verb=(title.to_lowercase()) data-uid=(object.uid())
-                data-replicas=[object.at("spec.replicas").as_i64()] data-consequence=(consequence)
-                data-question={ (title) " " (kind) " " (target.name) (place) "?" } { (title) }
-        }
-    };
-    let is_autoscaled = workload.is_some_and(|workload| {
-        workload
-            .autoscaler(&cx.list_in(&AUTOSCALERS, &target.namespace, "").data)
-            .is_some()
-    });
-    let deletion = if target.resource == NAMESPACES {
-        "Everything in this namespace is deleted too. This cannot be undone."
-    } else if object.controller().is_some() {
-        "Its controller may create a replacement."
-    } else {
-        "The objects it owns are deleted too. This cannot be undone."
-    };
-    html! {
-        @if can_scale { (button("Scale", if is_autoscaled { "An autoscaler manages this workload and will override the number." } else { "" })) }
-        @if workload.is_some_and(Workload::rolls_out) { (button("Restart", "Its pods are replaced according to its update strategy.")) }
-        (button("Delete", deletion))
     }
 }
 
@@ -320,16 +260,27 @@ fn conditions(object: &Value) -> Markup {
 }
 
 fn logs(cx: &Context, object: &Value, workload: Option<Workload>) -> Markup {
-    let Some(workload) = workload else {
-        return pod::logs(cx, &[object]);
+    containers::pods(cx, object, workload).map_or_else(
+        |state| state,
+        |pods| containers::logs(cx, &pods, workload.is_some()),
+    )
+}
+
+/// Returns the logs that the Logs tab of this URL shows now.
+pub fn chosen_logs(cache: &Cache, route: &Route) -> Vec<(Source, Run)> {
+    let cx = &Context::new(cache, route);
+    let Page::Object(target @ Target { resource, .. }) = &route.page else {
+        return Vec::new();
     };
-    let (pods, is_ours) = (cx.list_in(&PODS, object.namespace(), ""), workload.pod_filter(cx));
-    let ours: Vec<_> = pods
-        .data
-        .iter()
-        .filter(|pod| is_ours(pod.at("metadata.labels")))
-        .collect();
-    widgets::unavailable(&pods).unwrap_or_else(|| pod::logs(cx, &ours))
+    let pods = read(cx, target).and_then(|object| {
+        let workload = workload::kind(resource).map(|kind| Workload {
+            kind,
+            resource,
+            object: &object,
+        });
+        containers::pods(cx, &object, workload)
+    });
+    containers::chosen_logs(cx, &pods.unwrap_or_default()).0
 }
 
 /// Lists an object's events. Those of a workload include its pods, their controllers and its autoscaler.
@@ -370,23 +321,4 @@ fn yaml(api_version: &str, kind: &str, object: &Value) -> Markup {
             _ => (line),
         }
     } } }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_secret_loses_its_values_and_their_copies() {
-        let annotations = json!({LAST_APPLIED: r#"{"stringData":{"k":"hunter2"}}"#, "owner": "ops"});
-        let mut secret = json!({"metadata": {"annotations": annotations}, "data": {"k": "aHVudGVyMg=="}});
-        redact(&mut secret);
-        let annotations = json!({LAST_APPLIED: HIDDEN, "owner": "ops"});
-        assert_eq!(
-            secret,
-            json!({"metadata": {"annotations": annotations}, "data": {"k": HIDDEN}})
-        );
-    }
 }

@@ -62,6 +62,7 @@ pub fn shell() -> Markup {
                 div #app {}
                 div #toast role="status" hidden {}
                 (confirmation())
+                (super::dialogs::all())
                 (shortcuts())
             }
         }
@@ -129,6 +130,7 @@ pub(super) fn frame(cx: &Context, cluster: &str, content: Markup) -> Markup {
                 input #search type="search" data-param="q" value=(cx.route.get("q")) placeholder="Search this page" aria-label="Search" autocomplete="off";
             }
             span.live { (widgets::badge(if version.failure.is_some() { (Tone::Bad, "Disconnected") } else { (Tone::Good, "Live") })) }
+            (super::actions::create_button(cx))
             button.plain #theme title="Switch theme" aria-label="Switch theme" { (widgets::icon(THEME)) }
             button.plain #help title="Keyboard shortcuts" aria-label="Keyboard shortcuts" { "?" }
         }

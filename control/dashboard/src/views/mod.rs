@@ -1,9 +1,12 @@
 //! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here is `PreEscaped`.
 
+mod actions;
 mod autoscaler;
 mod chart;
 mod claim;
+mod containers;
 mod detail;
+pub mod dialogs;
 mod events;
 mod frame;
 mod kinds;
@@ -19,7 +22,7 @@ use std::{cell::Cell, time::Duration};
 use maud::{Markup, html};
 use serde_json::Value;
 
-pub use self::frame::shell;
+pub use self::{detail::chosen_logs, frame::shell};
 use crate::{
     api::{CLAIMS, JSON, NODE_METRICS, PODS, Resource},
     cache::{Cache, Collection, Snapshot, usage::Usage},
@@ -38,14 +41,7 @@ pub struct Rendered {
 }
 
 pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
-    let mut cx = Context {
-        cache,
-        route,
-        namespace: route.get("ns"),
-        search: route.get("q").to_lowercase(),
-        is_loading: Cell::new(false),
-        is_confined: false,
-    };
+    let mut cx = Context::new(cache, route);
     let probe = cx.document(&format!("{}?limit=1", PODS.collection("")), SLOW_POLL);
     cx.is_confined = probe.is_forbidden();
     if cx.is_confined && cx.namespace.is_empty() {
@@ -87,7 +83,18 @@ struct Context<'a> {
     is_confined: bool,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    fn new(cache: &'a Cache, route: &'a Route) -> Self {
+        Self {
+            cache,
+            route,
+            namespace: route.get("ns"),
+            search: route.get("q").to_lowercase(),
+            is_loading: Cell::new(false),
+            is_confined: false,
+        }
+    }
+
     fn track<T>(&self, snapshot: Snapshot<T>) -> Snapshot<T> {
         self.is_loading
             .set(self.is_loading.get() || snapshot.is_loading());

@@ -1,4 +1,4 @@
-//! Pods: the table, one pod's containers and volumes, and logs.
+//! Pods: the table, and one pod's containers and volumes.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -15,11 +15,7 @@ use crate::{
     format,
     object::{Object as _, Tone, container_failure, container_statuses, containers, plain, pod_state},
     problems::explain_pod,
-    route::{object_path, url},
 };
-
-/// Pods offered in a workload's log view.
-const MAX_LOG_PODS: usize = 200;
 
 pub fn page(cx: &Context) -> Markup {
     let pods = cx.list(&PODS);
@@ -192,47 +188,4 @@ pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Va
         "Volumes",
         widgets::plain_table(&["Name", "Type", "Source", "Mounted at"], rows),
     )
-}
-
-/// Shows the log of one container of one of these pods. The browser fills and follows the `pre`.
-pub fn logs(cx: &Context, pods: &[&Value]) -> Markup {
-    let chosen = pods.iter().find(|pod| pod.name() == cx.route.get("pod"));
-    let running = || {
-        pods.iter()
-            .find(|pod| pod.at("status.phase") == "Running" && !pod.is_deleting())
-    };
-    let Some(&pod) = chosen.or_else(running).or(pods.first()) else {
-        return html! { section.card { (widgets::empty("No pods", "Logs appear when this workload has a pod.")) } };
-    };
-    let names: Vec<_> = containers(pod).map(|container| container.text("name")).collect();
-    let annotated = pod.at("metadata.annotations")["kubectl.kubernetes.io/default-container"].as_str();
-    let first = pod
-        .items("spec.containers")
-        .first()
-        .map_or("", |container| container.text("name"));
-    let container = [cx.route.get("container"), annotated.unwrap_or_default()]
-        .into_iter()
-        .find(|name| names.contains(name))
-        .unwrap_or(first);
-    let previous = cx.route.get("previous");
-    let source = url(
-        &object_path(&PODS, pod.namespace(), pod.name()),
-        [("container", container), ("previous", previous)],
-    );
-    let others = pods
-        .iter()
-        .take(MAX_LOG_PODS)
-        .filter(|other| other.name() != pod.name());
-    html! { section.card {
-        div.toolbar {
-            select data-param="pod" aria-label="Pod" { option selected { (pod.name()) } @for other in others { option { (other.name()) } } }
-            select data-param="container" aria-label="Container" { @for name in names { option selected[name == container] { (name) } } }
-            select data-param="previous" aria-label="Run" {
-                option value="" selected[previous.is_empty()] { "Current run" }
-                option value="1" selected[!previous.is_empty()] { "Previous run" }
-            }
-            span.muted #log-state role="status" data-keep {}
-        }
-        pre.log tabindex="0" data-key=(source) data-log=(source) data-keep {}
-    } }
 }

@@ -1,0 +1,217 @@
+//! A shell in a container: relays between the browser's WebSocket and an exec session, through an emulated screen.
+//!
+//! The browser acknowledges each frame before it gets the next, so a flood of output queues nowhere.
+
+mod screen;
+
+use std::{pin::pin, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _, channel::mpsc};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::{sync::Semaphore, time::Instant};
+use tokio_tungstenite::tungstenite::{
+    Message,
+    protocol::{Role, WebSocketConfig},
+};
+
+use self::screen::{Screen, Size};
+use crate::{
+    api::{Api, Failure, PODS, Socket},
+    object::Object as _,
+    route::url,
+};
+
+const MAX_SESSIONS: usize = 8;
+const MAX_MESSAGE_BYTES: usize = 2 << 20;
+/// Input that the container has not read yet is queued in chunks.
+const INPUT_CHUNK_BYTES: usize = 4 << 10;
+const MAX_INPUT_CHUNKS: usize = 1024;
+const FRAME_INTERVAL: Duration = Duration::from_millis(16);
+/// A few bytes can ask for much work, so output is emulated in slices of time.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const SCRIPT: &str = r#"export TERM=xterm-256color LANG="${LANG:-C.UTF-8}"; command -v bash >/dev/null && exec bash; exec "$0""#;
+
+// The channels of the exec protocol.
+const STDIN: u8 = 0;
+const STATUS: u8 = 3;
+const RESIZE: u8 = 4;
+
+static SESSIONS: Semaphore = Semaphore::const_new(MAX_SESSIONS);
+
+/// The browser's first message.
+#[derive(Deserialize)]
+struct Start {
+    namespace: String,
+    pod: String,
+    uid: String,
+    container: String,
+    size: Size,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Command {
+    Input(String),
+    Resize(Size),
+    Drawn,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    #[error("{MAX_SESSIONS} terminals are open already; close one first")]
+    TooMany,
+    #[error("The container has neither bash nor sh; kubectl debug can add a container that has one")]
+    NoShell,
+    #[error("The connection to the container was lost")]
+    Disconnected,
+    #[error("The container does not read its input, so the shell was closed")]
+    InputOverflow,
+    #[error("The browser left, or sent an invalid message")]
+    Browser,
+    #[error(transparent)]
+    Api(#[from] Failure),
+}
+
+/// Serves one session. The node hangs the shell up when this ends.
+pub async fn serve(api: Api, upgrade: OnUpgrade) {
+    let Ok(upgraded) = upgrade.await else { return };
+    let limit = Some(MAX_MESSAGE_BYTES);
+    let config = WebSocketConfig::default()
+        .max_message_size(limit)
+        .max_frame_size(limit);
+    let mut browser = Socket::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+    let end = match session(&api, &mut browser).await {
+        Ok(code) => json!({"end": format!("The shell exited with code {code}")}),
+        Err(error) => json!({"end": error.to_string(), "failed": true}),
+    };
+    let _ = send(&mut browser, end).await;
+    let _ = browser.close(None).await;
+    // Closing with unread input would reset the connection, and could discard the last message.
+    let _ = tokio::time::timeout(START_TIMEOUT, browser.count()).await;
+}
+
+async fn send(browser: &mut Socket, message: Value) -> Result<(), SessionError> {
+    browser
+        .send(Message::text(message.to_string()))
+        .await
+        .or(Err(SessionError::Browser))
+}
+
+async fn receive<T: serde::de::DeserializeOwned>(browser: &mut Socket) -> Result<T, SessionError> {
+    loop {
+        match browser.next().await {
+            Some(Ok(Message::Text(text))) => {
+                return serde_json::from_str(&text).or(Err(SessionError::Browser));
+            }
+            Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+            _ => return Err(SessionError::Browser),
+        }
+    }
+}
+
+/// Returns the shell's exit code.
+async fn session(api: &Api, browser: &mut Socket) -> Result<String, SessionError> {
+    let _permit = SESSIONS.try_acquire().or(Err(SessionError::TooMany))?;
+    let start = tokio::time::timeout(START_TIMEOUT, receive(browser)).await;
+    let start: Start = start.or(Err(SessionError::Browser))??;
+    let pod = PODS.object(&start.namespace, &start.pod);
+    api.get_same(&pod, &start.uid).await?;
+    for shell in ["sh", "/bin/sh", "bash"] {
+        let command = [shell, "-c", SCRIPT, shell].map(|word| ("command", word));
+        let streams = ["stdin", "stdout", "tty"].map(|name| (name, "true"));
+        let query = command
+            .into_iter()
+            .chain(streams)
+            .chain([("container", &*start.container)]);
+        let path = url(&format!("{pod}/exec"), query);
+        match async { relay(browser, api.connect(&path).await?, start.size).await }.await {
+            // Runtimes report a missing program only in words.
+            Err(SessionError::Api(Failure::Refused(message)))
+                if ["executable file not found", "no such file"]
+                    .iter()
+                    .any(|words| message.to_lowercase().contains(words)) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(SessionError::NoShell)
+}
+
+async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String, SessionError> {
+    let (sink, mut exec) = exec.split();
+    let (mut queue, queued) = mpsc::channel(MAX_INPUT_CHUNKS);
+    let mut writer = pin!(queued.map(Ok).forward(sink).fuse());
+    let mut write = |channel: u8, text: String| {
+        for chunk in text.as_bytes().chunks(INPUT_CHUNK_BYTES) {
+            let sent = queue.try_send(Message::binary([&[channel], chunk].concat()));
+            if sent.is_err_and(|error| error.is_full()) {
+                return Err(SessionError::InputOverflow);
+            }
+        }
+        Ok(())
+    };
+    let dimensions =
+        |size: Size| json!({"Height": size.bounded()[0], "Width": size.bounded()[1]}).to_string();
+    write(RESIZE, dimensions(size))?;
+
+    let (mut screen, mut output) = (Screen::new(size), Bytes::new());
+    let (mut has_changed, mut is_drawn, mut next_frame) = (false, true, Instant::now());
+    let outcome = loop {
+        tokio::select! {
+            // After a failed write, the reader still gets the reason.
+            _ = &mut writer => {}
+            command = receive(browser) => match command? {
+                Command::Input(text) => write(STDIN, text)?,
+                Command::Resize(size) => {
+                    screen.resize(size);
+                    write(RESIZE, dimensions(size))?;
+                    has_changed = true;
+                }
+                Command::Drawn => is_drawn = true,
+            },
+            message = exec.next(), if output.is_empty() => match message {
+                Some(Ok(Message::Binary(data))) if data.len() > 1 => match data[0] {
+                    STATUS => break exit_code(&serde_json::from_slice(&data[1..]).unwrap_or_default()),
+                    _ => output = data.slice(1..),
+                },
+                Some(Ok(_)) => {}
+                _ => break Err(SessionError::Disconnected),
+            },
+            () = tokio::task::yield_now(), if !output.is_empty() => {
+                let (started, mut answers) = (Instant::now(), String::new());
+                while !output.is_empty() && started.elapsed() < TIME_SLICE {
+                    answers += &screen.write(&output.split_to(output.len().min(64)));
+                }
+                write(STDIN, answers)?;
+                has_changed = true;
+            }
+            () = tokio::time::sleep_until(next_frame), if has_changed && is_drawn => {
+                let started = Instant::now();
+                send(browser, json!(screen.frame())).await?;
+                // A flood gets fewer frames, so that it is over sooner.
+                next_frame = Instant::now() + (started.elapsed() * 3).clamp(FRAME_INTERVAL, FRAME_INTERVAL * 60);
+                (has_changed, is_drawn) = (false, false);
+            }
+        }
+    };
+    if has_changed {
+        send(browser, json!(screen.frame())).await?;
+    }
+    outcome
+}
+
+fn exit_code(status: &Value) -> Result<String, SessionError> {
+    match status
+        .items("details.causes")
+        .iter()
+        .find(|cause| cause["reason"] == "ExitCode")
+    {
+        Some(cause) => Ok(cause.text("message").into()),
+        None if status["status"] == "Success" => Ok("0".into()),
+        None => Err(Failure::Refused(status.text("message").into()).into()),
+    }
+}
