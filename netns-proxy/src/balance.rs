@@ -7,7 +7,7 @@ use std::{
     ops::RangeInclusive,
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -46,6 +46,8 @@ pub(crate) struct Load {
     resets: AtomicU32,
     /// The number of connections that the kernel had assigned to it at the last such reset.
     given_at_reset: AtomicU64,
+    /// It was added during a wake, and has accepted no connection yet.
+    is_starting: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -94,6 +96,8 @@ pub(crate) struct Balancer {
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
     /// For UDP; empty if all backends are alike.
     pub groups: Vec<crate::WeightedGroup>,
+    /// Whether new backends get turns only after they have accepted a connection: they may not listen yet.
+    pub is_waking: bool,
     candidates: Vec<Candidate>,
     affinity: Option<Duration>,
     preferences: HashMap<IpAddr, Preference>,
@@ -124,6 +128,7 @@ impl Balancer {
                     failures: AtomicU32::new(0),
                     resets: AtomicU32::new(0),
                     given_at_reset: AtomicU64::new(0),
+                    is_starting: AtomicBool::new(self.is_waking),
                 }),
                 terminating: false,
                 paused_until: None,
@@ -198,7 +203,7 @@ impl Balancer {
             if pauses && !(is_udp && all_pause) {
                 continue;
             }
-            let is_sound = is_udp || !load.has_failed() && !load.resets();
+            let is_sound = is_udp || load.is_proven() && !load.resets();
             match load.address {
                 SocketAddr::V4(address) if is_sound && reaches(load.address.ip()) => {
                     candidate.has_turns = true;
@@ -220,6 +225,13 @@ impl Balancer {
         (turns, until)
     }
 
+    /// Whether `client` is in the allowed ranges.
+    pub fn admits(&self, client: IpAddr) -> bool {
+        self.clients
+            .as_ref()
+            .is_none_or(|clients| clients.iter().any(|range| range.contains(&client)))
+    }
+
     /// Picks a backend for `asking` that is not among `tried`, and counts the connection on it. Returns `None` if all were tried, or
     /// none is available to this client.
     pub fn pick(
@@ -230,8 +242,7 @@ impl Balancer {
         random: &mut impl Rng,
     ) -> Option<Arc<Load>> {
         let client = asking.client;
-        let is_meant = |clients: &Vec<RangeInclusive<_>>| clients.iter().any(|range| range.contains(&client));
-        if !self.clients.as_ref().is_none_or(is_meant) {
+        if !self.admits(client) {
             return None;
         }
         let chosen = match self.preferred(client, tried, now) {
@@ -326,9 +337,10 @@ impl Balancer {
         }
     }
 
-    /// Records that the backend accepted the connection. May be skipped if it [has no failures](Load::has_failed).
+    /// Records that the backend accepted the connection. May be skipped if it [is proven](Load::is_proven).
     pub fn succeeded(&mut self, backend: &Load) {
         backend.failures.store(0, Relaxed);
+        backend.is_starting.store(false, Relaxed);
         if let Some(candidate) = self.candidate(backend.address) {
             candidate.paused_until = None;
         }
@@ -394,6 +406,11 @@ impl Load {
     /// Whether its last connection failed.
     pub fn has_failed(&self) -> bool {
         self.failures.load(Relaxed) > 0
+    }
+
+    /// Whether it is expected to accept the next connection.
+    pub fn is_proven(&self) -> bool {
+        !self.has_failed() && !self.is_starting.load(Relaxed)
     }
 
     /// Whether it resets the connections that it accepts.

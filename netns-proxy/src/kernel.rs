@@ -12,7 +12,7 @@
 //! a decision per connection (client affinity) stay with the proxy.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     io,
     net::{IpAddr, SocketAddr, SocketAddrV4},
     sync::Arc,
@@ -20,6 +20,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ipnet::IpNet;
 use tokio::sync::{
     Mutex,
     mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -128,12 +129,26 @@ pub trait Translator: Send + Sync + 'static {
     /// # Errors
     /// The kernel refused the request.
     async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>>;
+
+    /// Records when the connections to a TCP front end, except those of `excluded` clients. `None` stops that.
+    ///
+    /// # Errors
+    /// The kernel refused the change.
+    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()>;
+
+    /// Returns the watched fronts that have no connection, not even a SYN under way, with the time since their last.
+    ///
+    /// # Errors
+    /// The kernel refused the request.
+    async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>>;
 }
 
 /// The state of a front as programmed into the kernel.
 struct FrontState {
     port: Arc<Shared>,
     turns: Turns,
+    /// The kernel refused the last change.
+    is_stale: bool,
     /// The connection count at the last check.
     connections: u64,
     in_flight: HashMap<SocketAddrV4, u64>,
@@ -177,9 +192,44 @@ impl Carrier {
         for front in before.into_iter().filter(|front| !wanted.contains(front)) {
             if let Some(carried) = fronts.remove(&front) {
                 self.set_turns(front, &carried.turns, &Turns::default()).await;
+                self.watch(front, None).await;
             }
         }
+        for front in wanted.iter().filter(|front| front.protocol == Protocol::Tcp) {
+            self.watch(*front, port.gate.excluded()).await;
+        }
         self.renew(&mut fronts, port, &wanted).await;
+    }
+
+    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) {
+        if let Err(error) = self.translator.watch(front, excluded).await {
+            warn!(front = %front.address, %error, "failed to watch a Service's kernel-forwarded connections");
+        }
+    }
+
+    /// Returns the idle times of the Services that hold clients; `None` for one that may have a connection.
+    pub async fn idle_times(&self) -> BTreeMap<String, Option<Duration>> {
+        let fronts: Vec<_> = {
+            let fronts = self.fronts.lock().await;
+            let holding = fronts.iter().filter(|(_, carried)| carried.port.holds());
+            holding
+                .map(|(front, carried)| (*front, carried.port.gate.service.clone(), carried.is_stale))
+                .collect()
+        };
+        let mut services = BTreeMap::new();
+        if fronts.is_empty() {
+            return services;
+        }
+        let times = self.translator.idle_times().await.unwrap_or_else(|error| {
+            warn!(%error, "failed to list kernel-forwarded connections");
+            HashMap::new()
+        });
+        for (front, service, is_stale) in fronts {
+            let time = times.get(&front).copied().filter(|_| !is_stale);
+            let least = services.entry(service).or_insert(time);
+            *least = time.min(*least);
+        }
+        services
     }
 
     async fn renew(&self, fronts: &mut HashMap<Front, FrontState>, port: &Arc<Shared>, wanted: &[Front]) {
@@ -191,17 +241,21 @@ impl Carrier {
             let carried = fronts.entry(*front).or_insert_with(|| FrontState {
                 port: Arc::clone(port),
                 turns: Turns::default(),
+                is_stale: false,
                 connections: 0,
                 in_flight: HashMap::new(),
             });
             carried.port = Arc::clone(port);
             let reaches = |backend| self.translator.reaches(front.protocol, backend);
-            let (turns, until) =
+            let (mut turns, until) =
                 port.balancer
                     .lock()
                     .turns(front.protocol, Instant::now(), reaches, &carried.in_flight);
             ends = until;
-            if self.set_turns(*front, &carried.turns, &turns).await {
+            // A refused client is sent to the listener, to be held.
+            turns.is_alone &= !port.holds();
+            carried.is_stale = !self.set_turns(*front, &carried.turns, &turns).await;
+            if !carried.is_stale {
                 carried.turns = turns;
             }
         }
@@ -396,6 +450,12 @@ mod tests {
             pending().await
         }
         async fn again(&self, _: Failure) {}
+        async fn watch(&self, _: Front, _: Option<Vec<IpNet>>) -> io::Result<()> {
+            Ok(())
+        }
+        async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
+            Ok(HashMap::new())
+        }
         async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
             Ok(HashMap::new())
         }
@@ -427,6 +487,7 @@ mod tests {
             pause: parking_lot::Mutex::default(),
             listened: Arc::default(),
             parked: crate::parking::Parking::default(),
+            gate: crate::hold::Gates::new(&Namespace::current("test").unwrap()).get("default/web"),
         });
         let addresses = [1, 2].map(|last| SocketAddrV4::new([10, 42, 0, last].into(), 80));
         let backends = addresses.map(|address| Backend {

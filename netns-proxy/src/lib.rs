@@ -6,7 +6,8 @@
 //!
 //! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks `balance` for backends until
 //! one accepts, and moves the bytes with `pump`. `udp` does the same for datagrams. Connections that the kernel can forward by itself
-//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`).
+//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`). Clients of a Service that
+//! sleeps wait in [`hold`].
 
 pub mod accept;
 mod balance;
@@ -15,6 +16,7 @@ pub mod dns;
 pub mod exposition;
 mod guard;
 mod handover;
+pub mod hold;
 mod kernel;
 mod lease;
 mod metrics;
@@ -173,6 +175,7 @@ impl Proxy {
         let environment = Environment {
             workers: Workers::start(&config.node)?,
             listened: Arc::default(),
+            gates: hold::Gates::new(&config.node),
             node: config.node,
             host: config.host,
             dialer: config.dialer,
@@ -180,12 +183,14 @@ impl Proxy {
             guard: RwLock::default(),
             listeners: Listeners::new(config.handover)?,
         };
-        Ok(Self {
+        let proxy = Self {
             environment: Arc::new(environment),
             services: tokio::sync::Mutex::default(),
             ports: RwLock::default(),
             _carrier: task,
-        })
+        };
+        proxy.inherit_channel()?;
+        Ok(proxy)
     }
 
     /// Returns a handle for dialling backends before a client's handshake completes.
@@ -211,7 +216,7 @@ impl Proxy {
     }
 
     /// Adds or replaces a service. When this returns, its listeners are there (or gone, for ports without ready
-    /// backends). Established connections stay unless their backend is gone from the list and the protocol is UDP.
+    /// backends that [hold] no clients). Established connections stay unless their backend is gone from the list and the protocol is UDP.
     ///
     /// # Errors
     /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
@@ -383,7 +388,9 @@ impl Proxy {
 
     /// Returns the metrics of all ports.
     pub async fn metrics(&self) -> Exposition {
-        metrics::collect(&self.report().await, self.environment.workers.shed())
+        let mut metrics = metrics::collect(&self.report().await, self.environment.workers.shed());
+        metrics.append(self.environment.gates.metrics());
+        metrics
     }
 }
 

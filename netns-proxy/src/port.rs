@@ -17,6 +17,7 @@ use crate::{
     balance::{Balancer, Load},
     budget::{DESCRIPTORS, Holder, Permit, Pool},
     handover::Listeners,
+    hold::{Gate, Gates, Via, Visit},
     kernel::{Carrier, Counts, Front},
     metrics::{BackendReport, PortMetrics, PortReport},
     netns::{Bind, Namespace},
@@ -44,6 +45,7 @@ pub(crate) struct Shared {
     pub listened: Arc<ListenerRegistry>,
     /// Backend connections whose clients have not been accepted yet.
     pub parked: Parking<ClientKey, BackendConnection>,
+    pub gate: Arc<Gate>,
 }
 
 type ListenerKey = (Protocol, ListenerScope, SocketAddr);
@@ -85,9 +87,27 @@ impl ListenerRegistry {
         };
         port?.upgrade()
     }
+
+    /// Finds a listening TCP port by its service and number.
+    pub fn tcp_port_of(&self, service: &str, number: u16) -> Option<Arc<Shared>> {
+        let listened = self.0.read();
+        let mut ports = listened.values().filter_map(Weak::upgrade);
+        ports.find(|port| port.protocol == Protocol::Tcp && port.port == number && port.service == service)
+    }
 }
 
 impl Shared {
+    /// Whether clients wait for a backend instead of being refused.
+    pub fn holds(&self) -> bool {
+        self.protocol == Protocol::Tcp && self.gate.holds()
+    }
+
+    /// Counts a client, unless it is outside the allowed ranges.
+    pub fn visit(&self, client: IpAddr, via: Via) -> Option<Visit> {
+        let is_admitted = self.balancer.lock().admits(client.to_canonical());
+        is_admitted.then(|| self.gate.enter(self.port, client, via))
+    }
+
     /// Returns the port's counters, including the kernel's.
     pub fn report(&self, carried: &HashMap<Front, Counts>) -> PortReport {
         let carried: Vec<&Counts> = self
@@ -172,6 +192,7 @@ pub(crate) struct ConnectionGuard {
     pub load: Arc<Load>,
     /// Covers both sockets of a TCP connection, once the backend has accepted it.
     pub permit: Option<Permit>,
+    pub visit: Option<Visit>,
 }
 
 impl ConnectionGuard {
@@ -182,6 +203,7 @@ impl ConnectionGuard {
             port: Arc::clone(port),
             load,
             permit: None,
+            visit: None,
         }
     }
 }
@@ -210,6 +232,7 @@ pub(crate) struct Environment {
     pub host: Arc<Namespace>,
     pub dialer: Arc<dyn Dialer>,
     pub workers: Workers,
+    pub gates: Arc<Gates>,
     pub listened: Arc<ListenerRegistry>,
     /// Programs the kernel's translation, if there is any.
     pub carrier: Option<Arc<Carrier>>,
@@ -277,6 +300,7 @@ impl RunningPort {
             pause: Mutex::default(),
             listened: Arc::clone(&environment.listened),
             parked: Parking::default(),
+            gate: environment.gates.get(service),
         };
         Self {
             shared: Arc::new(shared),
@@ -290,7 +314,7 @@ impl RunningPort {
         if let Some(carrier) = &environment.carrier {
             carrier.carry(&self.shared, fronts(service, port)).await;
         }
-        let wanted = wanted_listeners(service, port);
+        let wanted = wanted_listeners(service, port, self.shared.holds());
         let unwanted: Vec<_> = self
             .listeners
             .keys()
@@ -349,10 +373,13 @@ impl RunningPort {
     }
 
     fn set_backends(&self, backends: &[Backend], service: &Service) {
+        let is_waking = self.shared.holds() && self.shared.gate.has_held_clients();
         let mut balancer = self.shared.balancer.lock();
+        balancer.is_waking = is_waking;
         balancer.set(backends, service.affinity);
         balancer.clients.clone_from(&service.clients);
         drop(balancer);
+        self.shared.gate.backends_changed();
         for (listener, _) in self.listeners.values() {
             if let Listener::Udp { flows, .. } = listener {
                 flows.retain(|backend| backends.iter().any(|known| known.address == backend));
@@ -368,7 +395,7 @@ impl RunningPort {
         port: &Port,
     ) -> Result<(), (SocketAddr, io::Error)> {
         let mut outcome = Ok(());
-        for (place, address) in wanted_listeners(service, port) {
+        for (place, address) in wanted_listeners(service, port, self.shared.holds()) {
             if self.listeners.contains_key(&(place, address)) {
                 continue;
             }
@@ -486,9 +513,9 @@ fn fronts(service: &Service, port: &Port) -> Vec<Front> {
     addresses.map(front).collect()
 }
 
-/// No backends, no listeners: a connection is then refused at once.
-fn wanted_listeners(service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
-    if port.backends.is_empty() {
+/// No backends, no listeners: a connection is then refused at once. A port that `holds` clients always listens.
+fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(ListenerScope, SocketAddr)> {
+    if port.backends.is_empty() && !holds {
         return Vec::new();
     }
     let mut wanted: Vec<_> = service
@@ -568,7 +595,7 @@ mod tests {
                 external: external.clone(),
                 clients: None,
             };
-            wanted_listeners(&service, &port).len()
+            wanted_listeners(&service, &port, false).len()
         };
         assert_eq!(listened("10.42.0.2:80"), 3);
         assert_eq!(listened("192.0.2.1:8080"), 3, "another port");

@@ -15,6 +15,7 @@ use crate::{
     Protocol,
     parking::Ticket,
     port::{Environment, ListenerScope},
+    succession::{self, Phase},
 };
 
 /// The outcome of a pre-dial.
@@ -104,6 +105,8 @@ async fn predial(environment: &Environment, client: SocketAddr, to: SocketAddr, 
     };
     match environment.workers.predial(&port, client, inside).await {
         Ok(dialled) => Predial::Proceed(Some(port.parked.park(ClientKey::new(client, inside), dialled))),
+        // The successor accepts the client, and holds it.
+        Err(_) if port.holds() && succession::phase() == Phase::Draining => Predial::Proceed(None),
         Err(_) => Predial::Refused,
     }
 }

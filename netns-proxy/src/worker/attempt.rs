@@ -9,6 +9,7 @@ use crate::{
     accept::is_local_failure,
     balance::Requester,
     budget::{DESCRIPTORS, Holder, OverBudget, Permit, Pool},
+    hold::{Via, Visit},
     metrics::add,
     port::{ConnectionGuard, Shared},
     predial::ClientKey,
@@ -58,6 +59,10 @@ pub(super) struct Attempt {
     pub inside: bool,
     begun: Instant,
     tried: Vec<SocketAddr>,
+    /// How many of them policies denied.
+    denials: usize,
+    /// `None` for a client outside the allowed ranges.
+    pub visit: Option<Visit>,
     /// The backend being tried.
     pub held: Option<ConnectionGuard>,
     permit: Option<Permit>,
@@ -65,11 +70,27 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub fn new(port: Arc<Shared>, client: Client, from: SocketAddr, inside: bool) -> Self {
+        let visit = port.visit(
+            from.ip(),
+            if inside {
+                Via::ClusterAddress
+            } else {
+                Via::HostAddress
+            },
+        );
+        Self::of_visit(port, client, from, visit)
+    }
+
+    pub fn of_visit(port: Arc<Shared>, client: Client, from: SocketAddr, visit: Option<Visit>) -> Self {
         Self {
             port,
             client,
             from,
-            inside,
+            inside: visit
+                .as_ref()
+                .is_some_and(|visit| visit.via == Via::ClusterAddress),
+            visit,
+            denials: 0,
             begun: Instant::now(),
             tried: Vec::new(),
             held: None,
@@ -96,8 +117,10 @@ impl Attempt {
     pub fn taken(&mut self, transport: Transport) -> Option<BackendConnection> {
         let mut held = self.held.take()?;
         held.permit = self.permit.take();
+        held.visit = self.visit.take();
+        held.visit.iter_mut().for_each(Visit::connected);
         self.port.metrics.connect.observe(self.begun.elapsed());
-        if held.load.has_failed() {
+        if !held.load.is_proven() {
             self.port.succeeded(&held.load);
         }
         Some(BackendConnection { held, transport })
@@ -109,10 +132,28 @@ impl Attempt {
         let backend = held.load.address;
         debug!(service = %self.port.service, %backend, %error, "backend did not take the connection");
         // Neither a policy, which the backend's node knows, nor a shortage on either node is the backend's fault.
-        if error.kind() != io::ErrorKind::PermissionDenied && !is_local_failure(error) {
+        // A held client's many dials would eject a starting backend for seconds.
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            self.denials += 1;
+        } else if !is_local_failure(error) && !self.visit.as_ref().is_some_and(Visit::is_held) {
             self.port.failed(backend);
         }
         self.tried.push(backend);
+    }
+
+    pub fn has_tried(&self) -> bool {
+        !self.tried.is_empty()
+    }
+
+    /// Whether policies denied every backend that was tried.
+    pub fn is_denied(&self) -> bool {
+        self.has_tried() && self.denials == self.tried.len()
+    }
+
+    /// Begins another round of dials.
+    pub fn start_over(&mut self) {
+        self.tried.clear();
+        (self.denials, self.begun) = (0, Instant::now());
     }
 
     /// Whether to give up on the backend being tried, whose second has passed. With no other backend left, failing early
@@ -122,11 +163,15 @@ impl Attempt {
         let balancer = self.port.balancer.lock();
         let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
         self.begun.elapsed() >= MAX_CONNECT_TIME
+            || self.visit.as_ref().is_some_and(Visit::is_overdue)
             || self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
     }
 
     /// Picks and counts the next backend that policies allow; none when all have been tried.
     pub fn next_backend(&mut self) -> Option<SocketAddr> {
+        if self.visit.as_ref()?.is_superseded() {
+            return None;
+        }
         let port = &self.port;
         let asking = Requester {
             client: self.from.ip().to_canonical(),
@@ -147,6 +192,7 @@ impl Attempt {
                 return Some(backend);
             }
             // A policy is no fault of the backend's: the balancer learns nothing.
+            self.denials += 1;
             self.tried.push(backend);
         }
         None

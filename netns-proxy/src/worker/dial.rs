@@ -73,7 +73,7 @@ impl Worker {
     pub(super) fn dial(&mut self, mut attempt: Box<Attempt>) {
         loop {
             let Some(backend) = attempt.next_backend() else {
-                return attempt.give_up();
+                return self.hold(attempt);
             };
             if let Some(opener) = attempt.port.dialer.remote(backend.ip()) {
                 let mailbox = Arc::clone(self.mailbox());

@@ -13,6 +13,7 @@
 
 mod attempt;
 mod dial;
+mod held;
 mod pair;
 mod relayed;
 
@@ -79,8 +80,10 @@ enum Command {
         id: u32,
         _done: mpsc::Sender<()>,
     },
-    /// A connection from a busier worker with what was pre-dialled for it, or a pre-dial.
+    /// A connection from a busier worker with what was pre-dialled for it, a pre-dial, or a held client.
     Serve(Box<Attempt>, Option<BackendConnection>),
+    /// A connection that another process has accepted.
+    Take(Box<Attempt>),
     /// The socket for an attempt, made in a namespace that workers don't enter.
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// The result of asking another node for a connection.
@@ -460,6 +463,7 @@ impl Worker {
                     }
                 }
                 Command::Serve(attempt, parked) => self.serve(attempt, parked),
+                Command::Take(attempt) => self.take(attempt),
                 Command::Made(attempt, socket) => self.connect_made(attempt, socket),
                 Command::Opened(attempt, Ok(socket)) => self.connected(*attempt, socket),
                 Command::Opened(mut attempt, Err(error)) => {

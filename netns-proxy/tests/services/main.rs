@@ -7,6 +7,7 @@ mod datagrams;
 mod limits;
 mod listeners;
 mod names;
+mod sleep;
 
 use std::{
     collections::BTreeMap,

@@ -131,6 +131,9 @@ impl Runtimes {
         let is_quiet = began.elapsed() < BLOCKING_TIMEOUT;
         let outcome = self.traffic.block_on(async {
             path.network.retire().await;
+            if let Some(proxy) = &path.proxy {
+                proxy.retire().context("prepare to pass held connections on")?;
+            }
             let listener = channel::listen(dir).context("listen for a successor")?;
             let _ = rustix::thread::set_name(TITLE);
             let locks = resign()?;

@@ -123,6 +123,7 @@ async fn try_bring_up(
                 handover: std::mem::take(handover),
             })
             .context("start the Service proxy")?;
+            proxy.set_lock_file(context.config.run_dir.join("services.lock"));
             services::reserved::guard(context, &proxy).await;
             context.proxy.get_or_init(|| Arc::new(proxy))
         }

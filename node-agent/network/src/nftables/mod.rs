@@ -2,6 +2,7 @@
 //!
 //! Source of the numbers: linux/netfilter/nf_tables.h, linux/netfilter/nfnetlink.h.
 
+mod ageing;
 mod chains;
 mod holding;
 mod translation;
@@ -11,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
+pub(crate) use ageing::ages;
 pub(crate) use chains::{BaseChain, base_chains};
 pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{Changes, Counter, Direction, Key, counters, take_spans};

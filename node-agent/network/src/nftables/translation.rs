@@ -21,7 +21,7 @@ const DELCHAIN: u16 = 5;
 const GETRULE: u16 = 7;
 const DELRULE: u16 = 8;
 const DELSET: u16 = 11;
-const GETSETELEM: u16 = 13;
+pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
 /// A negative number in the kernel's headers.
@@ -35,8 +35,8 @@ const CLIENT: [u32; 5] = [8, 9, 10, 11, 12];
 
 /// Set flags (a map, with timeouts, filled by rules), and the data type of verdicts.
 const SET_IS_MAP: u32 = 8;
-const SET_FORGETS: u32 = 0x10;
-const SET_IS_DYNAMIC: u32 = 0x20;
+pub(super) const SET_FORGETS: u32 = 0x10;
+pub(super) const SET_IS_DYNAMIC: u32 = 0x20;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 
 /// Operations of rules on set elements.
@@ -48,7 +48,7 @@ const META_TIME: u32 = 30;
 
 const CT_DIRECTION: u32 = 1;
 const CT_STATUS: u32 = 2;
-const CT_MARK: u32 = 3;
+pub(super) const CT_MARK: u32 = 3;
 const CT_AVERAGE: u32 = 16;
 
 /// A key of a map.
@@ -62,7 +62,7 @@ pub(crate) enum Key {
 
 /// Key types of maps; only used by programs that list them.
 const TYPE_OF_DESTINATION: u32 = (12 << 12) | (7 << 6) | 13;
-const TYPE_OF_MARK: u32 = 19;
+pub(super) const TYPE_OF_MARK: u32 = 19;
 const TYPE_OF_CLIENT: u32 = (7 << 6) | 13;
 const TYPE_OF_TIMES: u32 = (TYPE_OF_CLIENT << 18) | (TYPE_OF_MARK << 12) | (27 << 6) | 43;
 
@@ -119,7 +119,7 @@ impl Rule {
         self.with("lookup", lookup)
     }
 
-    fn load_connection(self, key: u32) -> Self {
+    pub(super) fn load_connection(self, key: u32) -> Self {
         self.with("ct", Attributes::default().number(1, REGISTER).number(2, key))
     }
 
@@ -345,7 +345,7 @@ impl<'a> Changes<'a> {
         changes.ask("create nftables table", "", NEWTABLE, NLM_F_CREATE, attributes)
     }
 
-    fn ask(mut self, what: &str, object: &str, kind: u16, flags: u16, rest: Attributes) -> Self {
+    pub(super) fn ask(mut self, what: &str, object: &str, kind: u16, flags: u16, rest: Attributes) -> Self {
         let mut attributes = Attributes::default().text(1, self.table);
         attributes.0.extend(rest.0);
         let what = format!("{what} {} {object}", self.table);
@@ -435,7 +435,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Returns a set ID, which must be unique within the batch.
-    fn unused_id(&self) -> u32 {
+    pub(super) fn unused_id(&self) -> u32 {
         u32::try_from(self.requests.len()).unwrap_or(u32::MAX)
     }
 
@@ -489,7 +489,7 @@ impl<'a> Changes<'a> {
         )
     }
 
-    fn element(self, what: &str, kind: u16, map: &str, key: Key, value: Attributes) -> Self {
+    pub(super) fn element(self, what: &str, kind: u16, map: &str, key: Key, value: Attributes) -> Self {
         let key = Attributes::default().bytes(1, &key.bytes());
         let mut element = Attributes::default().nest(1, key);
         element.0.extend(value.0);

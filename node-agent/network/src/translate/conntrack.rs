@@ -23,6 +23,8 @@ const MARK: u16 = 8;
 
 /// States of TCP (linux/netfilter/nf_conntrack_tcp.h) between the first answer and the last acknowledgement.
 const TCP_OPEN: std::ops::RangeInclusive<u8> = 2..=6;
+const TCP_TIME_WAIT: u8 = 7;
+const TCP_CLOSE: u8 = 8;
 
 /// A connection to a service.
 pub(super) struct Entry {
@@ -30,6 +32,8 @@ pub(super) struct Entry {
     pub mark: u32,
     /// Its backend.
     pub backend: SocketAddrV4,
+    pub client: Ipv4Addr,
+    tcp_state: Option<u8>,
     pub is_udp: bool,
     is_open: bool,
     original: Attributes,
@@ -45,6 +49,15 @@ fn request(what: &str, kind: u16, flags: u16, attributes: &Attributes) -> Reques
 }
 
 impl Entry {
+    /// Whether it is a TCP connection that is open or being opened.
+    pub fn is_alive(&self) -> bool {
+        !matches!(self.tcp_state, None | Some(TCP_TIME_WAIT | TCP_CLOSE))
+    }
+
+    pub fn was_reset(&self) -> bool {
+        self.tcp_state == Some(TCP_CLOSE)
+    }
+
     fn of(reply: &Reply) -> Option<Self> {
         let attributes = reply.body.get(4..)?;
         let mark = number(attribute(attributes, MARK)?)?;
@@ -56,6 +69,8 @@ impl Entry {
         let status = number(attribute(attributes, STATUS)?)?;
         Some(Self {
             mark,
+            client: Ipv4Addr::from(*attribute(attribute(reply, 1)?, 2)?.first_chunk::<4>()?),
+            tcp_state,
             backend: SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)),
             is_udp: attribute(attribute(reply, 2)?, 1)? == [libc::IPPROTO_UDP as u8],
             is_open: tcp_state.map_or(status & SEEN_REPLY != 0, |state| TCP_OPEN.contains(&state)),
@@ -87,7 +102,7 @@ pub(super) fn open() -> io::Result<Vec<Entry>> {
 }
 
 /// Deletes the entries that `unwanted` selects: their next packets start new connections.
-pub(super) fn forget(unwanted: impl Fn(&Entry) -> bool) -> io::Result<()> {
+pub(super) fn forget(mut unwanted: impl FnMut(&Entry) -> bool) -> io::Result<()> {
     let mut netlink = Netlink::netfilter()?;
     let mut requests = Vec::new();
     each(&mut netlink, |entry| {

@@ -19,6 +19,7 @@
 //! The table outlives the agent: connections continue, and new ones use the last turns until the next agent knows all services
 //! ([`Translation::complete`]).
 
+mod activity;
 mod conntrack;
 mod packet;
 mod table;
@@ -35,7 +36,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use skiff_netns_proxy::{Counts, Failure, FailureKind, Front, Protocol, Translator, Turns, netns::Namespace};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::Mutex;
@@ -46,6 +47,7 @@ use crate::{
     added_ranges::AddedRanges,
     log::{Log, LoggedPacket},
     netlink::Refused,
+    nftables::{self, Family},
     policy::{self, Flow},
 };
 pub(crate) use table::set_up;
@@ -83,6 +85,7 @@ pub struct Translation {
     is_earlier: AtomicBool,
     /// Held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
+    watched: Mutex<activity::Watched>,
 }
 
 impl Translation {
@@ -105,6 +108,7 @@ impl Translation {
             if !is_earlier {
                 set_up(pods)?;
             }
+            nftables::remove(activity::TABLE, Family::V4)?;
             Ok((log?, is_earlier))
         });
         let (log, is_earlier) = made.await.map_err(entered)??;
@@ -121,6 +125,7 @@ impl Translation {
             fronts: Mutex::default(),
             is_earlier: AtomicBool::new(is_earlier),
             times: Mutex::default(),
+            watched: Mutex::default(),
         })
     }
 
@@ -173,7 +178,12 @@ impl Translation {
             group::SILENT => (FailureKind::Silent, true),
             _ => (FailureKind::Reset, false),
         };
-        let front = self.fronts.lock().await.get(&seen.mark)?.0;
+        let translated = self.fronts.lock().await.get(&seen.mark).map(|(front, _)| *front);
+        let front = match translated {
+            Some(front) => front,
+            // An earlier refusal has taken its last turn.
+            None => self.watched.lock().await.get(&seen.mark)?.0,
+        };
         if front.protocol == Protocol::Udp {
             // The client got the error, and its next packet must reach another backend.
             self.forget(front, client).await;
@@ -264,6 +274,14 @@ impl Translator for Translation {
 
     async fn set(&self, front: Front, turns: &Turns) -> io::Result<()> {
         self.change(&mut *self.fronts.lock().await, front, turns).await
+    }
+
+    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()> {
+        self.set_watched(front, excluded).await
+    }
+
+    async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
+        self.idle_fronts().await
     }
 
     async fn failure(&self) -> io::Result<Failure> {

@@ -49,7 +49,7 @@ const NOWHERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// `IPS_ASSURED`, `IPS_CONFIRMED` and `IPS_SEEN_REPLY` (linux/netfilter/nf_conntrack_common.h).
 pub(super) const SEEN_REPLY: u32 = 1 << 1;
-const ASSURED: u32 = 1 << 2;
+pub(super) const ASSURED: u32 = 1 << 2;
 const CONFIRMED: u32 = 1 << 3;
 
 /// Average bytes of answers without any data: a handshake's 60, a reset's 40 or 52, acknowledgements of 52 between.

@@ -16,7 +16,7 @@ fn shell(script: &str) -> Result<()> {
 }
 
 /// Starts a network of two families on a host whose default routes lead nowhere.
-async fn start_dual(egress: EgressMode) -> Result<(TempDir, Arc<PodNetwork>)> {
+pub async fn start_dual(egress: EgressMode) -> Result<(TempDir, Arc<PodNetwork>)> {
     shell(
         "ip link set lo up; ip link add world type veth peer name far; ip link set far up; ip link set world up
         ip address add 192.0.2.1/24 dev world; ip address add 192.0.2.2/24 dev world; ip route add default via 192.0.2.254
@@ -32,13 +32,13 @@ async fn start_dual(egress: EgressMode) -> Result<(TempDir, Arc<PodNetwork>)> {
 }
 
 /// A pod's addresses, IPv4 first.
-fn both(pod: &Pod) -> [IpAddr; 2] {
+pub fn both(pod: &Pod) -> [IpAddr; 2] {
     let v6 = Ipv6Addr::new(0xfd00, 0x42, 0, 3, 0, 0, 0, pod.address.octets()[3].into());
     [pod.address.into(), v6.into()]
 }
 
 /// Rules that deny all of a pod's ingress, or all of its egress.
-fn isolated(pod: &Pod, is_ingress: bool) -> skiff_pod_network::policy::Rules {
+pub fn isolated(pod: &Pod, is_ingress: bool) -> skiff_pod_network::policy::Rules {
     let rules = PodRules {
         ingress: is_ingress.then(Vec::new),
         egress: (!is_ingress).then(Vec::new),

@@ -9,6 +9,7 @@ mod host;
 mod names;
 mod pods;
 mod services;
+mod sleep;
 mod translated;
 
 use std::{
@@ -103,6 +104,9 @@ fn main() -> ExitCode {
             a_burst_of_connects_needs_no_retransmission,
             a_connection_that_its_client_never_completes_is_closed,
             an_inherited_listener_accepts_no_pod_before_its_service_is_known;
+        sleep:
+            a_syn_is_held_until_a_backend_listens,
+            translated_connections_count_unless_excluded_or_denied needs Nft;
         host:
             as_root_processes_of_the_host_reach_pods_and_services needs Root,
             as_root_processes_of_the_host_reach_pods_of_other_nodes needs Root,

@@ -25,6 +25,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
+pub(crate) use skiff_netns_proxy::hold::{FOREIGN_CLIENT, INGRESS_CLIENT};
 use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
     accept::{ShedCounter, SpareDescriptor, accept_all},
@@ -60,12 +61,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A peer that is silent for this long counts as dead: see `silence`.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The client of a stream that an Ingress proxy opens. No real client has port 0.
-pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-
-/// The same for a backend that another namespace has named, to which its network policies apply.
-pub(crate) const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
 static SHED: ShedCounter = ShedCounter::new(
     "skiff_relay_connections_shed_total",
@@ -388,6 +383,10 @@ impl Dialer for ClusterDialer {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
+        // A request that a predecessor has handed over.
+        if client == FOREIGN_CLIENT {
+            return self.admits(client, backend);
+        }
         Dialer::allows(&*self.network, protocol, client, backend)
     }
 

@@ -1,0 +1,112 @@
+//! Asks for a backend on behalf of held clients.
+
+use std::{collections::HashMap, net::IpAddr, time::Duration};
+
+use skiff_backoff::Backoff;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::sleep,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Gate, HoldError};
+use crate::succession;
+
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_REPEAT: Duration = Duration::from_millis(50);
+
+/// A request to wake a Service. It is repeated while its clients wait, also if it is dropped without an answer.
+#[derive(Debug)]
+pub struct Demand {
+    /// `namespace/name`.
+    pub service: String,
+    /// The Service's port.
+    pub port: u16,
+    /// The source address that NetworkPolicies see, or `None` if they do not apply.
+    pub client: Option<IpAddr>,
+    reply: oneshot::Sender<Verdict>,
+}
+
+/// The answer to a [`Demand`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A backend may come.
+    Hold,
+    /// The client may not wake the Service.
+    Denied,
+    /// No backend will come.
+    Unavailable,
+}
+
+impl Demand {
+    /// Applies the verdict to the clients that still wait.
+    pub fn answer(self, verdict: Verdict) {
+        let _ = self.reply.send(verdict);
+    }
+}
+
+/// The port and the client of a demand.
+pub(super) type Key = (u16, Option<IpAddr>);
+
+/// Gets a value when a verdict ends the hold.
+pub(super) type Refusal = watch::Receiver<Option<HoldError>>;
+
+struct Asker {
+    refusal: watch::Sender<Option<HoldError>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// One task per distinct demand of a Service, shared by the clients that it speaks for.
+#[derive(Default)]
+pub(super) struct Askers(HashMap<Key, Asker>);
+
+impl Askers {
+    pub fn join(&mut self, gate: &Gate, key: Key) -> Refusal {
+        if let Some(asker) = self.0.get(&key).filter(|asker| asker.refusal.borrow().is_none()) {
+            return asker.refusal.subscribe();
+        }
+        let (refusal, joined) = watch::channel(None);
+        let (asking, sender) = (
+            ask(gate.gates.demands.clone(), gate.service.clone(), key),
+            refusal.clone(),
+        );
+        let _task = AbortOnDropHandle::new(succession::runtime().spawn(async move {
+            sender.send_replace(Some(asking.await));
+        }));
+        self.0.insert(key, Asker { refusal, _task });
+        joined
+    }
+
+    pub fn leave(&mut self, key: Key, joined: Refusal) {
+        drop(joined);
+        if self.0.get(&key).is_some_and(|asker| asker.refusal.is_closed()) {
+            self.0.remove(&key);
+        }
+        if self.0.is_empty() {
+            self.0.shrink_to_fit();
+        }
+    }
+}
+
+/// Repeats a demand until it is refused.
+async fn ask(demands: mpsc::Sender<Demand>, service: String, (port, client): Key) -> HoldError {
+    let mut backoff = Backoff::new(FIRST_REPEAT, REPEAT_INTERVAL);
+    loop {
+        let (reply, verdict) = oneshot::channel();
+        let service = service.clone();
+        let _ = demands
+            .send(Demand {
+                service,
+                port,
+                client,
+                reply,
+            })
+            .await;
+        match verdict.await {
+            Ok(Verdict::Denied) => return HoldError::Denied,
+            Ok(Verdict::Unavailable) => return HoldError::Unavailable,
+            // A server that does not know a new client pod yet answers `Hold` without waking.
+            Ok(Verdict::Hold) | Err(_) => sleep(backoff.next_delay()).await,
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! One client of a Service, from before its first dial to its end.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    Gate, MAX_PER_SERVICE,
+    demand::{Key, Refusal},
+};
+use crate::{
+    budget::Holder,
+    share::Share,
+    succession::{self, Phase},
+};
+
+/// The client that a [`Dialer`](crate::Dialer) sees for [`Via::OwnRoute`]. No real client has port 0.
+pub const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+/// The same for [`Via::ForeignRoute`].
+pub const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+
+/// Bounds of the pause between dials, which is an eighth of the time for which the client has tried these backends.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long the policies and routes of a node may lag behind a new pod.
+const POLICY_LAG: Duration = Duration::from_secs(2);
+
+/// The path by which a client arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// A cluster IP.
+    ClusterAddress,
+    /// A node port or an external address.
+    HostAddress,
+    /// A route to which the backend's NetworkPolicies do not apply.
+    OwnRoute,
+    /// A route of another namespace, to which they apply.
+    ForeignRoute,
+}
+
+/// The step after a wait.
+#[derive(Debug)]
+pub enum Next {
+    /// Pick and dial again.
+    Retry,
+    /// Use this non-blocking socket, which leads to a backend through the successor of this process.
+    Successor(TcpStream),
+}
+
+/// The reason why a client gets no backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HoldError {
+    /// The Service has no settings, or they exclude the client.
+    #[error("the Service does not hold this client")]
+    NotHeld,
+    /// See [`Verdict::Denied`](super::Verdict::Denied).
+    #[error("the client may not wake the Service")]
+    Denied,
+    /// See [`Verdict::Unavailable`](super::Verdict::Unavailable).
+    #[error("the Service cannot wake")]
+    Unavailable,
+    /// A limit on held clients is reached.
+    #[error("too many clients wait for a backend")]
+    Full,
+    /// The timeout has passed.
+    #[error("no backend accepted in time")]
+    TimedOut,
+}
+
+/// Keeps a Service from being idle until it is dropped.
+pub struct Visit {
+    pub(super) gate: Arc<Gate>,
+    pub(super) port: u16,
+    pub(super) client: IpAddr,
+    pub(crate) via: Via,
+    is_excluded: bool,
+    is_counted: bool,
+    /// The Service had settings when the client arrived.
+    may_sleep: bool,
+    hold: Option<Box<Hold>>,
+}
+
+struct Hold {
+    begun: Instant,
+    deadline: Instant,
+    retry: watch::Receiver<()>,
+    refusal: Refusal,
+    slot: Slot,
+}
+
+enum Slot {
+    Open { _shares: [Share; 2] },
+    HalfClosed { _share: Share },
+}
+
+impl Gate {
+    /// Counts a client of a Service port. Call it after the access rules, and before picking a backend.
+    pub fn enter(self: &Arc<Self>, port: u16, client: IpAddr, via: Via) -> Visit {
+        let client = client.to_canonical();
+        let mut state = self.state.lock();
+        let mut excluded = state.settings.iter().flat_map(|settings| &settings.excluded);
+        let is_excluded = excluded.any(|range| range.contains(&client));
+        let is_counted = !is_excluded && !state.was_denied(port, client);
+        state.open += usize::from(is_counted);
+        Visit {
+            gate: Arc::clone(self),
+            port,
+            client,
+            via,
+            is_excluded,
+            is_counted,
+            may_sleep: state.settings.is_some(),
+            hold: None,
+        }
+    }
+}
+
+impl Visit {
+    /// Holds the client until another dial is worthwhile. `has_backends`: there were some, and all refused. Cancel-safe.
+    ///
+    /// # Errors
+    /// The client is to be refused.
+    pub async fn wait(&mut self, has_backends: bool) -> Result<Next, HoldError> {
+        self.pause(has_backends).await?;
+        if !self.is_superseded() {
+            return Ok(Next::Retry);
+        }
+        let connected = self.connect_to_successor().await;
+        connected.map(Next::Successor).map_err(|_| HoldError::Unavailable)
+    }
+
+    /// Like [`Self::wait`], but leaves a [superseded](Self::is_superseded) client to the caller.
+    pub(crate) async fn pause(&mut self, has_backends: bool) -> Result<(), HoldError> {
+        let Some(hold) = &mut self.hold else {
+            // The caller dials once more, because the backends may have changed before the hold could notice.
+            return self.begin_hold();
+        };
+        let pause = {
+            let state = self.gate.state.lock();
+            let backoff = (state.backends_changed.max(hold.begun).elapsed() / 8).clamp(MIN_PAUSE, MAX_PAUSE);
+            // A crowd dials no more often than one client, and the first success releases the others.
+            backoff.max(MIN_PAUSE * self.gate.retry.receiver_count() as u32)
+        };
+        let error = tokio::select! {
+            biased;
+            Ok(refusal) = hold.refusal.wait_for(Option::is_some) => refusal.unwrap_or(HoldError::Unavailable),
+            () = sleep_until(hold.deadline) => HoldError::TimedOut,
+            () = succession::reached(Phase::Draining) => return Ok(()),
+            _ = hold.retry.changed() => return Ok(()),
+            () = sleep(pause), if has_backends => return Ok(()),
+        };
+        match error {
+            HoldError::Denied => self.deny(),
+            HoldError::TimedOut => self.end_hold("timeout"),
+            _ => self.end_hold("unavailable"),
+        }
+        Err(error)
+    }
+
+    fn begin_hold(&mut self) -> Result<(), HoldError> {
+        let Gate {
+            service,
+            gates,
+            state,
+            retry,
+        } = &*self.gate;
+        let mut state = state.lock();
+        let settings = state.settings.as_ref().filter(|_| !self.is_excluded);
+        let deadline = Instant::now() + settings.ok_or(HoldError::NotHeld)?.timeout;
+        let shares = gates
+            .clients
+            .take_for(self.holder())
+            .zip(gates.namespaces.take_for(Holder::namespace_of(service)));
+        let Some(shares) = shares.filter(|_| state.held < MAX_PER_SERVICE) else {
+            *state.outcomes.entry("full").or_default() += 1;
+            return Err(HoldError::Full);
+        };
+        state.held += 1;
+        self.may_sleep = true;
+        self.hold = Some(Box::new(Hold {
+            begun: Instant::now(),
+            deadline,
+            retry: retry.subscribe(),
+            refusal: state.askers.join(&self.gate, self.demand()),
+            slot: Slot::Open {
+                _shares: shares.into(),
+            },
+        }));
+        Ok(())
+    }
+
+    pub(super) fn end_hold(&mut self, outcome: &'static str) {
+        let Some(hold) = self.hold.take() else { return };
+        let mut state = self.gate.state.lock();
+        state.held -= usize::from(matches!(hold.slot, Slot::Open { .. }));
+        state.askers.leave(self.demand(), hold.refusal);
+        *state.outcomes.entry(outcome).or_default() += 1;
+    }
+
+    /// Moves a held client that has sent its FIN to separate slots. It has probably left, but may have half-closed, and only sending
+    /// it data would tell.
+    pub(crate) fn half_closed(&mut self) -> Result<(), HoldError> {
+        let holder = self.holder();
+        if let Some(hold) = &mut self.hold
+            && matches!(hold.slot, Slot::Open { .. })
+        {
+            let _share = self
+                .gate
+                .gates
+                .half_closed
+                .take_for(holder)
+                .ok_or(HoldError::Full)?;
+            hold.slot = Slot::HalfClosed { _share };
+            self.gate.state.lock().held -= 1;
+        }
+        Ok(())
+    }
+
+    /// Records that a backend has accepted the client.
+    pub fn connected(&mut self) {
+        if !self.is_excluded && !std::mem::replace(&mut self.is_counted, true) {
+            self.gate.state.lock().open += 1;
+        }
+        if self.is_held() {
+            self.end_hold("served");
+            self.gate.retry.send_replace(());
+        }
+    }
+
+    /// Records that policies deny the client every backend. Returns whether to wait nevertheless, because a node may not know a new
+    /// client or backend yet. The verdict ends the wait of a client that is really denied.
+    pub fn outlasts_denial(&mut self) -> bool {
+        let is_recent =
+            |hold: &Hold| self.gate.state.lock().backends_changed.max(hold.begun).elapsed() < POLICY_LAG;
+        let waits = self.may_sleep && self.hold.as_deref().map_or(self.is_counted, is_recent);
+        if self.may_sleep && !waits {
+            self.deny();
+        }
+        waits
+    }
+
+    fn deny(&mut self) {
+        self.end_hold("denied");
+        let mut state = self.gate.state.lock();
+        state.open -= usize::from(std::mem::take(&mut self.is_counted));
+        state.deny(self.port, self.client);
+    }
+
+    /// Whether the client has begun to wait, and has no backend yet.
+    pub fn is_held(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    pub(crate) fn may_be_held(&self) -> bool {
+        self.may_sleep && !self.is_excluded
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.hold
+            .as_ref()
+            .is_some_and(|hold| hold.deadline <= Instant::now())
+    }
+
+    /// Whether the client must [wait](Self::wait) without dialling: a successor serves, and may have withdrawn the backends.
+    pub fn is_superseded(&self) -> bool {
+        self.may_be_held() && succession::phase() == Phase::Draining
+    }
+
+    fn holder(&self) -> Holder {
+        match self.via {
+            Via::ClusterAddress => Holder::pod(self.client),
+            _ => Holder::outside(self.client),
+        }
+    }
+
+    fn demand(&self) -> Key {
+        let client = match self.via {
+            Via::OwnRoute => None,
+            Via::ForeignRoute => Some(FOREIGN_CLIENT.ip()),
+            // Clients on the node always reach its pods.
+            Via::ClusterAddress | Via::HostAddress => {
+                Some(self.client).filter(|client| !client.is_loopback())
+            }
+        };
+        (self.port, client)
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.end_hold("left");
+        if self.is_counted {
+            let mut state = self.gate.state.lock();
+            state.open -= 1;
+            if state.settings.is_some() {
+                state.last_used = Instant::now();
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Clients that wait for a backend ([`crate::hold`]): a tokio task has the attempt between two rounds of dials.
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
+    sync::Arc,
+};
+
+use tokio::{io::Interest, net::TcpStream};
+use tracing::debug;
+
+use super::{
+    Command, Mailbox, Worker, Workers,
+    attempt::{Attempt, Client},
+};
+use crate::{hold::Visit, port::Shared};
+
+impl Workers {
+    /// Serves a client that another process has accepted.
+    pub fn adopt(&self, port: Arc<Shared>, socket: OwnedFd, from: SocketAddr, visit: Option<Visit>) {
+        let attempt = Attempt::of_visit(port, Client::Accepted(socket), from, visit);
+        self.mailboxes[0].post(Command::Take(Box::new(attempt)));
+    }
+}
+
+impl Worker {
+    /// Holds or refuses a client that no backend has accepted.
+    pub(super) fn hold(&self, mut attempt: Box<Attempt>) {
+        let is_denied = attempt.is_denied();
+        let waits = |visit: &mut Visit| visit.may_be_held() && (!is_denied || visit.outlasts_denial());
+        if attempt.visit.as_mut().is_some_and(waits) {
+            self.runtime.spawn(wait(attempt, Arc::clone(self.mailbox())));
+        } else {
+            attempt.give_up();
+        }
+    }
+}
+
+async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
+    let has_backends = attempt.has_tried();
+    let Attempt {
+        visit: Some(visit),
+        client,
+        port,
+        from,
+        ..
+    } = &mut *attempt
+    else {
+        return;
+    };
+    let outcome = match client {
+        Client::Accepted(socket) => pause_while_connected(visit, socket.as_fd(), has_backends).await,
+        Client::Pending(sender) => tokio::select! {
+            outcome = visit.pause(has_backends) => outcome.map_err(io::Error::other),
+            () = sender.closed() => return,
+        },
+    };
+    let outcome = match (outcome, client) {
+        (Err(error), _) => Err(error),
+        (Ok(()), _) if !visit.is_superseded() => {
+            attempt.start_over();
+            return worker.post(Command::Serve(attempt, None));
+        }
+        (Ok(()), Client::Accepted(socket)) => visit.hand_over(&port.service, *from, &*socket).await,
+        // Its SYN is released to the successor's listener.
+        (Ok(()), Client::Pending(_)) => Ok(()),
+    };
+    if let Err(error) = outcome {
+        debug!(service = %port.service, %from, %error, "a held connection got no backend");
+        attempt.give_up();
+    }
+}
+
+/// Like [`Visit::pause`], but fails when the client resets the connection. Its data stays in the socket.
+async fn pause_while_connected(
+    visit: &mut Visit,
+    socket: BorrowedFd<'_>,
+    has_backends: bool,
+) -> io::Result<()> {
+    // The copy takes the place of the backend's socket in the budget.
+    let socket = TcpStream::from_std(socket.try_clone_to_owned()?.into())?;
+    let end_of_file = async {
+        while let Ok(ready) = socket.ready(Interest::READABLE).await
+            && !ready.is_read_closed()
+        {
+            // Clears the readiness without reading.
+            let _ = socket.try_io(Interest::READABLE, || {
+                Err::<(), _>(io::ErrorKind::WouldBlock.into())
+            });
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = visit.pause(has_backends) => return outcome.map_err(io::Error::other),
+        () = end_of_file => visit.half_closed().map_err(io::Error::other)?,
+    }
+    tokio::select! {
+        outcome = visit.pause(has_backends) => outcome.map_err(io::Error::other),
+        _ = socket.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
+    }
+}

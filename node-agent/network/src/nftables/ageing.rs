@@ -1,0 +1,72 @@
+//! Sets that record when a rule last saw each connection mark: it renews the element's timeout, and the rest of that tells its age.
+
+use std::{collections::HashMap, io, time::Duration};
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST};
+
+use super::{
+    Changes, Family, Key, NEWSET, NEWSETELEM, NLM_F_DUMP, REGISTER, Rule, message,
+    translation::{CT_MARK, GETSETELEM, SET_FORGETS, SET_IS_DYNAMIC, TYPE_OF_MARK},
+};
+use crate::netlink::{Attributes, Netlink, attribute, attributes};
+
+const TIMEOUT_MS: u64 = 400 * 24 * 3600 * 1000;
+/// By default the kernel looks for expired elements every second.
+const SWEEP_INTERVAL_MS: u32 = 3600 * 1000;
+/// The kernel counts in ticks of up to this length.
+const TICK_MS: u64 = 10;
+
+impl Rule {
+    /// Sets the age of the connection's mark to zero.
+    pub fn note_connection_mark(self, set: &str) -> Self {
+        const UPDATE: u32 = 1;
+        let update = Attributes::default()
+            .text(1, set)
+            .number(3, UPDATE)
+            .number(4, REGISTER);
+        self.load_connection(CT_MARK).with("dynset", update)
+    }
+}
+
+impl Changes<'_> {
+    /// Creates a set for [`Rule::note_connection_mark`].
+    pub fn ageing_set(self, name: &str) -> Self {
+        let made = Attributes::default()
+            .text(2, name)
+            .number(3, SET_IS_DYNAMIC | SET_FORGETS)
+            .number(4, TYPE_OF_MARK)
+            .number(5, 4)
+            .number(10, self.unused_id())
+            .bytes(11, &TIMEOUT_MS.to_be_bytes())
+            .number(12, SWEEP_INTERVAL_MS);
+        self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
+    }
+
+    /// Removes a key that a set may lack.
+    pub fn discard(self, set: &str, key: Key) -> Self {
+        self.element("add to nftables set", NEWSETELEM, set, key, Attributes::default())
+            .take(set, key)
+    }
+}
+
+/// Returns the ages of the marks in a set of the calling thread's namespace, rounded down.
+pub(crate) fn ages(table: &str, set: &str) -> io::Result<HashMap<u32, Duration>> {
+    const EXPIRATION: u16 = 5;
+    let set = Attributes::default().text(1, table).text(2, set);
+    let mut request = message("list nftables set", Family::V4, GETSETELEM, 0, set);
+    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    let listed = Netlink::netfilter()?.query(&request)?;
+    let elements = listed
+        .iter()
+        .filter_map(|reply| attribute(reply.body.get(4..)?, 3))
+        .flat_map(attributes);
+    let ages = elements.filter_map(|(_, element)| {
+        let mark = u32::from_ne_bytes(*attribute(attribute(element, 1)?, 1)?.first_chunk()?);
+        let left = u64::from_be_bytes(*attribute(element, EXPIRATION)?.first_chunk()?);
+        Some((
+            mark,
+            Duration::from_millis(TIMEOUT_MS.saturating_sub(left + TICK_MS)),
+        ))
+    });
+    Ok(ages.collect())
+}
