@@ -28,7 +28,7 @@ const CLICK: &str = "
 pub struct Browser {
     session: String,
     _driver: Background,
-    _home: TempDir,
+    home: TempDir,
 }
 
 impl Browser {
@@ -65,7 +65,7 @@ impl Browser {
         Ok(Self {
             session: format!("{url}/{}", session["sessionId"].as_str().context("session id")?),
             _driver: driver,
-            _home: home,
+            home,
         })
     }
 
@@ -118,6 +118,16 @@ impl Browser {
             &json!({"text": text}),
         )
         .map(drop)
+    }
+
+    /// Waits for a download, and returns its text.
+    pub fn downloaded(&self, name: &str) -> Result<String> {
+        let path = self.home.path().join("Downloads").join(name);
+        eventually(name, || {
+            Some(std::fs::read_to_string(&path)?)
+                .filter(|text| !text.is_empty())
+                .context("it is empty")
+        })
     }
 
     fn find(&self, selector: &str) -> Result<String> {

@@ -1,13 +1,13 @@
 //! The buttons on an object's page, each with the question and the consequence that its dialog shows.
 
 use maud::{Markup, html};
-use serde_json::{Value, json};
-use skiff_sleep_protocol::CONDITION;
+use serde_json::Value;
+use skiff_sleep_protocol::SAVED_REPLICAS;
 
 use super::{Context, containers, workload::Workload};
 use crate::{
-    api::{AUTOSCALERS, CRON_JOBS, NAMESPACES, NODES, PODS, SECRETS, SERVICES},
-    object::{Object as _, selects},
+    api::{AUTOSCALERS, CRON_JOBS, NAMESPACES, NODES, PODS, SECRETS},
+    object::Object as _,
     route::Target,
 };
 
@@ -81,20 +81,12 @@ pub fn buttons(
 
 /// Says what else sets the number of replicas.
 fn scaling(cx: &Context, object: &Value, workload: Option<Workload>) -> String {
-    let [services, autoscalers] =
-        [&SERVICES, &AUTOSCALERS].map(|kind| cx.list_in(kind, object.namespace(), "").data);
-    let sleeping = services.iter().find(|service| {
-        service.condition(CONDITION, "True").is_some()
-            && selects(
-                &json!({"matchLabels": service.at("spec.selector")}),
-                object.at("spec.template.metadata.labels"),
-            )
-    });
-    let mut text = sleeping.map_or(String::new(), |service| {
-        format!("It sleeps with Service {}. Scaling up wakes it with this number of replicas, until it is idle again. At 0, a connection still wakes it. ", service.name())
-    });
-    if workload.is_some_and(|workload| workload.autoscaler(&autoscalers).is_some()) {
-        text += "An autoscaler manages this workload and will override the number.";
-    }
-    text
+    let is_asleep = object.at("metadata.annotations")[SAVED_REPLICAS].is_string();
+    let autoscalers = cx.list_in(&AUTOSCALERS, object.namespace(), "");
+    let is_autoscaled = workload.is_some_and(|workload| workload.autoscaler(&autoscalers.data).is_some());
+    let notes = [
+is_asleep.then_some("It is asleep. A number above 0 wakes it with that many replicas. 0 stops it: connections no longer wake it."),
+is_autoscaled.then_some("An autoscaler manages this workload and will override the number."),
+];
+    Vec::from_iter(notes.into_iter().flatten()).join(" ")
 }

@@ -1,5 +1,9 @@
 //! `skiff dashboard` in Chromium.
 
+mod editor;
+mod operations;
+mod terminal;
+
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
@@ -12,7 +16,8 @@ use skiff_tests::{
 use crate::{has, ingress::gateway};
 
 skiff_tests::cases! {
-    ordinary: the_dashboard_is_guarded_live_and_keeps_markup_as_text, the_map_shows_gateways_and_the_traffic_of_routes;
+    ordinary: the_dashboard_is_guarded_live_and_keeps_markup_as_text, the_map_shows_gateways_and_the_traffic_of_routes,
+        the_dashboard_runs_shells_edits_and_drains_within_rbac;
 }
 
 const MARKUP: &str = "<img id=injected src=x>";
@@ -39,6 +44,35 @@ impl Dashboard {
 
     fn open(&self, browser: &Browser, path: &str) -> Result<()> {
         browser.open(&format!("{}{path}#token={}", self.origin, self.token))
+    }
+
+    /// Starts a dashboard whose user may only view this namespace.
+    fn of_viewer(namespace: &Namespace) -> Result<Self> {
+        let (cluster, name) = (namespace.cluster(), namespace.name());
+        namespace.kubectl("create serviceaccount viewer").ok()?;
+        namespace
+            .kubectl([
+                "create",
+                "rolebinding",
+                "viewer",
+                "--clusterrole=view",
+                &format!("--serviceaccount={name}:viewer"),
+            ])
+            .ok()?;
+        let token = namespace.kubectl("create token viewer").ok()?;
+        let mut config: serde_json::Value =
+            serde_json::from_str(&cluster.kubectl("config view --raw --minify -o json").ok()?)?;
+        config["users"][0]["user"] = json!({"token": token.trim()});
+        config["contexts"][0]["context"]["namespace"] = name.into();
+        let file = cluster.home().join("viewer.json");
+        fs::write(&file, config.to_string())?;
+        cluster.user().own(&file)?;
+
+        Self::start(
+            cluster
+                .skiff_command("dashboard --no-browser")?
+                .env("KUBECONFIG", &file),
+        )
     }
 
     /// Returns the head and body of a response.
@@ -83,6 +117,38 @@ fn the_dashboard_is_guarded_live_and_keeps_markup_as_text(user: User) -> Result<
     one_namespace_only(&browser, &namespace)
 }
 
+/// Each step uses the objects of the earlier ones. The drain needs a cluster of its own.
+fn the_dashboard_runs_shells_edits_and_drains_within_rbac(user: User) -> Result<()> {
+    let (browser, cluster) = (Browser::start()?, Cluster::start(user)?);
+    let namespace = cluster.namespace()?;
+    let dashboard = Dashboard::start(&mut cluster.skiff_command("dashboard --no-browser")?)?;
+    terminal::guards(&dashboard)?;
+    for step in [
+        terminal::shells,
+        terminal::logs,
+        editor::create,
+        editor::conflicts,
+        editor::secrets,
+        operations::cron_jobs,
+    ] {
+        step(&dashboard, &browser, &namespace)?;
+    }
+    operations::refusals(&browser, &namespace)?;
+    operations::drain(&dashboard, &browser, &namespace)
+}
+
+/// Chooses an option of a `select` by its text.
+fn choose(browser: &Browser, selector: &str, text: &str) -> Result<()> {
+    let script = "(selector, text) => {
+        const select = document.querySelector(selector);
+        [...select.options].find(option => option.text === text).selected = true;
+        select.dispatchEvent(new Event('change', {bubbles: true}));
+    }";
+    browser
+        .evaluate(&format!("({script})(...{})", json!([selector, text])))
+        .map(drop)
+}
+
 fn the_map_shows_gateways_and_the_traffic_of_routes(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
@@ -124,10 +190,10 @@ fn claims(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace<'_>) -
 
 fn guards(dashboard: &Dashboard, browser: &Browser, launch_url: &str) -> Result<()> {
     let bearer = format!("Authorization: Bearer {}", dashboard.token);
-    for path in ["/api/page?url=/", "/api/log?url=/"] {
+    for path in ["/api/page?url=/", "/api/log?url=/", "/api/download?url=/"] {
         has(&dashboard.curl(path, &[])?, &["401 Unauthorized"])?;
     }
-    for path in ["/api/action", "/api/secret"] {
+    for path in ["/api/action", "/api/secret", "/api/edit"] {
         has(
             &dashboard.curl(path, &["--json", "{}", "-H", "Authorization: Bearer wrong"])?,
             &["401 Unauthorized"],
@@ -276,31 +342,7 @@ fn actions(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace) -> R
 }
 
 fn one_namespace_only(browser: &Browser, namespace: &Namespace) -> Result<()> {
-    let (cluster, name) = (namespace.cluster(), namespace.name());
-    namespace.kubectl("create serviceaccount viewer").ok()?;
-    namespace
-        .kubectl([
-            "create",
-            "rolebinding",
-            "viewer",
-            "--clusterrole=view",
-            &format!("--serviceaccount={name}:viewer"),
-        ])
-        .ok()?;
-    let token = namespace.kubectl("create token viewer").ok()?;
-    let mut config: serde_json::Value =
-        serde_json::from_str(&cluster.kubectl("config view --raw --minify -o json").ok()?)?;
-    config["users"][0]["user"] = json!({"token": token.trim()});
-    config["contexts"][0]["context"]["namespace"] = name.into();
-    let file = cluster.home().join("viewer.json");
-    fs::write(&file, config.to_string())?;
-    cluster.user().own(&file)?;
-
-    let dashboard = Dashboard::start(
-        cluster
-            .skiff_command("dashboard --no-browser")?
-            .env("KUBECONFIG", &file),
-    )?;
+    let dashboard = Dashboard::of_viewer(namespace)?;
     dashboard.open(browser, "/")?;
     browser.wait_text("#problems", "noisy")?;
     browser.wait_text("#problems", "nodes (forbidden)")?;
