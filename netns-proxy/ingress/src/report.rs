@@ -35,6 +35,10 @@ pub struct RouteReport {
     pub latency_p50: Option<u64>,
     /// The 99th percentile of the same.
     pub latency_p99: Option<u64>,
+    /// Responses in the last 15 to 30 s.
+    pub recent_responses: u64,
+    /// Errors in the same time.
+    pub recent_errors: u64,
 }
 
 impl RouteReport {
@@ -51,6 +55,8 @@ impl RouteReport {
             in_flight: counters.in_flight,
             latency_p50: counters.percentile(50),
             latency_p99: counters.percentile(99),
+            recent_responses: counters.recent_responses(),
+            recent_errors: counters.recent_errors(),
         }
     }
 }

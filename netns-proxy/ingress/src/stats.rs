@@ -37,6 +37,7 @@ pub(crate) struct Counters {
     window_start: Option<Instant>,
     /// The current window, then the previous one.
     recent: [Buckets; 2],
+    recent_errors: [u64; 2],
 }
 
 impl RouteStats {
@@ -55,7 +56,9 @@ impl Counters {
     pub fn record_response(&mut self, status: StatusCode, started: Instant, now: Instant) {
         let class = usize::from(status.as_u16() / 100).min(5);
         self.responses[class - 1] += 1;
-        self.errors += u64::from(status.is_server_error());
+        if status.is_server_error() {
+            self.record_error(now);
+        }
         let latency = now - started;
         let bucket = BOUNDS.partition_point(|bound| u128::from(*bound) < latency.as_micros());
         self.latency[bucket] += 1;
@@ -64,13 +67,29 @@ impl Counters {
         self.recent[0][bucket] += 1;
     }
 
+    pub fn record_error(&mut self, now: Instant) {
+        self.rotate(now);
+        self.errors += 1;
+        self.recent_errors[0] += 1;
+    }
+
+    pub fn recent_responses(&self) -> u64 {
+        self.recent.as_flattened().iter().sum()
+    }
+
+    pub fn recent_errors(&self) -> u64 {
+        self.recent_errors.iter().sum()
+    }
+
     fn rotate(&mut self, now: Instant) {
         let start = self.window_start.get_or_insert(now);
         let age = now.saturating_duration_since(*start);
         if age >= 2 * WINDOW {
             (*start, self.recent) = (now, Default::default());
+            self.recent_errors = [0; 2];
         } else if age >= WINDOW {
             (*start, self.recent) = (*start + WINDOW, [Buckets::default(), self.recent[0]]);
+            self.recent_errors = [0, self.recent_errors[0]];
         }
     }
 
@@ -102,6 +121,14 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_recent_for_two_windows() {
+        let (stats, start) = (RouteStats::default(), Instant::now());
+        stats.update(|counters| counters.record_response(StatusCode::BAD_GATEWAY, start, start));
+        let errors = [0, 1, 2].map(|windows| stats.snapshot(start + windows * WINDOW).recent_errors());
+        assert_eq!(errors, [1, 1, 0]);
+    }
 
     #[test]
     fn percentiles_forget_old_requests_and_totals_do_not() {

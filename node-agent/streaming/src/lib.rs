@@ -144,6 +144,8 @@ pub trait Node: Send + Sync + 'static {
     async fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>);
     /// `/pods` as JSON (a PodList).
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
+    /// `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by pod UID.
+    async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.
     async fn metrics(&self) -> String;
     /// `/metrics/probes` in Prometheus text format.

@@ -27,6 +27,13 @@ const FIRST_DELAY: Duration = Duration::from_secs(3600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Default)]
+struct Gauges {
+    last_success: Gauge,
+    due: Gauge,
+    failed: Gauge,
+}
+
 /// The validated settings of scheduled backups.
 pub struct Schedule {
     paths: Paths,
@@ -93,32 +100,37 @@ impl Schedule {
             tracing::info!("scheduled backups are off");
             return Ok(());
         }
-        let last_success: Gauge = Gauge::default();
+        let gauges = Gauges::default();
         member.registry().register_metrics(|all| {
             let help = "Time of this server's last scheduled backup, or 0";
-            all.register(
-                "skiff_backup_last_success_timestamp_seconds",
-                help,
-                last_success.clone(),
-            );
+            all.register("skiff_backup_last_success_timestamp_seconds", help, gauges.last_success.clone());
+            let help = "Time at which this server's next scheduled backup is due";
+            all.register("skiff_backup_due_timestamp_seconds", help, gauges.due.clone());
+            all.register("skiff_backup_failed", "1 if the latest attempt failed", gauges.failed.clone());
         });
         let store = member.store();
         let thread = std::thread::Builder::new().name("backup".into());
         thread
-            .spawn(move || self.run(&store, &pki, &last_success))
+            .spawn(move || self.run(&store, &pki, &gauges))
             .map(drop)
             .context("start the backup thread")
     }
 
-    fn run(&self, store: &Store, pki: &Pki, last_success: &Gauge) {
+    fn run(&self, store: &Store, pki: &Pki, gauges: &Gauges) {
         // A disk that is missing at boot must not keep the control plane down.
         if let Err(error) = self.check() {
             tracing::warn!(error = error_chain(&error), "scheduled backups will fail");
         }
         let mut ledger = Ledger::open(&self.paths, self.destination.name());
         let created = store_origin::created(&self.paths).unwrap_or(Timestamp::UNIX_EPOCH);
-        let publish =
-            |ledger: &Ledger| last_success.set(ledger.status.last_success.map_or(0, Timestamp::as_second));
+        let publish = |ledger: &Ledger| {
+            let last = ledger.status.last_success;
+            let since = last.unwrap_or(created);
+            let delay = time_until_due(self.interval, created, last, since);
+            gauges.last_success.set(last.map_or(0, Timestamp::as_second));
+            gauges.due.set(since.as_second().saturating_add_unsigned(delay.as_secs()));
+            gauges.failed.set(ledger.status.error.is_some().into());
+        };
         publish(&ledger);
         loop {
             let mut pause = time_until_due(

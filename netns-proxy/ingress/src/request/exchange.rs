@@ -116,7 +116,7 @@ impl Exchange {
             "backend response truncated"
         );
         if !self.status.is_some_and(|status| status.is_server_error()) {
-            self.stats().update(|counters| counters.errors += 1);
+            self.stats().update(|counters| counters.record_error(Instant::now()));
         }
     }
 }

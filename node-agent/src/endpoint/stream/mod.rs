@@ -2,6 +2,7 @@
 
 mod counted;
 mod dial;
+mod listeners;
 mod session;
 
 use std::{io, sync::Arc};
@@ -285,6 +286,10 @@ impl Node for Streams {
             .map(|pod| serde_json::json!(*pod))
             .collect();
         Ok(serde_json::json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
+    }
+
+    async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError> {
+        listeners::report(&self.pods, ns).await.map_err(internal_error)
     }
 
     async fn metrics(&self) -> String {

@@ -72,6 +72,10 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
                 Err(error) => Ok(plain(&error)),
             }
         }
+        ["listeners"] | ["listeners", _] if is_read => {
+            let report = node.listeners(segments.get(1).copied()).await?;
+            Ok(json_response(StatusCode::OK, &report))
+        }
         ["portForward", ns, pod] => portforward::upgrade(request, &query, ns, pod, node),
         ["packets", from] if is_read => {
             let from = from.to_owned();

@@ -43,6 +43,10 @@ impl Node for Untouched {
         unreachable!("pods")
     }
 
+    async fn listeners(&self, _: Option<&str>) -> Result<serde_json::Value, NodeError> {
+        unreachable!("listeners")
+    }
+
     async fn metrics(&self) -> String {
         unreachable!("metrics")
     }
