@@ -76,6 +76,7 @@ fn main() -> ExitCode {
         Command::Status(args) => status::run(&paths, args),
         Command::Services(args) => services::run(&paths, args),
         Command::Dashboard(args) => commands::dashboard::run(&paths, args),
+        Command::Why(args) => return commands::why::run(&paths, args).map_or_else(|e| failed(&e), exit_code),
         Command::Check(args) => check::run(&paths, args),
         Command::SupportBundle { file } => commands::support_bundle::run(&paths, file),
         Command::Server(command) => match &command.action {

@@ -33,7 +33,7 @@ use self::values::{
 };
 pub use self::{
     backup::{BackupArgs, RestoreArgs, ScheduleArgs},
-    dashboard::DashboardArgs,
+    dashboard::{ClientArgs, DashboardArgs, WhyArgs},
     development::{ExecArgs, ManifestsAction, WithArgs},
     image::{Engine, ImageArgs, ImageCommand},
     install::{InstallArgs, InstallCommand, UninstallArgs},
@@ -122,6 +122,8 @@ pub enum Command {
     Services(ServicesArgs),
     /// Serve the web dashboard on this machine and open it in a browser
     Dashboard(DashboardArgs),
+    /// Explain what is wrong in a namespace, or with an object and those that it depends on
+    Why(WhyArgs),
     /// Check this machine's requirements, and print the commands that add missing ones
     Check(CheckArgs),
     /// Collect logs, versions, conditions and events for a bug report, without keys or Secrets

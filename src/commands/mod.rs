@@ -25,4 +25,5 @@ pub mod support_bundle;
 pub mod token;
 pub mod up;
 pub mod volume;
+pub mod why;
 pub mod with;

@@ -221,6 +221,21 @@ fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
     Ok(())
 }
 
+/// Returns the machine's addresses that lead to the nodes; `None` for a cluster without a switch.
+pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::Forwarded> {
+    let args = UpArgs::of(&State::load(cluster).ok()??.options).ok()?;
+    let [ingress, node_ports] = [
+        options::ingress(&args).address,
+        args.node.node_port_address.first().copied(),
+    ]
+    .map(|address| {
+        address
+            .filter(|ip| !ip.is_unspecified())
+            .unwrap_or(Ipv4Addr::LOCALHOST.into())
+    });
+    Some(skiff_dashboard::Forwarded { ingress, node_ports })
+}
+
 /// Prints the nodes and the switch's part of `skiff status`.
 pub fn print_status(cluster: &Paths) -> Result<()> {
     if let Some(state) = State::load(cluster)? {

@@ -73,6 +73,16 @@ impl Browser {
         call("POST", &format!("{}/{path}", self.session), body)
     }
 
+    /// Gives pages the screen of a phone, which is narrower than any window.
+    pub fn emulate_phone(&self, width: u32) -> Result<()> {
+        let screen = json!({"width": width, "height": 844, "deviceScaleFactor": 1, "mobile": true});
+        self.post(
+            "goog/cdp/execute",
+            &json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": screen}),
+        )
+        .map(drop)
+    }
+
     /// Loads a URL.
     pub fn open(&self, url: &str) -> Result<()> {
         self.post("url", &json!({"url": url})).map(drop)

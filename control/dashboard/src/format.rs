@@ -3,12 +3,17 @@
 use jiff::Timestamp;
 
 pub fn age(time: Option<Timestamp>) -> String {
-    match time.map(|time| (Timestamp::now().as_second() - time.as_second()).max(0)) {
-        None => String::new(),
-        Some(seconds @ ..120) => format!("{seconds}s"),
-        Some(seconds @ ..7200) => format!("{}m", seconds / 60),
-        Some(seconds @ ..172_800) => format!("{}h", seconds / 3600),
-        Some(seconds) => format!("{}d", seconds / 86_400),
+    time.map_or(String::new(), |time| {
+        span(Timestamp::now().as_second() - time.as_second())
+    })
+}
+
+pub fn span(seconds: i64) -> String {
+    match seconds {
+        ..120 => format!("{}s", seconds.max(0)),
+        120..7200 => format!("{}m", seconds / 60),
+        7200..172_800 => format!("{}h", seconds / 3600),
+        _ => format!("{}d", seconds / 86_400),
     }
 }
 

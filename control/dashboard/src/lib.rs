@@ -4,18 +4,20 @@
 //! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is the page
 //! rendered again (`views`) from watches and polls that run only while a page reads them (`cache`). `guard` decides which
 //! requests are served. Only `actions`, `drain`, `edit` and `terminal` change the cluster.
+//! `diagnosis` explains problems, for the pages and for `skiff why` ([`diagnose`]).
 
 mod actions;
 mod api;
 mod cache;
+mod diagnosis;
 mod drain;
 mod edit;
 mod format;
 mod guard;
+mod helm;
 mod live;
 mod logs;
 mod object;
-mod problems;
 mod route;
 mod server;
 mod styled;
@@ -27,6 +29,10 @@ use std::{convert::Infallible, io, net::Ipv4Addr, sync::Arc};
 use tokio::net::TcpListener;
 
 use crate::{cache::Cache, guard::Guard, server::App};
+pub use crate::{
+    cache::Forwarded,
+    diagnosis::once::{Diagnosis, DiagnosisError, diagnose},
+};
 
 /// A dashboard that is bound to its port.
 pub struct Dashboard {
@@ -39,11 +45,18 @@ impl Dashboard {
     ///
     /// # Errors
     /// When the port cannot be bound.
-    pub async fn bind(client: kube::Client, context: String, port: u16) -> io::Result<Self> {
+    pub async fn bind(
+        client: kube::Client,
+        context: String,
+        port: u16,
+        forwarded: Option<Forwarded>,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        let mut cache = Cache::new(api::Api::new(client));
+        cache.forwarded = forwarded;
         let app = Arc::new(App {
             guard: Guard::new(listener.local_addr()?),
-            cache: Cache::new(api::Api::new(client)),
+            cache,
             context,
         });
         Ok(Self { listener, app })

@@ -4,6 +4,10 @@ use jiff::Timestamp;
 use serde_json::Value;
 use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_quantity::Quantity;
+use skiff_sleep_protocol::{CONDITION, Reason, SAVED_REPLICAS};
+
+pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+pub const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
 
 /// Field access by dotted path.
 pub trait Object {
@@ -107,6 +111,14 @@ pub fn selects(selector: &Value, labels: &Value) -> bool {
         && selector.items("matchExpressions").iter().all(holds)
 }
 
+/// Returns the field selector for one name.
+pub fn name_selector(name: &str) -> String {
+    format!(
+        "metadata.name={}",
+        name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=")
+    )
+}
+
 /// How a state is coloured, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tone {
@@ -194,14 +206,91 @@ pub fn is_built_in_dns(service: &Value) -> bool {
         && service.at("spec.selector").is_null()
 }
 
+pub fn needs_endpoints(service: &Value) -> bool {
+    service.at("spec.type") != "ExternalName" && !is_built_in_dns(service)
+}
+
+pub fn ready_endpoints(slice: &Value) -> usize {
+    slice
+        .items("endpoints")
+        .iter()
+        .filter(|endpoint| endpoint.at("conditions.ready") != false)
+        .count()
+}
+
+/// Whether a Service selects a pod or a pod template of its namespace.
+pub fn service_selects(service: &Value, pod: &Value) -> bool {
+    let mut terms = service.entries("spec.selector").peekable();
+    terms.peek().is_some() && terms.all(|(key, value)| pod.at("metadata.labels")[key] == *value)
+}
+
+/// Returns the state and the message of a Service that may sleep.
+pub fn sleep_state(service: &Value) -> Option<(Reason, &str)> {
+    let condition = service
+        .items("status.conditions")
+        .iter()
+        .find(|c| c["type"] == CONDITION)?;
+    Some((
+        Reason::parse(condition.text("reason"))?,
+        condition.text("message"),
+    ))
+}
+
+/// Whether the sleep of its Service has scaled a workload to zero.
+pub fn is_asleep(workload: &Value) -> bool {
+    workload.at("spec.replicas") == 0 && workload.at("metadata.annotations")[SAVED_REPLICAS].is_string()
+}
+
+/// Returns the namespace that a reference of a Gateway API route points to.
+pub fn namespace_of<'a>(route: &'a Value, reference: &'a Value) -> &'a str {
+    match reference.text("namespace") {
+        "" => route.namespace(),
+        other => other,
+    }
+}
+
+pub fn is_service_reference(backend: &Value) -> bool {
+    matches!(
+        (backend.text("group"), backend.text("kind")),
+        ("", "" | "Service")
+    )
+}
+
+/// Returns the first condition of a Gateway API status that should be true and is not.
+pub fn failed_condition(status: &Value) -> Option<&Value> {
+    let find = |kind| {
+        status
+            .items("conditions")
+            .iter()
+            .find(|c| c["type"] == kind && c["status"] != "True")
+    };
+    ["Accepted", "ResolvedRefs", "Programmed"]
+        .into_iter()
+        .find_map(find)
+}
+
+/// Whether a host matches a name, a wildcard or the empty pattern.
+pub fn covers(pattern: &str, host: &str) -> bool {
+    ["", host].contains(&pattern)
+        || pattern
+            .strip_prefix('*')
+            .is_some_and(|suffix| host.ends_with(suffix))
+}
+
 /// One rule of an Ingress. The default backend has an empty host and path.
 pub struct IngressRule<'a> {
     pub host: &'a str,
     pub path: &'a str,
     pub service: &'a str,
+    pub port: &'a Value,
 }
 
 impl IngressRule<'_> {
+    pub fn has_tls(&self, ingress: &Value) -> bool {
+        let mut lists = ingress.items("spec.tls").iter().map(|tls| tls.items("hosts"));
+        lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|host| covers(&plain(host), self.host)))
+    }
+
     /// Returns host and path, with `*` for any host.
     pub fn address(&self) -> String {
         format!(
@@ -218,12 +307,14 @@ pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
         host: "",
         path: "",
         service: ingress.text("spec.defaultBackend.service.name"),
+        port: ingress.at("spec.defaultBackend.service.port"),
     };
     let rules = ingress.items("spec.rules").iter().flat_map(|rule| {
         rule.items("http.paths").iter().map(|path| IngressRule {
             host: rule.text("host"),
             path: path.text("path"),
             service: path.text("backend.service.name"),
+            port: path.at("backend.service.port"),
         })
     });
     rules.chain([default]).filter(|rule| !rule.service.is_empty())

@@ -31,6 +31,9 @@ pub enum Page {
     Workloads,
     Events,
     Kinds,
+    Search,
+    Releases,
+    Release { namespace: String, name: String },
     List(Resource),
     Object(Target),
     Unknown,
@@ -76,6 +79,12 @@ impl Route {
             ["map"] => Page::Map,
             ["workloads"] => Page::Workloads,
             ["events"] => Page::Events,
+            ["search"] => Page::Search,
+            ["helm"] => Page::Releases,
+            ["helm", namespace, name] => Page::Release {
+                namespace: namespace.into(),
+                name: name.into(),
+            },
             ["r"] => Page::Kinds,
             ["r", group, version, plural] => Page::List(resource(group, version, plural)),
             ["r", group, version, plural, namespace, name] => Page::Object(Target {

@@ -282,9 +282,15 @@ struct SecretRequest {
     key: String,
 }
 
-/// Returns one value of a Secret. No page contains any.
+/// Returns one value of a Secret, or one secret part of a Helm release. No page contains any.
 async fn secret(app: &App, request: SecretRequest) -> Result<String, Failure> {
     let route = Route::parse(&request.url);
+    if let (Page::Release { namespace, .. }, Some((record, part))) =
+        (&route.page, request.key.split_once('/'))
+    {
+        let (path, part) = (SECRETS.object(namespace, record), part.to_owned());
+        return crate::helm::read(app.cache.api.clone(), path, move |release| release.reveal(&part)).await;
+    }
     let target = target(&route)?;
     let secret = app
         .cache

@@ -1,4 +1,5 @@
 //! `/configz`: the agent's settings as a KubeletConfiguration. Fields without a counterpart are left out.
+//! The dashboard reads `skiff`, beside it, for its links.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub(crate) fn render(config: &Config, port: u16) -> String {
     if !config.allowed_unsafe_sysctls.is_empty() {
         settings["allowedUnsafeSysctls"] = json!(config.allowed_unsafe_sysctls);
     }
-    json!({"kubeletconfig": settings}).to_string()
+    json!({"kubeletconfig": settings, "skiff": {"nodePortAddresses": config.node_port_addresses}}).to_string()
 }
 
 fn go_duration(duration: Duration) -> String {

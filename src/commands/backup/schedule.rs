@@ -103,10 +103,18 @@ impl Schedule {
         let gauges = Gauges::default();
         member.registry().register_metrics(|all| {
             let help = "Time of this server's last scheduled backup, or 0";
-            all.register("skiff_backup_last_success_timestamp_seconds", help, gauges.last_success.clone());
+            all.register(
+                "skiff_backup_last_success_timestamp_seconds",
+                help,
+                gauges.last_success.clone(),
+            );
             let help = "Time at which this server's next scheduled backup is due";
             all.register("skiff_backup_due_timestamp_seconds", help, gauges.due.clone());
-            all.register("skiff_backup_failed", "1 if the latest attempt failed", gauges.failed.clone());
+            all.register(
+                "skiff_backup_failed",
+                "1 if the latest attempt failed",
+                gauges.failed.clone(),
+            );
         });
         let store = member.store();
         let thread = std::thread::Builder::new().name("backup".into());
@@ -128,7 +136,9 @@ impl Schedule {
             let since = last.unwrap_or(created);
             let delay = time_until_due(self.interval, created, last, since);
             gauges.last_success.set(last.map_or(0, Timestamp::as_second));
-            gauges.due.set(since.as_second().saturating_add_unsigned(delay.as_secs()));
+            gauges
+                .due
+                .set(since.as_second().saturating_add_unsigned(delay.as_secs()));
             gauges.failed.set(ledger.status.error.is_some().into());
         };
         publish(&ledger);

@@ -57,7 +57,8 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     let away = old.home().join("away");
     fs::rename(&dir, &away)?;
     eventually("a failure", || {
-        has(&old.skiff("status").ok()?, &["the last attempt failed"])
+        has(&old.skiff("status").ok()?, &["the last attempt failed"])?;
+        has(&old.skiff("why").stdout, &["Control plane: BackupFailed"])
     })?;
     fs::rename(&away, &dir)?;
     old.skiff("down --purge --yes").ok()?;

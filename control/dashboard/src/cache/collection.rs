@@ -30,6 +30,13 @@ impl Collection {
         self.objects.values().map(|object| &**object)
     }
 
+    /// Iterates over one namespace, or over all for an empty one.
+    pub fn within(&self, namespace: &str) -> impl Iterator<Item = &Arc<Value>> {
+        let rest = self.objects.range((namespace.to_owned(), String::new())..);
+        rest.take_while(move |(key, _)| namespace.is_empty() || key.0 == namespace)
+            .map(|(_, object)| object)
+    }
+
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Value>> {
         self.objects.get(&(namespace.to_owned(), name.to_owned()))
     }

@@ -1,21 +1,41 @@
 //! Cluster state for the pages. Reading a feed starts its watch or poll; a feed that no page has read for [`LINGER`] stops.
 
 mod collection;
+mod index;
+mod kinds;
 pub mod traffic;
 pub mod usage;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
+use futures::AsyncReadExt as _;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
 
 pub use self::collection::Collection;
-use self::{traffic::Traffic, usage::Usage};
-use crate::api::{Api, Failure, NODES};
+use self::{index::Index, kinds::Kinds, traffic::Traffic, usage::Usage};
+use crate::{
+    api::{Api, Failure, NODES, SECRETS},
+    helm::{self, Release},
+    object::Object as _,
+};
 
 const LINGER: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+const CATALOG_POLL: Duration = Duration::from_secs(30);
+const RELEASE_POLL: Duration = Duration::from_secs(300);
+const EXCERPT_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_EXCERPT_BYTES: u64 = 16 << 20;
+
+/// The addresses of this machine that lead to nodes which it cannot reach directly, as under `skiff up --nodes`.
+#[derive(Clone, Copy)]
+pub struct Forwarded {
+    /// For Ingresses and Gateways.
+    pub ingress: IpAddr,
+    /// For NodePorts.
+    pub node_ports: IpAddr,
+}
 
 /// The latest state of a feed.
 #[derive(Default)]
@@ -80,9 +100,12 @@ type Feeds<T> = Arc<Mutex<HashMap<String, Arc<Feed<T>>>>>;
 #[derive(Clone)]
 pub struct Cache {
     pub api: Api,
+    pub forwarded: Option<Forwarded>,
     changes: watch::Sender<()>,
     collections: Feeds<Collection>,
     documents: Feeds<Value>,
+    kinds: Feeds<Kinds>,
+    indexes: Feeds<Index>,
     traffic: Feeds<Traffic>,
     usage: Feeds<Usage>,
     /// Outlives the usage feeds, so that charts continue when a page comes back.
@@ -93,9 +116,12 @@ impl Cache {
     pub fn new(api: Api) -> Self {
         Self {
             api,
+            forwarded: None,
             changes: watch::Sender::new(()),
             collections: Feeds::default(),
             documents: Feeds::default(),
+            kinds: Feeds::default(),
+            indexes: Feeds::default(),
             traffic: Feeds::default(),
             usage: Feeds::default(),
             history: Arc::default(),
@@ -117,20 +143,61 @@ impl Cache {
 
     /// Reads a polled JSON document.
     pub fn document(&self, path: &str, interval: Duration) -> Snapshot<Value> {
-        self.read(&self.documents, path.to_owned(), |feed| {
-            let (api, path) = (self.api.clone(), path.to_owned());
-            async move {
-                loop {
-                    let result = api.get(&path).await;
-                    let is_transient = matches!(result, Err(Failure::Unreachable(_)));
-                    match result {
-                        Ok(document) => feed.update(|data| *data = document),
-                        Err(failure) => feed.fail(failure),
-                    }
-                    tokio::time::sleep(if is_transient { RETRY_INTERVAL } else { interval }).await;
-                }
-            }
+        self.poll(&self.documents, path, "", interval, |api, path| async move {
+            api.get(&path).await
         })
+    }
+
+    /// Polls a text, and keeps what `extract` returns. Another `version` starts a new feed.
+    pub fn excerpt(
+        &self,
+        path: &str,
+        version: &str,
+        interval: Duration,
+        extract: fn(&str) -> Option<Value>,
+    ) -> Snapshot<Value> {
+        self.poll(
+            &self.documents,
+            path,
+            &format!("excerpt {version}"),
+            interval,
+            move |api, path| async move {
+                let mut bytes = Vec::new();
+                let read = async {
+                    let mut body = api.stream(&path, "*/*").await?.take(MAX_EXCERPT_BYTES);
+                    body.read_to_end(&mut bytes)
+                        .await
+                        .map_err(|error| Failure::Unreachable(error.to_string()))
+                };
+                tokio::time::timeout(EXCERPT_TIMEOUT, read)
+                    .await
+                    .map_err(|error| Failure::Unreachable(error.to_string()))??;
+                extract(&String::from_utf8_lossy(&bytes))
+                    .ok_or_else(|| Failure::Refused("the response is malformed".into()))
+            },
+        )
+    }
+
+    /// Reads the part that `extract` takes from the Secret of a Helm revision.
+    pub fn release(&self, record: &Value, part: &str, extract: fn(Release) -> Value) -> Snapshot<Value> {
+        let path = SECRETS.object(record.namespace(), record.name());
+        let version = format!("{part} {}", record.uid());
+        self.poll(
+            &self.documents,
+            &path,
+            &version,
+            RELEASE_POLL,
+            move |api, path| helm::read(api, path, extract),
+        )
+    }
+
+    pub fn kinds(&self) -> Snapshot<Kinds> {
+        self.poll(&self.kinds, "", "", CATALOG_POLL, |api, _| Kinds::fetch(api))
+    }
+
+    /// Reads the search index of one namespace, or of the cluster for an empty one.
+    pub fn index(&self, namespace: &str) -> Snapshot<Index> {
+        self.poll(&self.indexes, namespace, "", CATALOG_POLL, Index::fetch)
     }
 
     /// Reads the usage history of the nodes or pods at a path of the metrics API.
@@ -147,8 +214,37 @@ impl Cache {
         })
     }
 
-    fn nodes(&self) -> Snapshot<Collection> {
+    pub fn nodes(&self) -> Snapshot<Collection> {
         self.collection(&NODES.collection(""), "", crate::api::JSON)
+    }
+
+    /// Calls `fetch` with `source` at each interval.
+    fn poll<T, F>(
+        &self,
+        feeds: &Feeds<T>,
+        source: &str,
+        version: &str,
+        interval: Duration,
+        fetch: impl Fn(Api, String) -> F + Send + 'static,
+    ) -> Snapshot<T>
+    where
+        T: Clone + Default + Send + Sync + 'static,
+        F: Future<Output = Result<T, Failure>> + Send,
+    {
+        self.read(feeds, format!("{source} {version}"), |feed| {
+            let (api, source) = (self.api.clone(), source.to_owned());
+            async move {
+                loop {
+                    let result = fetch(api.clone(), source.clone()).await;
+                    let is_transient = matches!(result, Err(Failure::Unreachable(_)));
+                    match result {
+                        Ok(fetched) => feed.update(|data| *data = fetched),
+                        Err(failure) => feed.fail(failure),
+                    }
+                    tokio::time::sleep(if is_transient { RETRY_INTERVAL } else { interval }).await;
+                }
+            }
+        })
     }
 
     fn read<T, F>(&self, feeds: &Feeds<T>, key: String, run: impl FnOnce(Arc<Feed<T>>) -> F) -> Snapshot<T>

@@ -123,7 +123,7 @@ pub fn detail(cx: &Context, autoscaler: &Value) -> (Markup, Markup) {
             (widgets::bar(if current > 1.1 * metric.target { Tone::Warn } else { Tone::Idle }, current, metric.target))
             (metric.current())
         } }
-        td { (metric.format(metric.target)) span.muted { @match metric.field {
+        td data-label="Target" { (metric.format(metric.target)) span.muted { @match metric.field {
             "averageUtilization" => " of the request",
             "averageValue" => " per replica",
             _ => "",

@@ -10,7 +10,7 @@ use skiff_volume_summary::{Summary, age, claim_status};
 use super::{
     Context, kinds,
     table::{Table, by_amount},
-    widgets::{self, badge, card, fact},
+    widgets::{self, badge, fact},
 };
 use crate::{
     api::{CLAIMS, NODES, Resource},
@@ -104,10 +104,10 @@ impl<'a> Claim<'a> {
         html! { @if let Some(time) = self.backup_time() { span title=(time.to_string()) { (age(time, self.now)) " ago" } } @else { "–" } }
     }
 
-    /// Returns the facts and the sections of its page.
-    pub fn detail(&self, cx: &Context) -> (Markup, Markup) {
+    /// Returns the facts of its page.
+    pub fn facts(&self, cx: &Context) -> Markup {
         let Self { object, summary, .. } = self;
-        let facts = html! {
+        html! {
             (fact("Usage", self.usage(cx)))
             (fact("Copies", self.copies(cx)))
             (fact("Last backup", self.last_backup()))
@@ -119,14 +119,7 @@ impl<'a> Claim<'a> {
             (fact("Class", object.text("spec.storageClassName")))
             (fact("Volume mode", object.text("spec.volumeMode")))
             (fact("Access modes", html! { @for mode in object.items("spec.accessModes") { span.chip { (mode.as_str().unwrap_or_default()) } } }))
-        };
-        let rows = html! { @for problem in &summary.problems { tr {
-            td { (badge((Tone::Warn, problem.reason))) } td { span.message { (problem.message) } }
-        } } };
-        (
-            facts,
-            html! { @if !summary.problems.is_empty() { (card("Problems", widgets::plain_table(&["Reason", "Message"], rows))) } },
-        )
+        }
     }
 }
 

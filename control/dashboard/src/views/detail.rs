@@ -9,7 +9,7 @@ use skiff_volume_protocol::{REQUEST, STATUS};
 use super::{
     Context, FAST_POLL, SLOW_POLL, actions, autoscaler, chart,
     claim::Claim,
-    containers, events, kinds, overview, pod,
+    containers, events, kinds, node, open, pod, problems, service,
     widgets::{self, badge, card, fact},
     workload::{self, Workload},
 };
@@ -18,10 +18,11 @@ use crate::{
         AUTOSCALERS, CLAIMS, CONFIG_MAPS, EVENTS, INGRESSES, NODE_METRICS, NODES, PODS, SECRETS, SERVICES,
     },
     cache::{Cache, traffic::Flow},
+    diagnosis::{self, Subject},
     edit::secret::redact,
     format,
     logs::{Run, Source},
-    object::{Object as _, Tone, ingress_rules, plain, pod_state},
+    object::{Object as _, Tone, ingress_rules, name_selector, plain, pod_state, service_selects},
     route::{Page, Route, Target, list_path},
 };
 
@@ -29,16 +30,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Reads the object through a watch or, for a user who may get but not list it, by polling.
 fn read(cx: &Context, target: &Target) -> Result<Arc<Value>, Markup> {
-    let name = target
-        .name
-        .replace('\\', "\\\\")
-        .replace(',', "\\,")
-        .replace('=', "\\=");
-    let list = cx.list_in(
-        &target.resource,
-        &target.namespace,
-        &format!("metadata.name={name}"),
-    );
+    let list = cx.list_in(&target.resource, &target.namespace, &name_selector(&target.name));
     if !list.loaded && list.failure.is_some() {
         let document = cx.document(&target.api_path(), FAST_POLL);
         return widgets::unavailable(&document).map_or(Ok(document.data), Err);
@@ -77,7 +69,13 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
     if resource.group == SECRETS.group && resource.plural == SECRETS.plural {
         redact(Arc::make_mut(&mut object));
     }
-    let object = &*object;
+    let subject = Subject {
+        resource: resource.clone(),
+        kind: kind.into(),
+        object,
+    };
+    let report = cx.track_report(diagnosis::of_object(cx.cache, &subject));
+    let object = &*subject.object;
     let workload = workload::kind(resource).map(|kind| Workload {
         kind,
         resource,
@@ -86,9 +84,14 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
     let state = match workload {
         Some(workload) => Some(workload.state()),
         None if *resource == PODS => Some(pod_state(object)),
-        None if *resource == NODES => Some(overview::node_state(object)),
+        None if *resource == NODES => Some(node::state(object)),
         None if *resource == CLAIMS => Some(Claim::new(object).state()),
-        None => object.is_deleting().then_some((Tone::Idle, "Terminating")),
+        None if object.is_deleting() => Some((Tone::Idle, "Terminating")),
+        None => service::sleep(object),
+    };
+    let state = match (state, report.problems.iter().min_by_key(|problem| problem.tone)) {
+        (None | Some((Tone::Good, _)), Some(worst)) => Some((worst.tone, &*worst.reason)),
+        _ => state,
     };
     let buttons = actions::buttons(cx, target, &discovery.data, object, workload);
     let has_logs = workload.is_some() || *resource == PODS;
@@ -116,7 +119,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
             "logs" => (logs(cx, object, workload)),
             "events" => section.card { (event_table(cx, object, workload)) },
             "yaml" => section.card { (yaml(discovery.data.text("groupVersion"), kind, object)) },
-            _ => (summary(cx, target, object, workload)),
+            _ => { (problems::of_object(cx, &report)) (summary(cx, target, object, workload)) }
         }
     }
 }
@@ -132,7 +135,7 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         None if *resource == AUTOSCALERS => autoscaler::detail(cx, object),
         None if *resource == SECRETS => (fact("Type", object.text("type")), data(object, true)),
         None if *resource == CONFIG_MAPS => (html! {}, data(object, false)),
-        None if *resource == CLAIMS => Claim::new(object).detail(cx),
+        None if *resource == CLAIMS => (Claim::new(object).facts(cx), html! {}),
         None => (scalars(object), html! {}),
     };
     let annotations = object
@@ -140,6 +143,7 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         .filter(|(key, _)| ![LAST_APPLIED, REQUEST, STATUS].contains(&key.as_str()));
     html! {
         section.card { dl.facts {
+            (fact("Open", open::links(cx, resource, object)))
             (facts)
             @for owner in object.items("metadata.ownerReferences") { (fact("Owner", cx.link_reference(&target.namespace, owner))) }
             (fact("Age", format::age(object.time("metadata.creationTimestamp"))))
@@ -191,11 +195,7 @@ fn service(cx: &Context, service: &Value) -> (Markup, Markup) {
         } } }))
         (fact("Selector", widgets::labels(service.at("spec.selector"))))
     };
-    let is_selected = |pod: &Value| {
-        service
-            .entries("spec.selector")
-            .all(|(key, value)| pod.at("metadata.labels")[key] == *value)
-    };
+    let is_selected = |pod: &Value| service_selects(service, pod);
     let sections = html! { @if service.entries("spec.selector").next().is_some() {
         (card("Pods", pod::table(cx, &cx.list_in(&PODS, service.namespace(), ""), service.namespace(), is_selected)))
     } };
@@ -214,7 +214,7 @@ fn ingress(cx: &Context, ingress: &Value) -> (Markup, Markup) {
         td { code { (rule.address()) } }
         td { (cx.link(&SERVICES, ingress.namespace(), rule.service)) }
         td { @if let Some(measure) = measure { (widgets::rates(measure, "req")) } @else { "–" } }
-        td { (measure.and_then(|measure| measure.p99_micros).map_or("–".into(), format::micros)) }
+        td data-label="p99" { (measure.and_then(|measure| measure.p99_micros).map_or("–".into(), format::micros)) }
     } } };
     let routes = widgets::plain_table(&["Route", "Service", "Requests", "p99 latency"], rows);
     (facts, card("Routes", routes))
@@ -231,12 +231,7 @@ fn addresses(object: &Value) -> Markup {
 fn data(object: &Value, is_secret: bool) -> Markup {
     let entries = html! { dl.facts { @for (key, value) in object.entries("data") {
         dt { (key) }
-        @if is_secret {
-            // Keyed by version: a revealed value is hidden again when the Secret changes.
-            dd.secret data-key={ (key) " " (object.text("metadata.resourceVersion")) } data-keep {
-                button data-secret=(key) aria-pressed="false" { "Reveal" } pre {}
-            }
-        } @else { dd { pre { (plain(value)) } } }
+        @if is_secret { (widgets::secret(object, key)) } @else { dd { pre { (plain(value)) } } }
     } } };
     let is_empty = object.entries("data").next().is_none();
     card(
@@ -254,7 +249,7 @@ fn conditions(object: &Value) -> Markup {
     let rows = html! { @for condition in conditions { tr {
         @for field in ["type", "status", "reason"] { td { (condition.text(field)) } }
         td { span.message { (condition.text("message")) } }
-        td { (format::age(condition.time("lastTransitionTime"))) }
+        td data-label="Changed" { (format::age(condition.time("lastTransitionTime"))) }
     } } };
     html! { @if !conditions.is_empty() { (card("Conditions", widgets::plain_table(&["Type", "Status", "Reason", "Message", "Changed"], rows))) } }
 }

@@ -11,6 +11,7 @@ use crate::{
     cache::{Collection, Snapshot},
     format,
     object::{Object as _, Tone, event_time},
+    route::Page,
 };
 
 pub fn page(cx: &Context) -> Markup {
@@ -62,6 +63,10 @@ pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value
             "Object",
             |event| (0, event.text("involvedObject.name").to_owned()),
             |event| cx.link_reference(event.text("involvedObject.namespace"), &event["involvedObject"]),
+        )
+        .when(
+            cx.namespace.is_empty() && cx.route.page == Page::Events,
+            Table::namespace,
         )
         .column(
             "Message",

@@ -6,7 +6,7 @@ use super::{Context, FAST_POLL, widgets};
 use crate::{
     api::{self, NAMESPACES},
     object::{Object as _, Tone},
-    route::{Page, list_path},
+    route::{Page, list_path, url},
 };
 
 const LOGO: &str = "M12 3v12H5zM15 7l4 8h-4zM3 18h18l-3 3H6z";
@@ -30,13 +30,17 @@ fn menu() -> [(&'static str, Vec<Entry>); 4] {
             ("Pods", list_path(&api::PODS), 'p', "M12 2l9 5v10l-9 5l-9-5V7zM3 7l9 5l9-5M12 12v10"),
             ("Services", list_path(&api::SERVICES), 's', "M9 3h6v6H9zM12 9v4M5 21v-8h14v8M12 13v8"),
             ("Ingresses", list_path(&api::INGRESSES), 'i', "M14 4h6v16h-6M3 12h12M11 8l4 4l-4 4"),
+            ("Helm releases", "/helm".into(), 'h', "M6 12a6 6 0 1 0 12 0a6 6 0 1 0-12 0M12 2v20M3 7l18 10M3 17L21 7"),
         ]),
         ("Data", vec![
             ("Volume claims", list_path(&api::CLAIMS), 'v', "M4 6a8 3 0 1 0 16 0a8 3 0 1 0-16 0v12a8 3 0 0 0 16 0V6M4 12a8 3 0 0 0 16 0"),
             ("ConfigMaps", list_path(&api::CONFIG_MAPS), 'c', "M5 3h10l4 4v14H5zM9 12h6M9 16h6"),
             ("Secrets", list_path(&api::SECRETS), 'x', "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4"),
         ]),
-        ("More", vec![("All kinds", "/r".into(), 'a', "M9 6h12M9 12h12M9 18h12M3 6h2M3 12h2M3 18h2")]),
+        ("More", vec![
+            ("Search", "/search".into(), 'f', SEARCH),
+            ("All kinds", "/r".into(), 'a', "M9 6h12M9 12h12M9 18h12M3 6h2M3 12h2M3 18h2"),
+        ]),
     ]
 }
 
@@ -103,12 +107,14 @@ pub(super) fn frame(cx: &Context, cluster: &str, content: Markup) -> Markup {
     let section = match &cx.route.page {
         Page::Object(target) if super::workload::kind(&target.resource).is_some() => "/workloads".to_owned(),
         Page::Object(target) => list_path(&target.resource),
+        Page::Release { .. } => "/helm".to_owned(),
         _ => cx.route.path.clone(),
     };
     let is_listed = menu
         .iter()
         .flat_map(|(_, entries)| entries)
         .any(|entry| entry.1 == section);
+    let is_search = cx.route.page == Page::Search;
     let current = if is_listed { &section } else { "/r" };
     html! {
         nav aria-label="Pages" {
@@ -127,7 +133,10 @@ pub(super) fn frame(cx: &Context, cluster: &str, content: Markup) -> Markup {
             (namespace_filter(cx))
             label.search {
                 (widgets::icon(SEARCH))
-                input #search type="search" data-param="q" value=(cx.route.get("q")) placeholder="Search this page" aria-label="Search" autocomplete="off";
+                input #search type="search" data-param="q" value=(cx.route.get("q")) placeholder=(if is_search { "Search all kinds" } else { "Search this page" }) aria-label="Search" autocomplete="off";
+            }
+            @if !is_search && !cx.search.is_empty() {
+                a #everywhere href=(url("/search", ["ns", "q"].map(|name| (name, cx.route.get(name))))) { "Search all kinds" }
             }
             span.live { (widgets::badge(if version.failure.is_some() { (Tone::Bad, "Disconnected") } else { (Tone::Good, "Live") })) }
             (super::actions::create_button(cx))

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, SLOW_POLL, table, table::Table, widgets};
+use super::{Context, SLOW_POLL, open, service, table, table::Table, widgets};
 use crate::{
-    api::{Resource, TABLE},
+    api::{INGRESSES, Resource, SERVICES, TABLE},
     object::{Object as _, plain},
     route::list_path,
 };
@@ -59,21 +59,51 @@ pub fn list(cx: &Context, resource: &Resource) -> Markup {
     };
     let namespace = if entry.is("namespaced") { cx.namespace } else { "" };
     let objects = cx.track(cx.cache.collection(&resource.collection(namespace), "", TABLE));
+    // A table's rows have only the metadata.
+    let whole = open::has_links(resource).then(|| cx.list(resource).data);
+    let whole = |row: &Value| whole.as_ref()?.get(row.namespace(), row.name());
+    let endpoints = (*resource == SERVICES).then(|| service::endpoints(cx));
+    let state = |row: &Value| endpoints.as_ref()?(whole(row)?);
+    let state_key = |row: &Value| {
+        state(row)
+            .map(|(tone, text)| (tone as i64, text))
+            .unwrap_or_default()
+    };
     let matches = |object: &&Value| {
         cx.search.is_empty() || {
             let (cells, labels) = (object["cells"].to_string(), label_text(object));
-            cx.matches(&[object.name(), object.namespace(), &cells, &labels])
+            cx.matches(&[
+                object.name(),
+                object.namespace(),
+                &cells,
+                &labels,
+                &state_key(object).1,
+            ])
         }
     };
     let rows: Vec<_> = objects.data.iter().filter(matches).collect();
     let mut table = Table::new(cx, |object| object)
         .name(|object| cx.link_to(resource, object))
         .when(entry.is("namespaced") && namespace.is_empty(), Table::namespace);
+    if endpoints.is_some() {
+        let cell =
+            |row| html! { @if let Some((tone, text)) = state(row) { (widgets::badge((tone, &text))) } };
+        table = table.column("Endpoints", state_key, cell);
+    }
     for (index, column) in objects.data.columns.iter().enumerate() {
+        // The server prints 80 and 443 for every Ingress.
+        if *resource == INGRESSES && column["name"] == "Ports" {
+            continue;
+        }
         // The server's ages would stand still between events.
         if column.int("priority") == 0 && !matches!(column.text("name"), "Name" | "Age" | "Created At") {
             table = table.text(column.text("name"), move |object| plain(&object["cells"][index]));
         }
+    }
+    if open::has_links(resource) {
+        let links =
+            move |row| html! { @if let Some(object) = whole(row) { (open::links(cx, resource, object)) } };
+        table = table.column("Open", move |row| (0, links(row).into_string()), links);
     }
     html! {
         (widgets::heading(&plural_title(entry.text("kind"), &resource.plural), discovery.data.text("groupVersion")))

@@ -11,8 +11,14 @@ mod events;
 mod frame;
 mod kinds;
 mod map;
+mod node;
+mod open;
 mod overview;
 mod pod;
+mod problems;
+mod releases;
+mod search;
+mod service;
 mod table;
 mod widgets;
 mod workload;
@@ -24,8 +30,9 @@ use serde_json::Value;
 
 pub use self::{detail::chosen_logs, frame::shell};
 use crate::{
-    api::{CLAIMS, JSON, NODE_METRICS, PODS, Resource},
+    api::{CLAIMS, JSON, NODE_METRICS, NODES, PODS, Resource},
     cache::{Cache, Collection, Snapshot, usage::Usage},
+    diagnosis::Report,
     object::Object as _,
     route::{Page, Route, object_path},
 };
@@ -57,9 +64,13 @@ pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
         Page::Map => map::page(&cx),
         Page::Workloads => workload::page(&cx),
         Page::Events => events::page(&cx),
+        Page::Search => search::page(&cx),
+        Page::Releases => releases::page(&cx),
+        Page::Release { namespace, name } => releases::detail(&cx, namespace, name),
         Page::Kinds => kinds::index(&cx),
         Page::List(resource) if *resource == PODS => pod::page(&cx),
         Page::List(resource) if *resource == CLAIMS => claim::page(&cx),
+        Page::List(resource) if *resource == NODES => node::page(&cx),
         Page::List(resource) => kinds::list(&cx, resource),
         Page::Object(target) => detail::page(&cx, target),
         Page::Unknown => widgets::empty("No such page", "Choose a page from the menu."),
@@ -99,6 +110,11 @@ impl<'a> Context<'a> {
         self.is_loading
             .set(self.is_loading.get() || snapshot.is_loading());
         snapshot
+    }
+
+    fn track_report(&self, report: Report) -> Report {
+        self.is_loading.set(self.is_loading.get() || report.is_loading());
+        report
     }
 
     /// Reads the objects that pass the namespace filter.

@@ -1,68 +1,26 @@
 //! The first page: totals, problems, usage, nodes and Raft members.
 
-use std::collections::HashMap;
-
-use jiff::Timestamp;
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{
-    Context, FAST_POLL, chart,
-    table::{Table, by_amount, nothing, paginate},
+    Context, FAST_POLL, chart, node, problems,
+    table::{PAGE_ROWS, nothing, paginate},
     widgets::{self, badge, card},
 };
 use crate::{
     api::{self, Failure, NODE_METRICS, NODES, POD_METRICS, PODS},
     cache::{Collection, Snapshot},
-    format,
+    diagnosis::{self, Problem},
     object::{Object as _, Tone, pod_state},
-    problems::{Problem, Problems},
     route::list_path,
 };
 
-const PROBLEMS_PER_PAGE: usize = 8;
-const MAX_NODES: usize = 50;
-
 pub fn page(cx: &Context) -> Markup {
     let nodes = cx.list_in(&NODES, "", "");
-    let warnings = cx.list_in(&api::EVENTS, cx.namespace, "type=Warning");
-    let resources = [
-        &PODS,
-        &api::DEPLOYMENTS,
-        &api::JOBS,
-        &api::AUTOSCALERS,
-        &api::CLAIMS,
-        &api::INGRESSES,
-        &api::SERVICES,
-        &api::SLICES,
-    ];
-    let feeds = resources.map(|resource| cx.list(resource));
-    let [
-        pods,
-        deployments,
-        jobs,
-        autoscalers,
-        claims,
-        ingresses,
-        services,
-        slices,
-    ] = &feeds;
-
-    let mut problems = Problems::new(&warnings.data);
-    problems.nodes(&nodes.data);
-    problems.pods(&pods.data, Timestamp::now());
-    problems.controllers(&deployments.data, &jobs.data, &autoscalers.data);
-    problems.claims(&claims.data);
-    if services.loaded && slices.loaded && pods.loaded {
-        problems.routing(&ingresses.data, &services.data, &slices.data, &pods.data);
-    }
-    let problems = problems.finish();
-    let checked = resources
-        .iter()
-        .map(|resource| &*resource.plural)
-        .zip(&feeds)
-        .chain([("nodes", &nodes)]);
-
+    let (pods, deployments) = (&cx.list(&PODS), &cx.list(&api::DEPLOYMENTS));
+    let report = cx.track_report(diagnosis::of_namespace(cx.cache, cx.namespace));
+    let problems = &report.problems;
     let node_usage = (cx.namespace.is_empty() && !nodes.is_forbidden()).then(|| cx.usage(&NODE_METRICS, ""));
     let usage = node_usage.unwrap_or_else(|| cx.usage(&POD_METRICS, cx.namespace));
     let scope = if cx.namespace.is_empty() {
@@ -85,14 +43,14 @@ pub fn page(cx: &Context) -> Markup {
         }
         section.card #problems {
             h2 { "What is wrong" }
-            @if !problems.is_empty() { (problem_list(cx, &problems)) }
+            @if !problems.is_empty() { (problem_list(cx, problems)) }
             @else if let Some(state) = widgets::unavailable(pods) { (state) }
-            @else if feeds.iter().any(Snapshot::is_loading) { (widgets::loading()) }
+            @else if report.is_loading() { (widgets::loading()) }
             @else { p.fine { (badge((Tone::Good, "Healthy"))) "No problems found." } }
-            (widgets::omissions(checked))
+            (problems::remarks(&report))
         }
         (chart::usage(&usage, |_, _| true))
-        @if !nodes.is_forbidden() { (card("Nodes", widgets::unavailable(&nodes).unwrap_or_else(|| node_table(cx, &nodes.data, &pods.data)))) }
+        @if !nodes.is_forbidden() { (card("Nodes", widgets::unavailable(&nodes).unwrap_or_else(|| node_table(cx, &nodes.data)))) }
         (members(cx))
     }
 }
@@ -119,82 +77,22 @@ fn tile(
 }
 
 fn problem_list(cx: &Context, problems: &[Problem]) -> Markup {
-    let matches =
-        |p: &&Problem| cx.matches(&[p.kind, p.object.namespace(), p.object.name(), p.reason, &p.why]);
+    let matches = |p: &&Problem| cx.matches(&[&p.subject.kind, &p.subject.object.key(), &p.reason, &p.why]);
     let problems: Vec<_> = problems.iter().filter(matches).collect();
-    let (shown, pager) = paginate(cx, &problems, PROBLEMS_PER_PAGE);
+    let (shown, pager) = paginate(cx, &problems, PAGE_ROWS);
     html! {
         @if shown.is_empty() { (nothing(cx, "matching problems")) }
-        ul.problems { @for problem in shown {
-            li data-key={ (problem.object.uid()) (problem.reason) } {
-                div { (badge((problem.tone, problem.reason))) }
-                div {
-                    span.muted { (problem.kind) " " } (cx.link_to(problem.resource, problem.object))
-                    @if problem.others > 0 { " and " (problem.others) " more" }
-                    @if !problem.object.namespace().is_empty() { span.muted { " in " (problem.object.namespace()) } }
-                    p { (problem.why) }
-                }
-            }
-        } }
+        (problems::list(cx, shown.iter().copied()))
         (pager)
     }
 }
 
-pub fn node_state(node: &Value) -> (Tone, &'static str) {
-    match (node.condition("Ready", "True"), node.is("spec.unschedulable")) {
-        (None, _) => (Tone::Bad, "NotReady"),
-        (_, true) => (Tone::Warn, "Cordoned"),
-        _ => (Tone::Good, "Ready"),
-    }
-}
-
-fn node_table(cx: &Context, nodes: &Collection, pods: &Collection) -> Markup {
-    let usage = cx.usage(&NODE_METRICS, "");
-    let mut pod_counts = HashMap::<&str, usize>::new();
-    for pod in pods
-        .iter()
-        .filter(|pod| !matches!(pod.text("status.phase"), "Succeeded" | "Failed"))
-    {
-        *pod_counts.entry(pod.text("spec.nodeName")).or_default() += 1;
-    }
-    let cell = |node: &Value, resource: &str, used: Option<f64>, format: fn(f64) -> String| {
-        let capacity = node.at("status.allocatable").quantity(resource);
-        used.map_or_else(
-            || html! { span.muted { "– of " (format(capacity)) } },
-            |used| widgets::gauge(used, capacity, format),
-        )
-    };
-    let cores = |node: &Value| usage.data.current(node).map(|sample| sample.cores);
-    let bytes = |node: &Value| usage.data.current(node).map(|sample| sample.bytes);
-    let rows: Vec<_> = nodes.iter().collect();
-    let table = Table::new(cx, |node| node)
-        .name(|node| cx.link_to(&NODES, node))
-        .column(
-            "Status",
-            |node| (node_state(node).0 as i64, String::new()),
-            |node| badge(node_state(node)),
-        )
-        .column(
-            "CPU",
-            |node| by_amount(cores(node)),
-            |node| cell(node, "cpu", cores(node), format::cores),
-        )
-        .column(
-            "Memory",
-            |node| by_amount(bytes(node)),
-            |node| cell(node, "memory", bytes(node), format::bytes),
-        )
-        .text("Pods", |node| {
-            pod_counts.get(node.name()).unwrap_or(&0).to_string()
-        })
-        .text("Version", |node| {
-            node.text("status.nodeInfo.kubeletVersion").to_owned()
-        })
-        .age();
+fn node_table(cx: &Context, nodes: &Collection) -> Markup {
+    let count = nodes.iter().count();
     html! {
         // One page only: the `page` parameter belongs to the problems.
-        (table.render(rows.iter().copied().take(MAX_NODES).collect(), "nodes"))
-        @if rows.len() > MAX_NODES { p.note { a href=(cx.route.to(&list_path(&NODES))) { "All " (rows.len()) " nodes" } } }
+        (node::table(cx, nodes.iter().take(PAGE_ROWS).collect()))
+        @if count > PAGE_ROWS { p.note { a href=(cx.route.to(&list_path(&NODES))) { "All " (count) " nodes" } } }
     }
 }
 
@@ -216,7 +114,7 @@ fn members(cx: &Context) -> Markup {
                 td { (badge(state(member))) }
                 td { (member.text("role")) }
                 td { (member.text("address")) }
-                td { (member["lag"].as_u64().map_or("–".into(), |lag| lag.to_string())) }
+                td data-label="Entries behind" { (member["lag"].as_u64().map_or("–".into(), |lag| lag.to_string())) }
                 td { (member.text("version")) }
             }
         }

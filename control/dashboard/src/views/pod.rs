@@ -14,7 +14,6 @@ use crate::{
     cache::{Collection, Snapshot},
     format,
     object::{Object as _, Tone, container_failure, container_statuses, containers, plain, pod_state},
-    problems::explain_pod,
 };
 
 pub fn page(cx: &Context) -> Markup {
@@ -104,7 +103,6 @@ pub fn table(
 
 pub fn facts(cx: &Context, pod: &Value) -> Markup {
     html! {
-        @if pod_state(pod).0 <= Tone::Warn { (fact("Why", explain_pod(pod, None))) }
         (fact("Node", cx.link(&NODES, "", pod.text("spec.nodeName"))))
         (fact("IP", pod.text("status.podIP")))
         (fact("Service account", pod.text("spec.serviceAccountName")))
@@ -129,9 +127,9 @@ pub fn sections(cx: &Context, pod: &Value) -> Markup {
             td { (container.text("name")) }
             td { (badge(container_state(status))) }
             td { code { (container.text("image")) } }
-            td { (status.int("restartCount")) }
-            td { (amounts(container.at("resources.requests"))) }
-            td { (amounts(container.at("resources.limits"))) }
+            td data-label="Restarts" { (status.int("restartCount")) }
+            td data-label="Requests" { (amounts(container.at("resources.requests"))) }
+            td data-label="Limits" { (amounts(container.at("resources.limits"))) }
         }
     } };
     html! {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Context, widgets};
 use crate::{format, object::Object as _};
 
-const PAGE_ROWS: usize = 50;
+pub const PAGE_ROWS: usize = 50;
 
 /// Rows sort by the number, then by the text.
 pub type SortKey = (i64, String);
@@ -107,7 +107,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
                     th scope="col" aria-sort=[order] { a href=(cx.route.with("sort", &next)) data-stay { (column.title) } }
                 } } }
                 tbody { @for row in rows {
-                    tr data-key=((self.object)(*row).uid()) { @for column in &self.columns { td { ((column.cell)(*row)) } } }
+                    tr data-key=((self.object)(*row).uid()) { @for column in &self.columns { td data-label=(column.title) { ((column.cell)(*row)) } } }
                 } }
             } }
             (pager)

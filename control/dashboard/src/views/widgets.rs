@@ -7,7 +7,7 @@ use crate::{
     api::Failure,
     cache::{Snapshot, traffic::Measure},
     format,
-    object::{Tone, plain},
+    object::{Object as _, Tone, plain},
 };
 
 pub fn heading(title: &str, subtitle: &str) -> Markup {
@@ -73,6 +73,13 @@ pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapsh
 pub fn fact(name: &str, value: impl Render) -> Markup {
     let value = value.render();
     html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
+}
+
+/// The `dd` of a value that the browser fetches only on request. It is hidden again when its Secret changes.
+pub fn secret(secret: &Value, key: &str) -> Markup {
+    html! { dd.secret data-key={ (key) " " (secret.text("metadata.resourceVersion")) } data-keep {
+        button data-secret=(key) aria-pressed="false" { "Reveal" } pre {}
+    } }
 }
 
 pub fn rates(measure: &Measure, unit: &str) -> Markup {

@@ -2,8 +2,10 @@
 
 use std::cmp::Reverse;
 
+use jiff::Timestamp;
 use maud::{Markup, html};
 use serde_json::Value;
+use skiff_resources::kinds::cron_job::Schedule;
 
 use super::{
     Context, autoscaler, chart,
@@ -19,7 +21,7 @@ use crate::{
     },
     cache::Collection,
     format,
-    object::{Object as _, Tone, selects},
+    object::{Object as _, Tone, is_asleep, selects},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +99,7 @@ impl<'a> Workload<'a> {
         let holds = |condition| object.condition(condition, "True").is_some();
         match self.kind {
             _ if object.is_deleting() => (Tone::Idle, "Terminating"),
+            _ if is_asleep(object) => (Tone::Idle, "Asleep"),
             _ if object.is("spec.suspend") => (Tone::Idle, "Suspended"),
             Kind::CronJob if object.items("status.active").is_empty() => (Tone::Idle, "Scheduled"),
             Kind::Job if holds("Failed") => (Tone::Bad, "Failed"),
@@ -128,6 +131,21 @@ impl<'a> Workload<'a> {
         })
     }
 
+    /// Returns when a CronJob last ran and will run next.
+    fn runs(self) -> Markup {
+        let (job, now) = (self.object, Timestamp::now());
+        let last = job.time("status.lastScheduleTime");
+        let since = last.or(job.time("metadata.creationTimestamp")).unwrap_or(now);
+        let schedule = Schedule::new(job.text("spec.schedule"), job.at("spec.timeZone").as_str(), since).ok();
+        let next = schedule
+            .filter(|_| !job.is("spec.suspend"))
+            .and_then(|schedule| schedule.next_after(now));
+        html! { div.muted {
+            @if let Some(time) = last { span title=(time) { "Last run " (format::age(last)) " ago" } } @else { "No run yet" }
+            @if let Some(time) = next { span title=(time) { ", next in " (format::span(time.as_second() - now.as_second())) } }
+        } }
+    }
+
     fn progress(self) -> Markup {
         let Replicas {
             desired,
@@ -135,7 +153,7 @@ impl<'a> Workload<'a> {
             updated,
             existing,
         } = self.replicas();
-        html! { @if self.kind == Kind::CronJob { code { (self.object.text("spec.schedule")) } } @else {
+        html! { @if self.kind == Kind::CronJob { code { (self.object.text("spec.schedule")) } (self.runs()) } @else {
             span.gauge {
                 (widgets::bar(self.state().0, ready as f64, desired as f64)) (ready) "/" (desired)
                 @if updated < existing { span.muted { (updated) " updated" } }
@@ -185,6 +203,7 @@ impl<'a> Workload<'a> {
             @if let Some(autoscaler) = self.autoscaler(&autoscalers.data) {
                 (fact("Autoscaler", autoscaler::summary(cx, autoscaler)))
             }
+            @if let Some(time) = object.time("status.lastSuccessfulTime") { (fact("Last success", format::age(Some(time)) + " ago")) }
             (fact("Strategy", strategy))
             (fact("Images", images(self.template())))
             (fact("Selector", widgets::labels(object.at("spec.selector.matchLabels"))))
@@ -228,11 +247,11 @@ impl<'a> Workload<'a> {
         revisions.sort_by_key(|revision| Reverse(number(revision)));
         let rows = html! { @for (index, revision) in revisions.into_iter().enumerate() {
             tr data-key=(revision.uid()) {
-                td { (number(revision)) }
+                td data-label="Revision" { (number(revision)) }
                 td { (cx.link_to(resource, revision)) }
                 td { (images(revision.at(if is_deployment { "spec.template" } else { "data.spec.template" }))) }
-                td { @if is_deployment { (revision.int("status.readyReplicas")) "/" (revision.int("spec.replicas")) } @else { "–" } }
-                td { (format::age(revision.time("metadata.creationTimestamp"))) }
+                td data-label="Ready" { @if is_deployment { (revision.int("status.readyReplicas")) "/" (revision.int("spec.replicas")) } @else { "–" } }
+                td data-label="Age" { (format::age(revision.time("metadata.creationTimestamp"))) }
                 td { @if index == 0 { (badge((Tone::Good, "Current"))) } @else {
                     button data-verb="rollback" data-revision=(revision.name()) data-uid=(self.object.uid())
                         data-question={ "Roll " (self.object.name()) " back to revision " (number(revision)) "?" }

@@ -116,7 +116,8 @@ impl Exchange {
             "backend response truncated"
         );
         if !self.status.is_some_and(|status| status.is_server_error()) {
-            self.stats().update(|counters| counters.record_error(Instant::now()));
+            self.stats()
+                .update(|counters| counters.record_error(Instant::now()));
         }
     }
 }

@@ -30,7 +30,9 @@ pub(super) async fn report(pods: &Pods, namespace: Option<&str>) -> io::Result<s
     }));
     let read = move || {
         let _turn = turn;
-        let found = supervisors.into_iter().filter_map(|(uid, pid)| Some((uid, of_process(pid)?)));
+        let found = supervisors
+            .into_iter()
+            .filter_map(|(uid, pid)| Some((uid, of_process(pid)?)));
         Ok(serde_json::json!(BTreeMap::from_iter(found)))
     };
     skiff_tasks::offload::blocking(read).await
@@ -61,9 +63,14 @@ fn parse(table: impl BufRead) -> Option<BTreeSet<SocketAddr>> {
         let word = |at: usize| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
         let ip = match ip.len() {
             8 => IpAddr::from(word(0)?),
-            _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+            _ => {
+                IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?)
+            }
         };
-        found.insert(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?));
+        found.insert(SocketAddr::new(
+            ip.to_canonical(),
+            u16::from_str_radix(port, 16).ok()?,
+        ));
     }
     Some(found)
 }

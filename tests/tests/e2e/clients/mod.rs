@@ -4,3 +4,4 @@ mod dashboard;
 mod election;
 mod kube_rs;
 mod python;
+mod why;

@@ -4,17 +4,21 @@ use std::collections::HashMap;
 
 use maud::{Markup, html};
 use serde_json::Value;
+use url::Url;
 
 use crate::{
     api::INGRESSES,
     cache::traffic::{Flow, Measure},
     format,
     object::{Object as _, ingress_rules},
-    views::{Context, widgets::rates},
+    views::{Context, open, widgets::rates},
 };
 
+/// Finds the URL that leads to a Service. It reads more feeds, so it runs only for the lanes on the page.
+type FindUrl<'a> = Box<dyn Fn(&str) -> Option<Url> + 'a>;
+
 /// A rule of an Ingress, or all rules of a Gateway API route that lead to one Service.
-pub struct Entrance {
+pub struct Entrance<'a> {
     /// `namespace/name`.
     pub service: String,
     /// Hosts and paths.
@@ -25,21 +29,22 @@ pub struct Entrance {
     pub keywords: String,
     pub fault: Option<String>,
     pub flow: Flow,
+    pub url: FindUrl<'a>,
 }
 
-impl Entrance {
-    pub fn of_ingress(cx: &Context, ingress: &Value) -> Vec<Self> {
+impl<'a> Entrance<'a> {
+    pub fn of_ingress(cx: &'a Context, ingress: &'a Value) -> Vec<Self> {
         let entrances = ingress_rules(ingress).map(|rule| {
-            let covers = |tls: &Value| tls.items("hosts").is_empty() || tls.items("hosts").iter().any(|host| host == rule.host);
             let flow = Flow::of_rule(ingress, &rule);
             Self {
                 service: format!("{}/{}", ingress.namespace(), rule.service),
                 address: rule.address(),
                 href: cx.href(&INGRESSES, ingress),
-                caption: html! { "Ingress " (ingress.name()) @if ingress.items("spec.tls").iter().any(covers) { " · TLS" } },
+                caption: html! { "Ingress " (ingress.name()) @if rule.has_tls(ingress) { " · TLS" } },
                 keywords: ingress.name().to_owned(),
                 fault: None,
                 flow,
+                url: Box::new(move |_| open::of_rule(cx, ingress, &rule)),
             }
         });
         entrances.collect()
@@ -47,7 +52,10 @@ impl Entrance {
 
     pub fn render(&self, flows: &HashMap<Flow, Measure>) -> Markup {
         html! { div.box.route.broken[self.fault.is_some()] {
-            strong { a href=(self.href) title=(self.address) { (self.address) } }
+            div.spread {
+                strong { a href=(self.href) title=(self.address) { (self.address) } }
+                @if let Some(url) = (self.url)(&self.service) { (open::link(&url, "Open")) }
+            }
             span.muted { (self.caption) }
             span {
                 @if let Some(fault) = &self.fault { span.bad { (fault) } " " }

@@ -9,12 +9,10 @@ use super::entrance::Entrance;
 use crate::{
     api::Resource,
     cache::{Collection, Snapshot, traffic::Flow},
-    object::Object as _,
-    views::{Context, SLOW_POLL, kinds, widgets},
+    object::{GATEWAY_GROUP, Object as _, ROUTE_KINDS, failed_condition, is_service_reference, namespace_of},
+    views::{Context, open, widgets},
 };
 
-const GROUP: &str = "gateway.networking.k8s.io";
-const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
 const MAX_GATEWAYS: usize = 12;
 /// Per route. This and the length of an address are bounded because each Service of the route gets a copy.
 const MAX_PARENTS: usize = 2;
@@ -26,23 +24,10 @@ pub struct Gateways(BTreeMap<&'static str, (Resource, Snapshot<Collection>)>);
 impl Gateways {
     pub fn read(cx: &Context) -> Self {
         // A list of a missing kind would be Forbidden for most users, not NotFound.
-        let groups = cx.document("/apis", SLOW_POLL);
-        let group = groups
-            .data
-            .items("groups")
-            .iter()
-            .filter(|group| group["name"] == GROUP);
-        let versions = group
-            .flat_map(|group| group.items("versions"))
-            .map(|version| version.text("groupVersion"));
+        let kinds = cx.track(cx.cache.kinds());
         let installed = ROUTE_KINDS.into_iter().chain(["Gateway"]).filter_map(|kind| {
-            let resource = versions.clone().find_map(|version| {
-                let discovery = cx.document(&Resource::new(version, "").discovery(), SLOW_POLL);
-                let entry = kinds::served(&discovery.data).find(|entry| entry["kind"] == kind)?;
-                Some(Resource::new(version, entry.text("name")))
-            })?;
-            let objects = cx.list(&resource);
-            Some((kind, (resource, objects)))
+            let resource = &kinds.data.get(GATEWAY_GROUP, kind)?.resource;
+            Some((kind, (resource.clone(), cx.list(resource))))
         });
         Self(installed.collect())
     }
@@ -60,7 +45,7 @@ impl Gateways {
             .flat_map(|(resource, objects)| objects.data.iter().map(move |object| (resource, object)))
     }
 
-    pub fn entrances(&self, cx: &Context) -> Vec<Entrance> {
+    pub fn entrances<'a>(&'a self, cx: &'a Context) -> Vec<Entrance<'a>> {
         let mut entrances = Vec::new();
         for kind in ROUTE_KINDS {
             for (resource, route) in self.objects(kind) {
@@ -76,7 +61,7 @@ impl Gateways {
                     .collect();
                 let caption = html! { (kind) " " (route.name()) @for (name, namespace, kind) in &parents {
                     @let plural = if *kind == "ListenerSet" { "listenersets" } else { "gateways" };
-                    " · via " (cx.link(&Resource::new(&format!("{GROUP}/v1"), plural), namespace, name))
+                    " · via " (cx.link(&Resource::new(&format!("{GATEWAY_GROUP}/v1"), plural), namespace, name))
                 } };
                 let keywords =
                     Vec::from_iter(parents.iter().map(|parent| parent.0).chain([kind, route.name()]))
@@ -88,6 +73,13 @@ impl Gateways {
                         service: service.clone(),
                     },
                     href: cx.href(resource, route),
+                    url: Box::new(move |service| {
+                        open::of_route(
+                            cx,
+                            route,
+                            rule_to(route, service).filter(|_| kind == "HTTPRoute")?,
+                        )
+                    }),
                     caption: caption.clone(),
                     keywords: keywords.clone(),
                     fault: route_fault(route).map(str::to_owned),
@@ -145,10 +137,6 @@ fn listeners(gateway: &Value) -> String {
     Vec::from_iter(gateway.items("spec.listeners").iter().map(describe)).join(" · ")
 }
 
-fn namespace_of<'a>(route: &'a Value, reference: &'a Value) -> &'a str {
-    reference["namespace"].as_str().unwrap_or(route.namespace())
-}
-
 /// Returns each Service of a route, with the hosts and the paths that lead there.
 fn addresses(route: &Value) -> Vec<(String, String)> {
     let mut paths = BTreeMap::<String, BTreeSet<String>>::new();
@@ -158,10 +146,7 @@ fn addresses(route: &Value) -> Vec<(String, String)> {
             service => format!("/{service}/{}", condition.text("method.method")),
         };
         for backend in rule.items("backendRefs") {
-            if matches!(
-                (backend.text("group"), backend.text("kind")),
-                ("", "" | "Service")
-            ) {
+            if is_service_reference(backend) {
                 let service = format!("{}/{}", namespace_of(route, backend), backend.text("name"));
                 paths.entry(service).or_default().extend(
                     rule.items("matches")
@@ -195,17 +180,17 @@ fn route_fault(route: &Value) -> Option<&str> {
     }
 }
 
-/// Returns the reason of the first condition that should be true and is not.
 fn fault(status: &Value) -> Option<&str> {
-    ["Accepted", "ResolvedRefs", "Programmed"]
+    Some(failed_condition(status)?.text("reason"))
+}
+
+/// Returns the first rule that leads to a Service.
+fn rule_to<'a>(route: &'a Value, service: &str) -> Option<&'a Value> {
+    let is_it = |to: &Value| service.split_once('/') == Some((namespace_of(route, to), to.text("name")));
+    route
+        .items("spec.rules")
         .iter()
-        .find_map(|kind| {
-            let condition = status
-                .items("conditions")
-                .iter()
-                .find(|condition| condition["type"] == *kind)?;
-            (condition["status"] != "True").then(|| condition.text("reason"))
-        })
+        .find(|rule| rule.items("backendRefs").iter().any(is_it))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use self::{entrance::Entrance, gateways::Gateways};
 use super::{
-    Context, autoscaler, table,
+    Context, autoscaler, open, service, table,
     widgets::{self, rates},
 };
 use crate::{
@@ -34,13 +34,13 @@ const MAX_PODS: usize = 24;
 #[derive(Default)]
 struct Lane<'a> {
     service: Option<&'a Value>,
-    routes: Vec<Entrance>,
+    routes: Vec<Entrance<'a>>,
     /// Endpoints by node, then by pod name: a dual-stack pod has two.
     nodes: BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Value>>>,
 }
 
 fn lanes<'a>(
-    entrances: impl Iterator<Item = Entrance>,
+    entrances: impl Iterator<Item = Entrance<'a>>,
     services: &'a Collection,
     slices: &'a Collection,
 ) -> Vec<(String, Lane<'a>)> {
@@ -73,11 +73,11 @@ fn lanes<'a>(
         }
     }
     let mut lanes: Vec<_> = lanes.into_iter().collect();
-    // Services without pods, such as the API server's, come last.
+    // Services without pods, such as the API server's, come last. One that falls asleep keeps its place.
     lanes.sort_by_key(|(_, lane)| {
         (
             lane.routes.is_empty(),
-            lane.nodes.keys().all(|node| node.is_empty()),
+            lane.nodes.keys().all(|node| node.is_empty()) && lane.service.and_then(service::sleep).is_none(),
         )
     });
     lanes
@@ -175,11 +175,17 @@ impl Map<'_> {
             let built_in = is_built_in_dns(service).then_some("Answered by each node");
             service.at("spec.externalName").as_str().or(built_in)
         });
+        let sleep = lane.service.and_then(service::sleep);
+        let is_asleep = sleep.is_some_and(|(tone, _)| tone == Tone::Idle);
+        let urls = lane
+            .service
+            .map(|service| open::of_service(self.cx, service))
+            .unwrap_or_default();
         let fault = match lane.service {
             // A route can lead out of the namespace that was listed.
             None if !["", namespace].contains(&self.cx.namespace) => None,
             None => Some("Service does not exist"),
-            _ if external.is_some() || !self.knows_endpoints => None,
+            _ if is_asleep || external.is_some() || !self.knows_endpoints => None,
             _ => (!lane
                 .nodes
                 .values()
@@ -197,8 +203,11 @@ impl Map<'_> {
         html! { div.lane data-key=(key) {
             div { @for (route, _) in &routes { (route) } }
             (edges(&routes, true))
-            div { div.box.service.broken[fault.is_some()] {
-                strong { (self.cx.link(&SERVICES, namespace, name)) }
+            div { div.box.service.broken[fault.is_some()].asleep[is_asleep] {
+                div.spread {
+                    strong { (self.cx.link(&SERVICES, namespace, name)) }
+                    @if let Some(url) = urls.first() { (open::link(url, "Open")) }
+                }
                 span.muted { (namespace) @if let Some(service) = lane.service {
                     " · " (service.text("spec.type"))
                     @for port in service.items("spec.ports") {
@@ -206,7 +215,8 @@ impl Map<'_> {
                     }
                 } }
                 span {
-                    @if let Some(fault) = fault { span.bad { (fault) } }
+                    @if let Some(state) = sleep { (widgets::badge(state)) }
+                    @else if let Some(fault) = fault { span.bad { (fault) } }
                     @else if let Some(host) = external { (host) }
                     @else if requests > 0.0 {
                         b { (format::rate(requests, "req")) }

@@ -24,14 +24,14 @@ const MARKUP: &str = "<img id=injected src=x>";
 const PASSWORD: &str = "hunter2";
 const PASSWORD_BASE64: &str = "aHVudGVyMg";
 
-struct Dashboard {
+pub(super) struct Dashboard {
     process: Background,
     origin: String,
     token: String,
 }
 
 impl Dashboard {
-    fn start(command: &mut Command) -> Result<Self> {
+    pub(super) fn start(command: &mut Command) -> Result<Self> {
         let mut process = Background::start(command)?;
         let url = process.line(|line| line.starts_with("http://127.0.0.1:"))?;
         let (origin, token) = url.split_once("/#token=").context("a token in the URL")?;
@@ -42,7 +42,7 @@ impl Dashboard {
         })
     }
 
-    fn open(&self, browser: &Browser, path: &str) -> Result<()> {
+    pub(super) fn open(&self, browser: &Browser, path: &str) -> Result<()> {
         browser.open(&format!("{}{path}#token={}", self.origin, self.token))
     }
 

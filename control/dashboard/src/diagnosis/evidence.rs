@@ -1,0 +1,159 @@
+//! The reads of one diagnosis, with a record of those that failed or are under way.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use super::Subject;
+use crate::{
+    api::{EVENTS, Failure, JSON, NODES, Resource, SLICES},
+    cache::{Cache, Collection, Snapshot},
+    object::{Object as _, event_time, slice_service},
+};
+
+/// The nodes that one check asks.
+const MAX_NODES: usize = 50;
+const NODE_POLL: Duration = Duration::from_secs(5);
+
+/// Objects by a key.
+type Groups = HashMap<String, Vec<Arc<Value>>>;
+
+pub struct Evidence<'a> {
+    pub cache: &'a Cache,
+    /// Whether one list of a kind serves all namespaces.
+    is_cluster_wide: bool,
+    /// By the path of their collection.
+    groups: RefCell<HashMap<String, Option<Groups>>>,
+    unchecked: RefCell<BTreeSet<String>>,
+    loading: RefCell<BTreeSet<String>>,
+}
+
+impl<'a> Evidence<'a> {
+    pub fn new(cache: &'a Cache, is_cluster_wide: bool) -> Self {
+        Self {
+            cache,
+            is_cluster_wide,
+            groups: RefCell::default(),
+            unchecked: RefCell::default(),
+            loading: RefCell::default(),
+        }
+    }
+
+    /// Returns the reads that failed, and those under way.
+    pub fn gaps(self) -> (Vec<String>, Vec<String>) {
+        (
+            Vec::from_iter(self.unchecked.take()),
+            Vec::from_iter(self.loading.take()),
+        )
+    }
+
+    pub fn skip(&self, what: &str, cause: &str) {
+        self.unchecked.borrow_mut().insert(format!("{what} ({cause})"));
+    }
+
+    pub fn read<T>(&self, what: &str, snapshot: Snapshot<T>) -> Option<Arc<T>> {
+        match snapshot.failure {
+            Some(Failure::Forbidden(_)) => self.skip(what, "forbidden"),
+            Some(_) => self.skip(what, "unavailable"),
+            None if snapshot.loaded => {}
+            None => drop(self.loading.borrow_mut().insert(what.into())),
+        }
+        snapshot.loaded.then_some(snapshot.data)
+    }
+
+    /// Returns the namespace to ask for, in order to learn about this one.
+    pub fn widen<'n>(&self, namespace: &'n str) -> &'n str {
+        if self.is_cluster_wide { "" } else { namespace }
+    }
+
+    /// Returns a collection that covers the namespace. Of events, it has only warnings.
+    pub fn list(&self, resource: &Resource, namespace: &str) -> Option<Arc<Collection>> {
+        let fields = if *resource == EVENTS { "type=Warning" } else { "" };
+        let path = resource.collection(self.widen(namespace));
+        self.read(&resource.plural, self.cache.collection(&path, fields, JSON))
+    }
+
+    /// Returns the objects of a kind that pass a test; none if the cluster does not serve it.
+    pub fn find(
+        &self,
+        (group, kind): (&str, &str),
+        namespace: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Vec<Subject> {
+        let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
+        let Some(kind) = kinds.get(group, kind) else {
+            return Vec::new();
+        };
+        let namespace = if kind.is_namespaced { namespace } else { "" };
+        let objects = self.list(&kind.resource, namespace).unwrap_or_default();
+        let subject = |object: &Arc<Value>| Subject {
+            resource: kind.resource.clone(),
+            kind: kind.name.clone(),
+            object: object.clone(),
+        };
+        objects
+            .within(namespace)
+            .filter(|object| wanted(object))
+            .map(subject)
+            .collect()
+    }
+
+    fn group(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        key_of: fn(&Value) -> String,
+        key: &str,
+    ) -> Option<Vec<Arc<Value>>> {
+        let mut all = self.groups.borrow_mut();
+        let groups = all
+            .entry(resource.collection(self.widen(namespace)))
+            .or_insert_with(|| {
+                let mut groups = Groups::new();
+                for object in self.list(resource, namespace)?.within("") {
+                    groups.entry(key_of(object)).or_default().push(object.clone());
+                }
+                Some(groups)
+            });
+        Some(groups.as_ref()?.get(key).cloned().unwrap_or_default())
+    }
+
+    pub fn slices(&self, service: &Value) -> Option<Vec<Arc<Value>>> {
+        self.group(&SLICES, service.namespace(), slice_service, &service.key())
+    }
+
+    /// Returns an object's latest warning event.
+    pub fn warning(&self, object: &Value) -> Option<Arc<Value>> {
+        // With the namespace, so that no tenant's event explains another's object.
+        let key_of = |event: &Value| [event.namespace(), event.text("involvedObject.uid")].join("/");
+        let events = self.group(
+            &EVENTS,
+            object.namespace(),
+            key_of,
+            &[object.namespace(), object.uid()].join("/"),
+        )?;
+        events.into_iter().max_by_key(|event| event_time(event))
+    }
+
+    /// Returns the JSON documents of these pairs of node and path.
+    pub fn ask_nodes(&self, what: &str, questions: BTreeSet<(&str, String)>) -> Vec<Arc<Value>> {
+        if questions.len() > MAX_NODES {
+            self.skip(what, &format!("beyond {MAX_NODES} nodes"));
+        }
+        let ask = |(node, path): (&str, String)| {
+            let path = format!("{}/proxy/{}", NODES.object("", node), path.trim_end_matches('/'));
+            let answer = self
+                .cache
+                .excerpt(&path, "", NODE_POLL, |text| serde_json::from_str(text).ok());
+            let is_current = answer.failure.is_none();
+            self.read(&format!("{what} from nodes/proxy"), answer)
+                .filter(|_| is_current)
+        };
+        questions.into_iter().take(MAX_NODES).filter_map(ask).collect()
+    }
+}

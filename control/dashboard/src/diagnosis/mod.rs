@@ -1,0 +1,149 @@
+//! Finds and explains problems, for the overview, an object's page and `skiff why`.
+//!
+//! `scope` chooses the objects, and the other modules check them. They read the cache through `evidence`, which starts the
+//! fetches that are missing, so a caller repeats the diagnosis until it is no longer loading.
+
+mod cluster;
+mod evidence;
+pub mod once;
+mod pods;
+mod ports;
+mod routes;
+mod scope;
+mod services;
+mod workloads;
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use self::evidence::Evidence;
+use crate::{
+    api::{NAMESPACES, NODES, PODS, Resource},
+    cache::Cache,
+    object::{Object as _, Tone},
+};
+
+/// An object may take this long to become ready before that alone is a problem.
+const STARTUP_SECONDS: i64 = 30;
+const MAX_MESSAGE_CHARS: usize = 1000;
+
+/// An object with its kind.
+#[derive(Clone)]
+pub struct Subject {
+    pub resource: Resource,
+    pub kind: String,
+    pub object: Arc<Value>,
+}
+
+pub struct Problem {
+    pub subject: Subject,
+    pub tone: Tone,
+    pub reason: String,
+    pub why: String,
+    pub last_log_line: Option<String>,
+    /// Other pods of the same controller with the same reason.
+    pub others: usize,
+}
+
+#[derive(Default)]
+pub struct Report {
+    pub problems: Vec<Problem>,
+    /// States that are no problem, but may be taken for one.
+    pub notes: Vec<String>,
+    /// The evidence that could not be read, each with the cause.
+    pub unchecked: Vec<String>,
+    /// The evidence that has not arrived yet.
+    pub loading: Vec<String>,
+}
+
+impl Report {
+    pub fn is_loading(&self) -> bool {
+        !self.loading.is_empty()
+    }
+
+    fn add(&mut self, subject: &Subject, tone: Tone, reason: &str, why: impl AsRef<str>) -> &mut Problem {
+        self.problems.push_mut(Problem {
+            subject: subject.clone(),
+            tone,
+            reason: format!("{:.64}", if reason.is_empty() { "NotReady" } else { reason }),
+            why: format!("{:.MAX_MESSAGE_CHARS$}", why.as_ref().trim()),
+            last_log_line: None,
+            others: 0,
+        })
+    }
+}
+
+/// The input of the checks.
+struct Case<'a> {
+    evidence: Evidence<'a>,
+    subjects: Vec<Subject>,
+    /// The object that the user asked about.
+    root: Option<&'a Subject>,
+}
+
+impl Case<'_> {
+    fn of(&self, resource: &Resource) -> impl Iterator<Item = &Subject> {
+        self.subjects
+            .iter()
+            .filter(move |subject| subject.resource == *resource)
+    }
+
+    /// Runs the checks in the order in which a request passes the objects.
+    fn check(self) -> Report {
+        let mut report = Report::default();
+        for check in [
+            workloads::custom,
+            routes::check,
+            services::check,
+            workloads::check,
+            pods::check,
+            cluster::claims,
+            cluster::nodes,
+            cluster::backups,
+        ] {
+            check(&self, &mut report);
+        }
+        (report.unchecked, report.loading) = self.evidence.gaps();
+        report
+    }
+}
+
+fn is_recent(time: Option<Timestamp>) -> bool {
+    time.is_some_and(|time| Timestamp::now().duration_since(time).as_secs() < STARTUP_SECONDS)
+}
+
+/// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes before symptoms.
+pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
+    let evidence = Evidence::new(cache, namespace.is_empty());
+    let subjects = scope::everything(&evidence, namespace);
+    let mut report = Case {
+        evidence,
+        subjects,
+        root: None,
+    }
+    .check();
+    report.problems.sort_by_key(|Problem { tone, subject, .. }| {
+        (*tone, subject.resource != NODES, subject.resource != PODS)
+    });
+    report
+}
+
+/// Diagnoses an object and those that it depends on, from symptom to cause.
+pub fn of_object(cache: &Cache, root: &Subject) -> Report {
+    if root.resource == NAMESPACES {
+        return of_namespace(cache, root.object.name());
+    }
+    let evidence = Evidence::new(cache, false);
+    let subjects = scope::follow(&evidence, root);
+    Case {
+        evidence,
+        subjects,
+        root: Some(root),
+    }
+    .check()
+}
+
+#[cfg(test)]
+mod tests;

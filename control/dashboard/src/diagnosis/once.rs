@@ -1,0 +1,174 @@
+//! One complete diagnosis as text, for `skiff why`.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{Report, Subject};
+use crate::{
+    api::{Api, Failure, NAMESPACES, Resource},
+    cache::Cache,
+    object::{Object as _, name_selector},
+    route::url,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The result of [`diagnose`].
+pub struct Diagnosis {
+    /// The text. It may contain any characters from the cluster, line breaks too.
+    pub lines: Vec<String>,
+    /// Whether a problem was found.
+    pub has_problems: bool,
+    /// Whether all evidence could be read.
+    pub is_complete: bool,
+}
+
+/// Why there is no diagnosis.
+#[derive(Debug, thiserror::Error)]
+pub enum DiagnosisError {
+    /// A request failed.
+    #[error(transparent)]
+    Api(#[from] Failure),
+    /// The word names no kind.
+    #[error("the cluster has no kind {0:?}; see `kubectl api-resources`")]
+    UnknownKind(String),
+    /// The name exists in several namespaces.
+    #[error("{0} exists in {1} namespaces; choose one with --namespace")]
+    NotUnique(String, usize),
+}
+
+/// Diagnoses an object, given by kind and name, or else the whole namespace. An empty namespace stands for all.
+///
+/// # Errors
+/// When the cluster cannot be reached, or the object cannot be read.
+pub async fn diagnose(
+    client: kube::Client,
+    namespace: &str,
+    object: Option<(&str, &str)>,
+) -> Result<Diagnosis, DiagnosisError> {
+    let cache = Cache::new(Api::new(client));
+    let kinds = settle(&cache, || cache.kinds(), |kinds| kinds.is_loading()).await;
+    kinds.failure.map_or(Ok(()), Err)?;
+    let (report, scope) = if let Some((word, name)) = object {
+        let kind = kinds
+            .data
+            .resolve(word)
+            .ok_or_else(|| DiagnosisError::UnknownKind(word.into()))?;
+        let object = match namespace {
+            _ if !kind.is_namespaced => cache.api.get(&kind.resource.object("", name)).await?,
+            "" => find_anywhere(&cache.api, &kind.resource, name).await?,
+            _ => cache.api.get(&kind.resource.object(namespace, name)).await?,
+        };
+        let root = Subject {
+            resource: kind.resource.clone(),
+            kind: kind.name.clone(),
+            object: Arc::new(object),
+        };
+        (
+            settle(&cache, || super::of_object(&cache, &root), Report::is_loading).await,
+            format!("with {}", title(&root, 0)),
+        )
+    } else {
+        // A misspelt namespace would look healthy.
+        if !namespace.is_empty()
+            && let Err(missing @ Failure::NotFound(_)) =
+                cache.api.get(&NAMESPACES.object("", namespace)).await
+        {
+            return Err(missing.into());
+        }
+        let scope = if namespace.is_empty() {
+            "in any namespace".into()
+        } else {
+            format!("in namespace {namespace}")
+        };
+        (
+            settle(
+                &cache,
+                || super::of_namespace(&cache, namespace),
+                Report::is_loading,
+            )
+            .await,
+            scope,
+        )
+    };
+    Ok(describe(report, &scope))
+}
+
+async fn find_anywhere(
+    api: &Api,
+    resource: &Resource,
+    name: &str,
+) -> Result<serde_json::Value, DiagnosisError> {
+    let list = api
+        .get(&url(
+            &resource.collection(""),
+            [("fieldSelector", &*name_selector(name))],
+        ))
+        .await?;
+    let title = format!("{} {name:?}", resource.plural);
+    match list.items("items") {
+        [] => Err(Failure::NotFound(format!("{title} not found")).into()),
+        [object] => Ok(object.clone()),
+        several => Err(DiagnosisError::NotUnique(title, several.len())),
+    }
+}
+
+/// Reads until the result is complete or the time is up.
+async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T) -> bool) -> T {
+    let (mut changes, started) = (cache.changes(), Instant::now());
+    loop {
+        let result = read();
+        if !is_loading(&result) || started.elapsed() > TIMEOUT {
+            return result;
+        }
+        // Reading also keeps the feeds alive.
+        let _ = tokio::time::timeout(Duration::from_secs(1), changes.changed()).await;
+    }
+}
+
+fn title(Subject { kind, object, .. }: &Subject, others: usize) -> String {
+    let mut title = format!("{kind} {}", object.name()).trim_end().to_owned();
+    if others > 0 {
+        title += &format!(" and {others} more");
+    }
+    if !object.namespace().is_empty() {
+        title += &format!(" in {}", object.namespace());
+    }
+    title
+}
+
+fn describe(mut report: Report, scope: &str) -> Diagnosis {
+    let mut lines = Vec::from_iter(
+        report
+            .problems
+            .is_empty()
+            .then(|| format!("No problems found {scope}.")),
+    );
+    for problem in &report.problems {
+        lines.push(format!(
+            "{}: {}",
+            title(&problem.subject, problem.others),
+            problem.reason
+        ));
+        lines.push(format!("  {}", problem.why));
+        lines.extend(
+            problem
+                .last_log_line
+                .iter()
+                .map(|line| format!("  Last log line: {line}")),
+        );
+    }
+    lines.extend(report.notes);
+    report
+        .unchecked
+        .extend(report.loading.iter().map(|what| format!("{what} (timed out)")));
+    if !report.unchecked.is_empty() {
+        lines.push(format!("Not checked: {}.", report.unchecked.join(", ")));
+    }
+    Diagnosis {
+        lines,
+        has_problems: !report.problems.is_empty(),
+        is_complete: report.unchecked.is_empty(),
+    }
+}

@@ -1,0 +1,175 @@
+//! Chooses the objects of a diagnosis.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::{Subject, evidence::Evidence, routes};
+use crate::{
+    api::{Resource, SERVICES},
+    object::{
+        GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, namespace_of, pod_state, selects, service_selects,
+    },
+};
+
+/// A route can name any number of namespaces, and each costs watches.
+const MAX_NAMESPACES: usize = 16;
+
+type GroupKind = (&'static str, &'static str);
+const POD: GroupKind = ("", "Pod");
+pub const SERVICE: GroupKind = ("", "Service");
+const NODE: GroupKind = ("", "Node");
+const CLAIM: GroupKind = ("", "PersistentVolumeClaim");
+const JOB: GroupKind = ("batch", "Job");
+const AUTOSCALER: GroupKind = ("autoscaling", "HorizontalPodAutoscaler");
+const GATEWAY: GroupKind = (GATEWAY_GROUP, "Gateway");
+const WORKLOADS: [GroupKind; 3] = [
+    ("apps", "Deployment"),
+    ("apps", "StatefulSet"),
+    ("apps", "DaemonSet"),
+];
+
+fn all_routes(evidence: &Evidence, namespace: &str, wanted: impl Fn(&Value) -> bool) -> Vec<Subject> {
+    let kinds = ROUTE_KINDS.map(|kind| (GATEWAY_GROUP, kind));
+    let kinds = [("networking.k8s.io", "Ingress")].into_iter().chain(kinds);
+    kinds
+        .flat_map(|kind| evidence.find(kind, namespace, &wanted))
+        .collect()
+}
+
+pub fn everything(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
+    let kinds = [NODE, POD, SERVICE, CLAIM, JOB, AUTOSCALER, GATEWAY]
+        .into_iter()
+        .chain(WORKLOADS);
+    let subjects = kinds.flat_map(|kind| evidence.find(kind, namespace, |_| true));
+    subjects
+        .chain(all_routes(evidence, namespace, |_| true))
+        .collect()
+}
+
+/// Returns `root` and all that it depends on.
+pub fn follow(evidence: &Evidence, root: &Subject) -> Vec<Subject> {
+    let (object, mut subjects) = (&*root.object, vec![root.clone()]);
+    let mut namespaces = HashSet::from([object.namespace().to_owned()]);
+    let mut named = |kind: (&str, &str), namespace: &str, name: &str| {
+        if namespaces.len() == MAX_NAMESPACES && !namespaces.contains(namespace) {
+            evidence.skip("references", &format!("beyond {MAX_NAMESPACES} namespaces"));
+            return Vec::new();
+        }
+        namespaces.insert(namespace.into());
+        evidence.find(kind, namespace, |other| other.name() == name)
+    };
+    if (&*root.resource.group, &*root.kind) == GATEWAY {
+        let is_attached =
+            |route: &Value| parents(route).any(|parent| parent == (object.namespace(), object.name()));
+        subjects.extend(all_routes(evidence, object.namespace(), is_attached));
+    }
+    let mut seen: HashSet<_> = subjects
+        .iter()
+        .map(|subject| subject.object.uid().to_owned())
+        .collect();
+    let mut next = 0;
+    while let Some(subject) = subjects.get(next) {
+        let found = dependencies(evidence, subject, &mut named);
+        subjects.extend(
+            found
+                .into_iter()
+                .filter(|found| seen.insert(found.object.uid().into())),
+        );
+        next += 1;
+    }
+    // Last, so that the other Services of these routes stay out.
+    if root.resource == SERVICES {
+        let leads_here = |route: &Value| {
+            routes::backends(route).any(|backend| backend == (object.namespace(), object.name()))
+        };
+        subjects.extend(all_routes(evidence, object.namespace(), leads_here));
+    }
+    subjects
+}
+
+fn parents(route: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let gateways = route
+        .items("spec.parentRefs")
+        .iter()
+        .filter(|parent| matches!(parent.text("kind"), "" | "Gateway"));
+    gateways.map(|parent| (namespace_of(route, parent), parent.text("name")))
+}
+
+fn is_custom(resource: &Resource) -> bool {
+    resource.group.contains('.') && !resource.group.ends_with(".k8s.io")
+}
+
+/// Returns the workloads whose pods a Service selects, even while they have none.
+pub fn workloads_of(evidence: &Evidence, service: &Value) -> Vec<Subject> {
+    let is_selected = |workload: &Value| service_selects(service, workload.at("spec.template"));
+    WORKLOADS
+        .map(|kind| evidence.find(kind, service.namespace(), is_selected))
+        .concat()
+}
+
+/// Returns the group and kind of an autoscaler's target, and its name.
+pub fn scale_target(autoscaler: &Value) -> ((&str, &str), &str) {
+    let target = autoscaler.at("spec.scaleTargetRef");
+    let (group, _) = target.text("apiVersion").split_once('/').unwrap_or_default();
+    ((group, target.text("kind")), target.text("name"))
+}
+
+fn dependencies(
+    evidence: &Evidence,
+    subject: &Subject,
+    mut named: impl FnMut((&str, &str), &str, &str) -> Vec<Subject>,
+) -> Vec<Subject> {
+    let (object, namespace) = (&*subject.object, subject.object.namespace());
+    let is_owned = |child: &Value| {
+        child
+            .items("metadata.ownerReferences")
+            .iter()
+            .any(|owner| owner["uid"] == object.uid())
+    };
+    let owned = |kind| evidence.find(kind, namespace, is_owned);
+    match (&*subject.resource.group, &*subject.kind) {
+        _ if routes::is_route(subject) => {
+            let references = routes::backends(object)
+                .map(|to| (SERVICE, to))
+                .chain(parents(object).map(|to| (GATEWAY, to)));
+            references
+                .flat_map(|(kind, (namespace, name))| named(kind, namespace, name))
+                .collect()
+        }
+        SERVICE => [
+            workloads_of(evidence, object),
+            evidence.find(POD, namespace, |pod| service_selects(object, pod)),
+        ]
+        .concat(),
+        kind @ ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => [
+            evidence.find(POD, namespace, |pod| {
+                selects(object.at("spec.selector"), pod.at("metadata.labels"))
+            }),
+            evidence.find(AUTOSCALER, namespace, |autoscaler| {
+                scale_target(autoscaler) == (kind, object.name())
+            }),
+        ]
+        .concat(),
+        JOB | ("", "ReplicationController") => owned(POD),
+        ("batch", "CronJob") => owned(JOB),
+        AUTOSCALER => named(scale_target(object).0, namespace, scale_target(object).1),
+        POD => {
+            let claims = object
+                .items("spec.volumes")
+                .iter()
+                .map(|volume| (CLAIM, volume.text("persistentVolumeClaim.claimName")));
+            let node = (pod_state(object).0 != Tone::Good).then(|| (NODE, object.text("spec.nodeName")));
+            let references = claims.chain(node).filter(|(_, name)| !name.is_empty());
+            references
+                .flat_map(|(kind, name)| named(kind, namespace, name))
+                .collect()
+        }
+        _ if is_custom(&subject.resource) && !namespace.is_empty() => WORKLOADS
+            .into_iter()
+            .chain([SERVICE, JOB, POD])
+            .flat_map(owned)
+            .collect(),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,129 @@
+//! States that a real cluster takes long to reach, from a server with fixed answers.
+
+use kube::client::Body;
+use serde_json::{Value, json};
+use skiff_sleep_protocol::{CONDITION, SAVED_REPLICAS};
+
+/// `answers` has lists, documents and texts by the last segment of their path.
+async fn diagnose(mut answers: Value) -> Vec<String> {
+    let group = |name, version, kinds: &[&str]| {
+        let entry = |kind: &&str| json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind}, "scope": "Namespaced"});
+        json!({"metadata": {"name": name}, "versions": [{"version": version, "resources": Value::from_iter(kinds.iter().map(entry))}]})
+    };
+    answers["api"] = json!([group("", "v1", &["Pod", "Service"])]);
+    answers["apis"] = json!([
+        group("apps", "v1", &["Deployment"]),
+        group("autoscaling", "v2", &["HorizontalPodAutoscaler"])
+    ]);
+    let server = tower::service_fn(move |request: http::Request<Body>| {
+        let body = match &answers[request.uri().path().rsplit('/').next().unwrap()] {
+            Value::Array(items) => json!({"items": items}).to_string(),
+            Value::String(text) => text.clone(),
+            document => document.to_string(),
+        };
+        async { http::Response::builder().body(Body::from(body.into_bytes())) }
+    });
+    super::once::diagnose(kube::Client::new(server, ""), "", None)
+        .await
+        .unwrap()
+        .lines
+}
+
+fn pod(name: &str, owner: &str, status: &Value) -> Value {
+    let metadata = json!({"name": name, "uid": name, "labels": {"app": owner}, "ownerReferences": [{"controller": true, "uid": owner}]});
+    json!({"metadata": metadata, "status": status})
+}
+
+fn service(app: &str) -> Value {
+    json!({"metadata": {"name": app}, "spec": {"selector": {"app": app}}})
+}
+
+fn condition(kind: &str, reason: &str) -> Value {
+    json!({"conditions": [{"type": kind, "status": "False", "reason": reason, "message": "the cause"}]})
+}
+
+fn crashing() -> Value {
+    json!({"containerStatuses": [{
+        "name": "main", "restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+        "lastState": {"terminated": {"reason": "OOMKilled", "exitCode": 137}},
+    }]})
+}
+
+#[tokio::test]
+async fn problems_are_explained_grouped_and_ranked() {
+    let pending = condition("PodScheduled", "Unschedulable");
+    let mut starting = pod("c", "c", &json!({"phase": "Pending"}));
+    starting["metadata"]["creationTimestamp"] = json!(jiff::Timestamp::now());
+    let pods = [
+        pod("a1", "a", &pending),
+        pod("a2", "a", &pending),
+        pod("b", "b", &crashing()),
+        starting,
+    ];
+    let due = jiff::Timestamp::now().as_second() - 3 * 3600;
+    let metrics = format!("skiff_backup_failed 0\nskiff_backup_due_timestamp_seconds {due}\n");
+    assert_eq!(
+        diagnose(json!({"pods": pods, "services": [service("a"), service("z")], "log": "up\n\x1b[1;31mfull\n\x1b[0m\n", "metrics": metrics})).await,
+        [
+            "Pod b: CrashLoopBackOff",
+            "  Container main ran out of memory (3 restarts).",
+            "  Last log line: full",
+            "Pod a1 and 1 more: Unschedulable",
+            "  the cause",
+            "Service a: NoEndpoints",
+            "  Its selector app=a matches 2 pods, but none is ready.",
+            "Service z: NoEndpoints",
+            "  No pod matches its selector app=z.",
+            "Control plane: BackupLate",
+            "  A scheduled backup was due 3h ago, and none has succeeded. Run `skiff status` on the server.",
+            "Still starting: 1 pod.",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn only_the_first_logs_are_read() {
+    let pods = Value::from_iter((0..30).map(|n| pod(&n.to_string(), &n.to_string(), &crashing())));
+    let lines = diagnose(json!({"pods": pods, "log": "full"})).await;
+    assert_eq!(lines.iter().filter(|line| line.ends_with("full")).count(), 20);
+    assert_eq!(lines.last().unwrap(), "Not checked: pods/log (beyond 20 pods).");
+}
+
+#[tokio::test]
+async fn sleep_is_a_problem_only_when_it_fails() {
+    let workload = json!({"metadata": {"name": "a", "annotations": {SAVED_REPLICAS: "1"}},
+        "spec": {"replicas": 0, "template": {"metadata": {"labels": {"app": "a"}}}}});
+    let autoscaler = json!({"spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"}},
+        "status": condition("ScalingActive", "FailedGetResourceMetric")});
+    let headless =
+        json!({"metadata": {"name": "peers"}, "spec": {"clusterIP": "None", "selector": {"app": "a"}}});
+    for (reason, expected) in [
+        ("Asleep", "No problems"),
+        ("Waking", "No problems"),
+        ("WakeFailed", "Service a: CannotWake"),
+        ("Blocked", "Service a: CannotSleep"),
+    ] {
+        let mut service = service("a");
+        service["status"] = condition(CONDITION, reason);
+        let lines = diagnose(json!({"services": [service, headless], "deployments": [workload], "horizontalpodautoscalers": [autoscaler]})).await;
+        assert!(lines[0].starts_with(expected), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_port_is_blamed_only_on_evidence() {
+    let mut pod = pod("a", "a", &json!({"phase": "Running"}));
+    pod["spec"] = json!({"containers": [{"ports": [{"name": "web", "containerPort": 80}], "readinessProbe": {"httpGet": {"port": "web"}}}]});
+    for (sockets, reason) in [
+        (json!(["[::1]:80"]), "LoopbackOnly"),
+        (json!(["0.0.0.0:81"]), "WrongPort"),
+        (json!([]), "NotListening"),
+        (json!(["127.0.0.1:80", "10.42.0.2:80"]), "NotReady"),
+        (Value::Null, "NotReady"),
+    ] {
+        assert_eq!(
+            diagnose(json!({"pods": [pod], "listeners": {"a": sockets}})).await[0],
+            format!("Pod a: {reason}")
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! Nodes with their usage.
+
+use std::collections::HashMap;
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{
+    Context,
+    kinds::label_text,
+    table::{Table, by_amount},
+    widgets::{self, badge},
+};
+use crate::{
+    api::{NODE_METRICS, NODES, PODS},
+    format,
+    object::{Object as _, Tone},
+};
+
+pub fn page(cx: &Context) -> Markup {
+    let nodes = cx.list_in(&NODES, "", "");
+    let rows = nodes
+        .data
+        .iter()
+        .filter(|node| cx.matches(&[node.name(), state(node).1, &label_text(node)]));
+    html! {
+        (widgets::heading("Nodes", "State and usage"))
+        section.card { (widgets::unavailable(&nodes).unwrap_or_else(|| table(cx, rows.collect()))) }
+    }
+}
+
+pub fn state(node: &Value) -> (Tone, &'static str) {
+    match (node.condition("Ready", "True"), node.is("spec.unschedulable")) {
+        (None, _) => (Tone::Bad, "NotReady"),
+        (_, true) => (Tone::Warn, "Cordoned"),
+        _ => (Tone::Good, "Ready"),
+    }
+}
+
+pub fn table(cx: &Context, rows: Vec<&Value>) -> Markup {
+    let pods = cx.list(&PODS).data;
+    let usage = cx.usage(&NODE_METRICS, "");
+    let mut pod_counts = HashMap::<&str, usize>::new();
+    for pod in pods
+        .iter()
+        .filter(|pod| !matches!(pod.text("status.phase"), "Succeeded" | "Failed"))
+    {
+        *pod_counts.entry(pod.text("spec.nodeName")).or_default() += 1;
+    }
+    let cell = |node: &Value, resource: &str, used: Option<f64>, format: fn(f64) -> String| {
+        let capacity = node.at("status.allocatable").quantity(resource);
+        used.map_or_else(
+            || html! { span.muted { "– of " (format(capacity)) } },
+            |used| widgets::gauge(used, capacity, format),
+        )
+    };
+    let cores = |node: &Value| usage.data.current(node).map(|sample| sample.cores);
+    let bytes = |node: &Value| usage.data.current(node).map(|sample| sample.bytes);
+    Table::new(cx, |node| node)
+        .name(|node| cx.link_to(&NODES, node))
+        .column(
+            "Status",
+            |node| (state(node).0 as i64, String::new()),
+            |node| badge(state(node)),
+        )
+        .column(
+            "CPU",
+            |node| by_amount(cores(node)),
+            |node| cell(node, "cpu", cores(node), format::cores),
+        )
+        .column(
+            "Memory",
+            |node| by_amount(bytes(node)),
+            |node| cell(node, "memory", bytes(node), format::bytes),
+        )
+        .text("Pods", |node| {
+            pod_counts.get(node.name()).unwrap_or(&0).to_string()
+        })
+        .text("Version", |node| {
+            node.text("status.nodeInfo.kubeletVersion").to_owned()
+        })
+        .text("Roles", |node| {
+            let roles = node
+                .entries("metadata.labels")
+                .filter_map(|(key, _)| key.strip_prefix("node-role.kubernetes.io/"));
+            Vec::from_iter(roles).join(", ")
+        })
+        .age()
+        .render(rows, "nodes")
+}

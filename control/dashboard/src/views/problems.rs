@@ -1,0 +1,47 @@
+//! The card "What is wrong".
+
+use maud::{Markup, html};
+
+use super::{Context, widgets::badge};
+use crate::{
+    diagnosis::{Problem, Report},
+    object::Object as _,
+};
+
+/// On an object's page, whose `page` parameter belongs to its table.
+const MAX_PROBLEMS: usize = 20;
+
+/// Returns the card for an object's page, or only the remarks if nothing is wrong.
+pub fn of_object(cx: &Context, report: &Report) -> Markup {
+    html! { @if report.problems.is_empty() { div.remarks { (remarks(report)) } } @else {
+        section.card #problems {
+            h2 { "What is wrong" }
+            (list(cx, report.problems.iter().take(MAX_PROBLEMS)))
+            @if report.problems.len() > MAX_PROBLEMS { p.note { "The overview has " (report.problems.len() - MAX_PROBLEMS) " more." } }
+            (remarks(report))
+        }
+    } }
+}
+
+pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Markup {
+    html! { ul.problems { @for problem in problems {
+        @let (subject, object) = (&problem.subject, &problem.subject.object);
+        li data-key={ (object.uid()) (problem.reason) } {
+            div { (badge((problem.tone, &problem.reason))) }
+            div {
+                span.muted { (subject.kind) " " } (cx.link_to(&subject.resource, object))
+                @if problem.others > 0 { " and " (problem.others) " more" }
+                @if !object.namespace().is_empty() { span.muted { " in " (object.namespace()) } }
+                p { (problem.why) }
+                @if let Some(line) = &problem.last_log_line { p { span.muted { "Last log line: " } code { (line) } } }
+            }
+        }
+    } } }
+}
+
+pub fn remarks(report: &Report) -> Markup {
+    html! {
+        @for note in &report.notes { p.note { (note) } }
+        @if !report.unchecked.is_empty() { p.note { "Not checked: " (report.unchecked.join(", ")) "." } }
+    }
+}

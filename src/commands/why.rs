@@ -1,0 +1,41 @@
+//! `skiff why`: prints the dashboard's diagnosis.
+
+use anyhow::{Context as _, Result, anyhow};
+use kube::Client;
+
+use super::{dashboard::client_config, server};
+use crate::{
+    cli::WhyArgs,
+    output::{self, printable, say},
+    paths::Paths,
+};
+
+/// 1 and 2 are those of every command: an error, and wrong usage.
+const EXIT_PROBLEMS: i32 = 3;
+const EXIT_INCOMPLETE: i32 = 4;
+
+/// Returns the exit code.
+pub fn run(paths: &Paths, args: &WhyArgs) -> Result<i32> {
+    let diagnosis = server::runtime()?.block_on(async {
+        let (_, config) = client_config(paths, &args.client).await?;
+        let namespace = match args.all_namespaces {
+            true => String::new(),
+            false => args.namespace.clone().unwrap_or(config.default_namespace.clone()),
+        };
+        let object = args.object.as_ref().map(|(kind, name)| (&**kind, &**name));
+        let server = config.cluster_url.clone();
+        skiff_dashboard::diagnose(Client::try_from(config)?, &namespace, object)
+            .await
+            .map_err(|error| anyhow!(printable(&error.to_string())))
+            .with_context(|| format!("ask {server}"))
+    })?;
+    for line in &diagnosis.lines {
+        say!("{}", printable(line));
+    }
+    output::finish()?;
+    Ok(match (diagnosis.has_problems, diagnosis.is_complete) {
+        (true, _) => EXIT_PROBLEMS,
+        (false, false) => EXIT_INCOMPLETE,
+        (false, true) => 0,
+    })
+}
