@@ -61,6 +61,7 @@ def errors(case: Case) -> None:
     case.pod("user", "data", wait=False)
     case.wait_event("user FailedAttachVolume .*injected failure")
     case.inject(NodePublishVolume="fail")
+    case.wait_call("NodePublishVolume", "INTERNAL")
     case.wait_event("user FailedMount .*injected failure")
     case.inject()
     case.wait_running("user")
