@@ -40,6 +40,8 @@ struct Port {
     connect_p50: Option<u64>,
     connect_p99: Option<u64>,
     backends: Vec<Backend>,
+    /// The state of a Service that may sleep.
+    sleep: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -61,7 +63,7 @@ pub fn run(paths: &Paths, args: &ServicesArgs) -> Result<()> {
         tokio::time::sleep(Duration::from_secs_f64(args.interval)).await;
         let after = all(&client).await?;
         let wanted = args.filter.as_deref().unwrap_or_default();
-        let mut rows = vec![header()];
+        let mut rows = vec![header(after.values().any(|port| port.sleep.is_some()))];
         for (key, port) in after.iter().filter(|((service, ..), _)| service.contains(wanted)) {
             let earlier = before.get(key).map_or(0, |port| port.connections);
             let fresh = port.connections.saturating_sub(earlier) as f64;
@@ -113,6 +115,7 @@ impl Port {
         self.failures += other.failures;
         self.retries += other.retries;
         self.received += other.received;
+        self.sleep = self.sleep.take().or(other.sleep);
         self.sent += other.sent;
         self.connect_p50 = self.connect_p50.max(other.connect_p50);
         self.connect_p99 = self.connect_p99.max(other.connect_p99);
@@ -133,9 +136,10 @@ impl Port {
     }
 }
 
-type Row = [String; 10];
+type Row = [String; 11];
 
-fn header() -> Row {
+/// The last column exists only if a Service may sleep.
+fn header(has_sleep: bool) -> Row {
     [
         "SERVICE",
         "PORT",
@@ -147,6 +151,7 @@ fn header() -> Row {
         "CONNECT P50/P99",
         "RECEIVED",
         "SENT",
+        if has_sleep { "SLEEP" } else { "" },
     ]
     .map(str::to_owned)
 }
@@ -173,6 +178,7 @@ fn row(port: &Port, rate: Option<f64>) -> Row {
         format!("{} / {}", time(port.connect_p50), time(port.connect_p99)),
         amount(port.received),
         amount(port.sent),
+        port.sleep.clone().unwrap_or_default(),
     ]
 }
 
@@ -243,7 +249,7 @@ mod tests {
         };
         sum.add(other);
         let rows = [
-            header(),
+            header(false),
             row(&sum, Some(2.0)),
             backend_row(&sum, &sum.backends[0]),
         ];

@@ -27,6 +27,12 @@ pub(crate) enum Refusal {
     InvalidResponse,
     #[error("the service has no ready endpoints")]
     NoBackends,
+    #[error("the service is asleep or not ready, and this request does not wake it")]
+    Asleep,
+    #[error("the service cannot be started")]
+    WakeFailed,
+    #[error("timed out waiting for the service to start")]
+    WakeTimeout,
     #[error("timed out connecting to a backend")]
     ConnectTimeout,
     #[error("too many connections")]
@@ -73,7 +79,8 @@ impl Refusal {
             Self::Loop => StatusCode::LOOP_DETECTED,
             // ingress-nginx does not use 429 either.
             Self::NoBackends | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
-            Self::ConnectTimeout | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::Asleep | Self::WakeFailed => StatusCode::SERVICE_UNAVAILABLE,
+            Self::WakeTimeout | Self::ConnectTimeout | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }
 }

@@ -22,7 +22,7 @@ mod spdy;
 pub mod transfer;
 pub mod tunnel;
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -158,4 +158,6 @@ pub trait Node: Send + Sync + 'static {
     async fn ingress(&self) -> serde_json::Value;
     /// The proxy's counters for each port of each service, for display.
     async fn services(&self) -> serde_json::Value;
+    /// The activity of the Services with these UIDs, each with the withdrawal to wait for.
+    async fn activity(&self, asked: BTreeMap<String, Option<String>>) -> serde_json::Value;
 }

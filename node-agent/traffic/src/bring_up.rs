@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::{
     context::Context, custom_dns, gateway, ingress, peers, pod_network, relay::ClusterDialer, services,
-    status::NetworkStatus,
+    sleep, status::NetworkStatus,
 };
 
 /// How long Services wait for the paths to other nodes.
@@ -44,6 +44,10 @@ pub(crate) async fn run(
                 info!("pod network is up");
                 // Clients queued on an inherited listener may need backends on other nodes.
                 let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
+                context.tasks.spawn_until_stop(sleep::demands::run(
+                    Arc::clone(&outputs.proxy),
+                    context.node.client.clone(),
+                ));
                 let _ = proxy_up.send(Some(outputs));
                 ingress::start(
                     Arc::clone(&context),

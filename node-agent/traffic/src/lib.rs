@@ -9,6 +9,7 @@
 //! API server ──resolved Gateways─────────► gateway ───► skiff-ingress, netns-proxy (UDP)
 //! API server ──Nodes─────────────────────► peers ─────► pod network (tunnel), relay (streams between agents)
 //! API server ──policies, pods────────────► policy ────► pod network (rules)
+//! API server ◄─demands, activity────────── sleep ◄───── netns-proxy (held clients)
 //! ```
 
 mod access;
@@ -29,6 +30,7 @@ mod pod_network;
 mod policy;
 mod relay;
 mod services;
+mod sleep;
 mod status;
 
 use std::{
@@ -43,7 +45,7 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_error_chain::chain;
-use skiff_netns_proxy::{Handover, exposition::Exposition};
+use skiff_netns_proxy::{Handover, exposition::Exposition, hold::Visit, succession};
 use skiff_node_client::NodeContext;
 use skiff_pod_network::{PodAddress, PodNetwork};
 use skiff_pod_spec::pod;
@@ -193,6 +195,9 @@ impl Traffic {
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let attached = self.network().await.attach(pod::uid(pod), netns).await;
         let address = attached.map_err(AttachError::Network)?;
+        self.services
+            .sleepers
+            .note_pod(pod::uid(pod), pod::namespace(pod), Some(address.all().collect()));
         if is_new {
             let isolated = policy::isolate(&self.policies, address).await;
             isolated.map_err(AttachError::Policies)?;
@@ -206,6 +211,9 @@ impl Traffic {
         if pod::host_network(pod) {
             return;
         }
+        self.services
+            .sleepers
+            .note_pod(pod::uid(pod), pod::namespace(pod), None);
         let is_up = self.network_now().is_some();
         let (context, uid) = (Arc::clone(&self.context), pod::uid(pod).to_owned());
         let free = async move {
@@ -282,7 +290,26 @@ impl Traffic {
             Some(proxy) => proxy.report().await,
             None => Vec::new(),
         };
-        json!({ "ports": reports.iter().map(services::report).collect::<Vec<_>>() })
+        let ports = reports.iter().map(|port| services::report(&self.services, port));
+        json!({ "ports": ports.collect::<Vec<_>>() })
+    }
+
+    /// Returns the JSON of [`skiff_sleep_protocol::ACTIVITY_PATH`]. It is empty while the kernel may have an earlier agent's rules.
+    pub async fn activity_report(&self, asked: &BTreeMap<String, Option<String>>) -> Value {
+        let is_loading = succession::loading_parts().borrow().contains(&SERVICES);
+        let Some(proxy) = self.context.proxy().filter(|_| !is_loading) else {
+            return json!({});
+        };
+        let routes_applied = async {
+            self.services.subscription.settled().await;
+            self.services.gateway_subscription.settled().await;
+        };
+        json!(sleep::activity::report(&self.services.sleepers, proxy, asked, routes_applied).await)
+    }
+
+    /// Keeps the Services that have this pod and port as an endpoint awake, until the result is dropped.
+    pub fn visit_pod(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
+        self.services.sleepers.visit(namespace, pod, port)
     }
 
     /// Returns the JSON of the node's `/ingress` path.

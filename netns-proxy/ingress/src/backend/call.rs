@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -30,9 +30,9 @@ use tokio_util::either::Either;
 use tracing::debug;
 
 use super::{
-    Group, Pool, RequestBody,
+    Caller, Group, Pool, RequestBody,
     body::{Progress, Stage},
-    pool::{Key, Outcome, Sender},
+    pool::{Key, Outcome, Sender, handshake},
 };
 use crate::{BackendTls, Connector, keepalive, refusal::Refusal, stats::RouteStats};
 
@@ -69,6 +69,8 @@ pub(crate) struct Call<'a> {
     pub spares_backend: bool,
     pub connect_timeout: Duration,
     pub patience: Patience,
+    /// The time for one [`Self::send`]. It starts again after a hold.
+    pub limit: Option<Duration>,
     /// The endpoint to try first.
     pub preferred: Option<SocketAddr>,
     pub stats: Option<&'a RouteStats>,
@@ -76,15 +78,23 @@ pub(crate) struct Call<'a> {
 
 /// The connection that a response is arriving on.
 pub(crate) struct Held {
-    pub lease: Lease,
-    key: Key,
+    /// `None` for a connection through the next process, which is not pooled.
+    backend: Option<(Lease, Key)>,
     sender: Sender,
+    /// The end of [`Call::limit`].
+    pub deadline: Option<Instant>,
 }
 
 impl Held {
+    pub fn endpoint(&self) -> Option<SocketAddr> {
+        self.backend.as_ref().map(|(lease, _)| lease.address())
+    }
+
     /// Returns the connection to the pool, if the response is complete.
     pub fn release(self, pool: &Pool, group: &Arc<Group>) {
-        pool.release(group, self.key, self.sender);
+        if let Some((_, key)) = self.backend {
+            pool.release(group, key, self.sender);
+        }
     }
 }
 
@@ -120,7 +130,8 @@ impl Call<'_> {
     pub async fn send(
         &self,
         mut request: Request<RequestBody>,
-        started: Instant,
+        mut started: Instant,
+        caller: &mut Caller,
     ) -> Result<(Response<Incoming>, Held), Refusal> {
         let balancer = &self.group.balancer;
         let progress = request.body().progress();
@@ -130,13 +141,19 @@ impl Call<'_> {
         let mut resends = 0;
         let mut now = started;
         loop {
-            let preferred = self
-                .preferred
-                .filter(|_| tried.is_empty())
-                .and_then(|backend| balancer.pick_address(backend, now));
-            let lease = preferred.or_else(|| balancer.pick(&tried, now)).ok_or(refusal)?;
+            let Some(lease) = self.pick(&tried, now, caller) else {
+                if let Some(socket) = Box::pin(caller.wait(self.group, refusal)).await? {
+                    return Box::pin(self.send_to_successor(socket, request)).await;
+                }
+                tried.clear();
+                (refusal, started) = (Refusal::NoBackends, Instant::now());
+                now = started;
+                continue;
+            };
+            let deadline = self.limit.map(|limit| started + limit);
             let key = Key {
                 group: Arc::as_ptr(self.group).addr(),
+                epoch: self.group.epoch(),
                 backend: lease.address(),
                 tls: self.tls.map(|tls| tls.id),
             };
@@ -151,7 +168,7 @@ impl Call<'_> {
             let mut sender = match pooled {
                 Some(sender) => sender,
                 // Boxed to keep this future, which is moved for every request, small.
-                None => match Box::pin(self.connect_http(&lease, key)).await {
+                None => match Box::pin(within(deadline, self.connect_http(&lease, key, caller))).await? {
                     Ok(sender) => {
                         now = Instant::now();
                         sender
@@ -166,12 +183,23 @@ impl Call<'_> {
                     }
                 },
             };
+            caller.connected();
             let copy = is_replayable.then(|| copy_head(&request));
             let response = sender.send(request);
-            request = match self.await_response(response, progress.as_deref(), now).await {
+            request = match self
+                .await_response(response, progress.as_deref(), now, deadline)
+                .await
+            {
                 Ok(response) => {
                     balancer.succeeded(&lease);
-                    return Ok((response, Held { lease, key, sender }));
+                    return Ok((
+                        response,
+                        Held {
+                            backend: Some((lease, key)),
+                            sender,
+                            deadline,
+                        },
+                    ));
                 }
                 Err(SendError::Final(refusal)) => return Err(refusal),
                 Err(error) => {
@@ -197,6 +225,54 @@ impl Call<'_> {
         }
     }
 
+    fn pick(&self, tried: &[SocketAddr], now: Instant, caller: &Caller) -> Option<Lease> {
+        if caller.is_superseded() {
+            return None;
+        }
+        let (balancer, preferred) = (&self.group.balancer, self.preferred.filter(|_| tried.is_empty()));
+        preferred
+            .and_then(|backend| balancer.pick_address(backend, now))
+            .or_else(|| balancer.pick(tried, now))
+    }
+
+    async fn send_to_successor(
+        &self,
+        socket: TcpStream,
+        request: Request<RequestBody>,
+    ) -> Result<(Response<Incoming>, Held), Refusal> {
+        let stream = self.through_successor(socket, Some(self.alpn())).await?;
+        let mut sender = handshake(stream, self.http2)
+            .await
+            .map_err(|_| Refusal::Unreachable)?;
+        let (progress, now) = (request.body().progress(), Instant::now());
+        let deadline = self.limit.map(|limit| now + limit);
+        match self
+            .await_response(sender.send(request), progress.as_deref(), now, deadline)
+            .await
+        {
+            Ok(response) => Ok((
+                response,
+                Held {
+                    backend: None,
+                    sender,
+                    deadline,
+                },
+            )),
+            Err(SendError::Final(refusal)) => Err(refusal),
+            Err(_) => Err(Refusal::InvalidResponse),
+        }
+    }
+
+    /// Has no connect timeout, because the next process may hold the connection.
+    async fn through_successor(&self, socket: TcpStream, alpn: Option<&str>) -> Result<Stream, Refusal> {
+        let securing = self.secure(Connection::Socket(socket), Ipv4Addr::UNSPECIFIED.into(), alpn);
+        securing.await.map_err(|_| Refusal::Unreachable)
+    }
+
+    fn alpn(&self) -> &'static str {
+        if self.http2 { "h2" } else { "http/1.1" }
+    }
+
     pub fn count_retry(&self) {
         if let Some(stats) = self.stats {
             stats.update(|counters| counters.retries += 1);
@@ -204,14 +280,22 @@ impl Call<'_> {
     }
 
     /// Connects to any backend of the group, for a protocol other than HTTP.
-    pub async fn open(&self) -> Result<(Stream, Lease), Refusal> {
-        let (started, mut tried, mut refusal) = (Instant::now(), Vec::new(), Refusal::NoBackends);
+    pub async fn open(&self, caller: &mut Caller) -> Result<(Stream, Option<Lease>), Refusal> {
+        let (mut started, mut tried, mut refusal) = (Instant::now(), Vec::new(), Refusal::NoBackends);
         while started.elapsed() < self.connect_timeout * CONNECT_BUDGET {
-            let lease = self.group.balancer.pick(&tried, Instant::now()).ok_or(refusal)?;
-            match self.connect(&lease, None).await {
+            let Some(lease) = self.pick(&tried, Instant::now(), caller) else {
+                if let Some(socket) = caller.wait(self.group, refusal).await? {
+                    return Ok((self.through_successor(socket, None).await?, None));
+                }
+                tried.clear();
+                (refusal, started) = (Refusal::NoBackends, Instant::now());
+                continue;
+            };
+            match self.connect(&lease, None, caller).await {
                 Ok(stream) => {
+                    caller.connected();
                     self.group.balancer.succeeded(&lease);
-                    return Ok((stream, lease));
+                    return Ok((stream, Some(lease)));
                 }
                 Err(error) => refusal = error,
             }
@@ -220,28 +304,41 @@ impl Call<'_> {
         Err(refusal)
     }
 
-    async fn connect_http(&self, lease: &Lease, key: Key) -> Result<Sender, Refusal> {
-        let stream = self
-            .connect(lease, Some(if self.http2 { "h2" } else { "http/1.1" }))
-            .await?;
+    async fn connect_http(&self, lease: &Lease, key: Key, caller: &mut Caller) -> Result<Sender, Refusal> {
+        let stream = self.connect(lease, Some(self.alpn()), caller).await?;
         let adopting = self.pool.adopt(self.group, key, stream, self.http2);
         adopting.await.map_err(|_| Refusal::Unreachable)
     }
 
-    async fn connect(&self, lease: &Lease, alpn: Option<&str>) -> Result<Stream, Refusal> {
+    /// Sets the socket's options, and starts TLS if the route has it.
+    async fn secure(
+        &self,
+        connection: Connection,
+        backend: IpAddr,
+        alpn: Option<&str>,
+    ) -> io::Result<Stream> {
+        let plain = match connection {
+            Connection::Socket(socket) => keepalive::configure(&socket).map(|()| Either::Left(socket))?,
+            Connection::Stream(stream) => Either::Right(stream),
+        };
+        Ok(match self.tls {
+            Some(tls) => Either::Right(Box::new(tls.connect(plain, backend, alpn).await?)),
+            None => Either::Left(plain),
+        })
+    }
+
+    async fn connect(
+        &self,
+        lease: &Lease,
+        alpn: Option<&str>,
+        caller: &mut Caller,
+    ) -> Result<Stream, Refusal> {
         let backend = lease.address();
         let mut has_accepted = false;
         let connecting = async {
             let connection = self.connector.connect(backend, self.group.reach()).await?;
             has_accepted = true;
-            let plain = match connection {
-                Connection::Socket(socket) => keepalive::configure(&socket).map(|()| Either::Left(socket))?,
-                Connection::Stream(stream) => Either::Right(stream),
-            };
-            io::Result::Ok(match self.tls {
-                Some(tls) => Either::Right(Box::new(tls.connect(plain, backend.ip(), alpn).await?)),
-                None => Either::Left(plain),
-            })
+            self.secure(connection, backend.ip(), alpn).await
         };
         let error = match timeout(self.connect_timeout, connecting).await {
             Ok(Ok(stream)) => return Ok(stream),
@@ -252,8 +349,10 @@ impl Call<'_> {
         if is_local_failure(&error) {
             return Err(Refusal::Overloaded);
         }
+        caller.failed(&error, has_accepted);
         // A refused handshake may be the fault of this route's TLS settings, and other routes share the group.
-        if !has_accepted || error.kind() == io::ErrorKind::TimedOut {
+        // A held caller redials within milliseconds, which would eject a starting pod for long.
+        if !has_accepted && !caller.is_held() || error.kind() == io::ErrorKind::TimedOut {
             self.group.balancer.failed(lease, Instant::now());
         }
         Err(match error.kind() {
@@ -262,12 +361,13 @@ impl Call<'_> {
         })
     }
 
-    /// Waits for `response` until the party whose turn it is has done nothing for too long.
+    /// Waits for `response` until `end`, or until the party whose turn it is has done nothing for too long.
     async fn await_response(
         &self,
         response: impl Future<Output = Outcome>,
         progress: Option<&Mutex<Progress>>,
         sent: Instant,
+        end: Option<Instant>,
     ) -> Result<Response<Incoming>, SendError> {
         let Patience { client, send, read } = self.patience;
         let upload = || {
@@ -293,11 +393,14 @@ impl Call<'_> {
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return Err(SendError::Final(refusal));
             }
+            if end.is_some_and(|end| end <= now) {
+                return Err(SendError::Final(Refusal::ResponseTimeout));
+            }
             // No deadline of a later stage can come before this.
             let recheck = progress
                 .and_then(|_| [client, send, read].into_iter().flatten().min())
                 .map(|limit| now + limit);
-            let Some(wake) = deadline.into_iter().chain(recheck).min() else {
+            let Some(wake) = deadline.into_iter().chain(recheck).chain(end).min() else {
                 break response.await;
             };
             match timeout_at(wake.into(), &mut response).await {
@@ -316,6 +419,19 @@ impl Call<'_> {
                 _ => SendError::Lost,
             }
         })
+    }
+}
+
+/// Runs `work` until `deadline`, if there is one.
+pub(crate) async fn within<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Result<T, Refusal> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline.into(), work)
+            .await
+            .map_err(|_| Refusal::ResponseTimeout),
+        None => Ok(work.await),
     }
 }
 

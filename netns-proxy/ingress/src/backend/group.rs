@@ -3,19 +3,25 @@
 use std::{
     collections::{HashMap, HashSet},
     net::SocketAddr,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+    },
 };
 
+use arc_swap::ArcSwapOption;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skiff_netns_proxy::SharedBalancer;
 
-use crate::{BackendGroup, BackendProtocol, Reach};
+use crate::{BackendGroup, BackendProtocol, GroupService, Reach};
 
 #[derive(Default)]
 pub(crate) struct Group {
     pub balancer: SharedBalancer,
+    pub(super) service: ArcSwapOption<GroupService>,
+    epoch: AtomicU32,
     reach: Mutex<Reach>,
     is_h2c: AtomicBool,
     ready: Mutex<Ready>,
@@ -41,7 +47,24 @@ impl Group {
             by_token: None,
         };
         self.is_h2c.store(group.protocol == BackendProtocol::H2c, Relaxed);
+        let previous = self.service.swap(group.service.clone().map(Arc::new));
         self.balancer.set(&group.backends);
+        self.epoch.fetch_add(group.backends.is_empty().into(), Relaxed);
+        if let Some(service) = group.service.as_ref().or(previous.as_deref()) {
+            service.gate.backends_changed();
+        }
+    }
+
+    /// Changes when the group loses all backends. Older connections are not reused, because a new pod may get an old address.
+    pub fn epoch(&self) -> u32 {
+        self.epoch.load(Relaxed)
+    }
+
+    pub fn may_sleep(&self) -> bool {
+        self.service
+            .load()
+            .as_ref()
+            .is_some_and(|service| service.monitors.is_some())
     }
 
     pub fn is_h2c(&self) -> bool {

@@ -2,6 +2,7 @@
 
 mod body;
 mod call;
+mod caller;
 mod group;
 mod outside;
 mod pool;
@@ -9,7 +10,8 @@ mod pool;
 pub use self::outside::is_permitted_outside;
 pub(crate) use self::{
     body::RequestBody,
-    call::{Call, Held, Patience, copy_head},
+    call::{Call, Held, Patience, copy_head, within},
+    caller::Caller,
     group::Group,
     outside::Outside,
     pool::Pool,

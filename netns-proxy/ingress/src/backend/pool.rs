@@ -96,6 +96,7 @@ impl Connections {
 pub(super) struct Key {
     /// The group's address in memory, which its [`Connections`] keep unique.
     pub group: usize,
+    pub epoch: u32,
     pub backend: SocketAddr,
     /// The id of the TLS settings, so that no route uses a connection that another route's settings verified.
     pub tls: Option<u64>,
@@ -207,14 +208,16 @@ impl Pool {
                     sender.is_ready() && (Arc::strong_count(sender) > 1 || now - *used < max_idle)
                 });
                 permits.truncate(idle.len() + multiplexed.len());
-                group.is_ready(key.backend) && !(idle.is_empty() && multiplexed.is_empty())
+                group.epoch() == key.epoch
+                    && group.is_ready(key.backend)
+                    && !(idle.is_empty() && multiplexed.is_empty())
             });
         }
     }
 }
 
 /// Connection errors need no handling here: hyper reports them to the requests that they affect.
-async fn handshake<T>(stream: T, http2: bool) -> hyper::Result<Sender>
+pub(super) async fn handshake<T>(stream: T, http2: bool) -> hyper::Result<Sender>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {

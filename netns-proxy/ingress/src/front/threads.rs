@@ -40,6 +40,7 @@ impl Worker {
             spares_backend: false,
             connect_timeout: self.timeouts().connect,
             patience: Patience::default(),
+            limit: None,
             preferred: None,
             stats: None,
         }

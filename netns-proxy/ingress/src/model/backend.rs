@@ -1,7 +1,10 @@
 //! Where requests go.
 
+use std::sync::Arc;
+
 use http::HeaderName;
-use skiff_netns_proxy::Backend;
+use skiff_netns_proxy::{Backend, hold::Gate};
+use skiff_sleep_protocol::Monitors;
 
 use super::{Filter, ValueMatch};
 use crate::tls::BackendTls;
@@ -98,4 +101,17 @@ pub struct BackendGroup {
     pub protocol: BackendProtocol,
     /// Backends. Terminating ones get requests only when no other accepts a connection.
     pub backends: Vec<Backend>,
+    /// The Service that they belong to.
+    pub service: Option<GroupService>,
+}
+
+/// The Service of a [`BackendGroup`], for scale to zero.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupService {
+    /// Counts and holds its clients, together with those of the Service proxy.
+    pub gate: Arc<Gate>,
+    /// The Service's port.
+    pub port: u16,
+    /// The requests that neither count nor wake it; `None` if it never sleeps. The gate excludes source addresses.
+    pub monitors: Option<Arc<Monitors>>,
 }

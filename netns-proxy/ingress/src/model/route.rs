@@ -143,7 +143,7 @@ pub struct Rule {
     pub filters: Vec<Filter>,
     /// Requests get 500 if their weights total zero, and connections are closed.
     pub backends: Vec<BackendRef>,
-    /// Whether the first backend takes the share of one that has no ready endpoint.
+    /// Whether the first backend takes the share of one that has no ready endpoint, and never sleeps.
     pub falls_back: bool,
     /// The first one that matches chooses the backend.
     pub overrides: Vec<Override>,

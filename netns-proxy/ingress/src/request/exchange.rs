@@ -9,7 +9,7 @@ use super::{rate_limit::Slot, send::BodyTimer};
 use crate::{
     Rule,
     access_log::Entry,
-    backend::{Call, Held},
+    backend::{Call, Caller, Held},
     front::{OpenRequest, Worker},
     refusal::Refusal,
     routing::{Choice, Target},
@@ -24,6 +24,7 @@ pub(crate) struct Exchange {
     pub(super) started: Instant,
     status: Option<StatusCode>,
     pub(super) held: Option<Held>,
+    pub(super) caller: Caller,
     pub(super) slot: Option<Slot>,
     pub(super) timer: Option<BodyTimer>,
     /// The CORS headers for the response.
@@ -48,6 +49,7 @@ impl Exchange {
             started,
             status: None,
             held: None,
+            caller: Caller::default(),
             slot: None,
             timer: None,
             cors: Vec::new(),
@@ -131,9 +133,7 @@ impl Drop for Exchange {
             entry.service = self
                 .choice
                 .map(|choice| route.rule.backends[choice.index].service.clone());
-            entry.endpoint = entry
-                .endpoint
-                .or(self.held.as_ref().map(|held| held.lease.address()));
+            entry.endpoint = entry.endpoint.or(self.held.as_ref().and_then(Held::endpoint));
         }
         if let Some(held) = self.held.take() {
             held.release(&self.worker().pool, &self.target.groups[self.index()]);

@@ -13,7 +13,7 @@ use tracing::debug;
 use super::{Answer, Exchange, Facts, filters, guards, url};
 use crate::{
     AuthServer, ExternalAuth,
-    backend::{Call, RequestBody},
+    backend::{Call, Caller, RequestBody},
     headers,
     peer::scheme,
     refusal::Refusal,
@@ -32,9 +32,7 @@ pub(super) async fn ask(
     facts: &Facts,
     head: &Parts,
 ) -> Result<HeaderMap, Answer> {
-    let verdict = timeout(TIMEOUT, send(exchange, auth, facts, head))
-        .await
-        .unwrap_or(Err(Refusal::ResponseTimeout));
+    let verdict = send(exchange, auth, facts, head).await;
     let response::Parts { status, headers, .. } = verdict.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
         Refusal::AuthFailed
@@ -122,7 +120,9 @@ async fn send(
         } => {
             head.headers.insert(header::HOST, authority.clone());
             (
-                worker.proxy.outside.resolve(host, *port).await,
+                timeout(TIMEOUT, worker.proxy.outside.resolve(host, *port))
+                    .await
+                    .map_err(|_| Refusal::ConnectTimeout)?,
                 tls.clone(),
                 false,
             )
@@ -155,12 +155,9 @@ async fn send(
             )
         }
     };
-    fetch(
-        &worker.call(&group, tls.as_ref(), http2),
-        head,
-        RequestBody::Empty,
-    )
-    .await
+    let mut call = worker.call(&group, tls.as_ref(), http2);
+    call.limit = Some(TIMEOUT);
+    fetch(&call, head, RequestBody::Empty, facts.caller(&group, original)).await
 }
 
 /// Sends a request whose response body is of no use.
@@ -168,9 +165,12 @@ pub(super) async fn fetch(
     call: &Call<'_>,
     mut head: Parts,
     body: RequestBody,
+    mut caller: Caller,
 ) -> Result<response::Parts, Refusal> {
     call.adapt(&mut head)?;
-    let (response, held) = call.send(Request::from_parts(head, body), Instant::now()).await?;
+    let (response, held) = call
+        .send(Request::from_parts(head, body), Instant::now(), &mut caller)
+        .await?;
     let (head, body) = response.into_parts();
     let _ = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await;
     held.release(call.pool, call.group);

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderValue, Method, Uri, request::Parts};
 
 use crate::{
+    backend::{Caller, Group},
     front::Client,
     peer::Origin,
     refusal::Refusal,
@@ -43,6 +44,11 @@ impl Facts {
 
     pub fn target(&self) -> &str {
         self.uri.path_and_query().map_or("/", |target| target.as_str())
+    }
+
+    /// Counts this request as activity of the Service of `group`, unless it is a monitor's.
+    pub fn caller(&self, group: &Group, head: &Parts) -> Caller {
+        Caller::enter(group, self.origin.ip, Some((self.uri.path(), &head.headers)))
     }
 
     /// Routes `head` among the routes of this request's host and listener.

@@ -108,7 +108,8 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
         headers.extend(exchange.cookies.iter().map(|cookie| (SET_COOKIE, cookie.clone())));
     }
     if let (Some(affinity), Some(held), Some(choice)) = (&rule.affinity, &exchange.held, exchange.choice)
-        && choice.endpoint != Some(held.lease.address())
+        && let Some(endpoint) = held.endpoint()
+        && choice.endpoint != Some(endpoint)
     {
         let secure = if facts.origin.is_https && !affinity.attributes.contains("; Secure") {
             "; Secure"
@@ -118,7 +119,7 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
         let cookie = format!(
             "{}={}{}{secure}",
             affinity.cookie,
-            Group::token(held.lease.address()),
+            Group::token(endpoint),
             affinity.attributes
         );
         headers.extend(cookie.try_into().ok().map(|cookie| (SET_COOKIE, cookie)));

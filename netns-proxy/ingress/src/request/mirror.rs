@@ -30,6 +30,7 @@ pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut
                     .take(Pool::Cache, Holder::Process, 1)
         {
             let (worker, upstream) = (Arc::clone(exchange.worker()), mirror.upstream.clone());
+            let caller = facts.caller(&group, head);
             let (head, body) = (head.clone(), body.copy());
             tokio::spawn(async move {
                 let _permits = (turn, descriptor);
@@ -37,7 +38,7 @@ pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut
                 call.http2 |= headers::is_grpc(&head.headers);
                 // A copy that is cut off is no fault of the mirror.
                 call.spares_backend = true;
-                let _ = timeout(TIMEOUT, fetch(&call, head, body)).await;
+                let _ = timeout(TIMEOUT, fetch(&call, head, body, caller)).await;
             });
         }
     }

@@ -9,12 +9,12 @@ use std::{
 use http::{Request, Response, request::Parts};
 use http_body::Body as _;
 use hyper::body::Incoming;
-use tokio::time::{Sleep, sleep, timeout_at};
+use tokio::time::{Sleep, sleep};
 
 use super::{Exchange, Facts};
 use crate::{
     Limits, Rule, Timeouts,
-    backend::{Call, Held, Patience, RequestBody, copy_head},
+    backend::{Call, Caller, Held, Patience, RequestBody, copy_head, within},
     headers,
     refusal::Refusal,
 };
@@ -32,12 +32,14 @@ pub(super) async fn send(
     call.spares_backend = is_grpc && !call.http2;
     call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
     call.patience = patience(&rule.limits, exchange.worker().timeouts(), is_grpc);
+    call.limit = finite(rule.limits.attempt);
+    let mut caller = facts.caller(call.group, &head);
     call.adapt(&mut head)?;
     let request = Request::from_parts(head, body);
     let ((response, held), deadline) =
         if rule.retry.is_some() || rule.limits.request.or(rule.limits.attempt).is_some() {
             // Boxed to keep the future of other requests small.
-            Box::pin(attempts(&call, rule, request, exchange.started)).await?
+            Box::pin(attempts(&call, rule, request, exchange.started, &mut caller)).await?
         } else {
             // Authentication takes time that is not the backend's.
             let now = if rule.guards.is_some() {
@@ -45,10 +47,11 @@ pub(super) async fn send(
             } else {
                 exchange.started
             };
-            (call.send(request, now).await?, None)
+            (call.send(request, now, &mut caller).await?, None)
         };
     exchange.timer = BodyTimer::new(deadline, finite(rule.limits.read));
     exchange.held = Some(held);
+    exchange.caller = caller;
     Ok(response)
 }
 
@@ -68,12 +71,13 @@ fn patience(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> Patience {
     }
 }
 
-/// Returns the last attempt's response, and the deadline for its body.
+/// Returns the last attempt's response, and the deadline for its body. Only the timeout of the whole request includes a hold.
 async fn attempts(
     call: &Call<'_>,
     rule: &Rule,
     mut request: Request<RequestBody>,
     started: Instant,
+    caller: &mut Caller,
 ) -> Result<((Response<Incoming>, Held), Option<Instant>), Refusal> {
     let end = finite(rule.limits.request).map(|limit| started + limit);
     let mut retries = 0;
@@ -83,28 +87,21 @@ async fn attempts(
             .as_ref()
             .filter(|retry| retries < retry.attempts.min(MAX_RETRIES) && request.body().is_end_stream());
         let next = retry.map(|retry| (retry, copy_head(&request)));
-        let now = Instant::now();
-        let deadline = finite(rule.limits.attempt)
-            .map(|limit| now + limit)
-            .into_iter()
-            .chain(end)
-            .min();
-        let sending = call.send(request, now);
-        let outcome = match deadline {
-            Some(deadline) => timeout_at(deadline.into(), sending)
-                .await
-                .unwrap_or(Err(Refusal::ResponseTimeout)),
-            None => sending.await,
-        };
+        let outcome = within(end, call.send(request, Instant::now(), caller))
+            .await
+            .flatten();
         let next = next.filter(|(retry, copy)| {
             let has_failed = match &outcome {
                 Ok((response, _)) => retry.codes.contains(&response.status()),
+                Err(Refusal::Asleep | Refusal::WakeFailed | Refusal::WakeTimeout) => false,
                 Err(_) => copy.method().is_idempotent(),
             };
             has_failed && end.is_none_or(|end| Instant::now() + retry.backoff < end)
         });
         let Some((retry, copy)) = next else {
-            return Ok((outcome?, deadline));
+            let (response, held) = outcome?;
+            let deadline = held.deadline.into_iter().chain(end).min();
+            return Ok(((response, held), deadline));
         };
         drop(outcome);
         sleep(retry.backoff).await;

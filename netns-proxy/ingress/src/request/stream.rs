@@ -5,13 +5,15 @@ use std::{io, sync::Arc, time::Instant};
 use http::{HeaderMap, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use skiff_netns_proxy::relay::abort;
+use skiff_netns_proxy::{Lease, relay::abort};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
 use tokio_util::either::Either;
 use tracing::debug;
 
 use super::{Exchange, guards};
-use crate::{Filter, access_log::Entry, front::OpenRequest, refusal::Refusal, routing::Target};
+use crate::{
+    Filter, access_log::Entry, backend::Caller, front::OpenRequest, refusal::Refusal, routing::Target,
+};
 
 /// Serves an upgraded connection until both sides have closed.
 pub(super) async fn tunnel(mut exchange: Box<Exchange>, client: OnUpgrade, backend: OnUpgrade) {
@@ -64,7 +66,14 @@ pub(crate) async fn forward(
             .request
             .reserve_backend()
             .map_err(|_| Refusal::Overloaded)?;
-        exchange.call()?.open().await
+        let call = exchange.call()?;
+        let mut caller = Caller::enter(call.group, address, None);
+        let opened = tokio::select! {
+            opened = call.open(&mut caller) => opened,
+            () = exchange.request.client().closed() => Err(Refusal::Unreachable),
+        };
+        exchange.caller = caller;
+        opened
     };
     let opened = opening.await;
     exchange.responded(
@@ -74,7 +83,7 @@ pub(crate) async fn forward(
     );
     let (mut backend, lease) = opened.map_err(io::Error::other)?;
     if let Some(entry) = &mut exchange.log {
-        entry.endpoint = Some(lease.address());
+        entry.endpoint = lease.as_ref().map(Lease::address);
     }
     backend.write_all(&received).await?;
     backend.flush().await?;

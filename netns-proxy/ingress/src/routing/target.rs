@@ -107,7 +107,7 @@ impl Target {
             .or_else(pinned)
             .or_else(|| self.draw())?;
         let group = self.groups.get(index)?;
-        if rule.falls_back && group.is_empty() {
+        if rule.falls_back && group.is_empty() && !group.may_sleep() {
             index = 0;
         }
         Some(Choice {

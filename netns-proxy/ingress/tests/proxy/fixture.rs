@@ -278,6 +278,7 @@ pub fn group(ready: &[SocketAddr], terminating: &[SocketAddr]) -> BackendGroup {
     BackendGroup {
         protocol: BackendProtocol::Http1,
         backends: backends.collect(),
+        service: None,
     }
 }
 

@@ -19,7 +19,7 @@ fn office(guards: &mut Guards) {
     guards.allow = Some(vec!["192.0.2.0/24".parse().unwrap()]);
 }
 
-fn external(server: AuthServer) -> Option<ExternalAuth> {
+pub fn external(server: AuthServer) -> Option<ExternalAuth> {
     Some(ExternalAuth {
         server,
         method: Method::GET,
@@ -32,7 +32,7 @@ fn external(server: AuthServer) -> Option<ExternalAuth> {
 }
 
 /// Answers with the status in the request's cookie, and repeats what it was asked about.
-async fn server() -> Backend {
+pub async fn server() -> Backend {
     Backend::start(|request| async move {
         let header = |name| request.headers()[name].to_str().unwrap();
         let seen = format!(

@@ -12,5 +12,6 @@ mod limits;
 mod protocols;
 mod routing;
 mod sites;
+mod sleep;
 mod timeouts;
 mod tls;

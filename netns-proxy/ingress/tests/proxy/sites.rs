@@ -15,7 +15,7 @@ use crate::{
     tls::{Issued, connect, issue, load},
 };
 
-fn listener(fixture: &Fixture, host: &str, mode: Mode, routes: impl Into<Vec<Route>>) -> SiteListener {
+pub fn listener(fixture: &Fixture, host: &str, mode: Mode, routes: impl Into<Vec<Route>>) -> SiteListener {
     let listener = SiteListener {
         host: Host::parse(host),
         mode,
@@ -26,7 +26,7 @@ fn listener(fixture: &Fixture, host: &str, mode: Mode, routes: impl Into<Vec<Rou
 }
 
 /// Gives an address to `listeners` alone.
-fn serve(fixture: &Fixture, at: SocketAddr, listeners: impl Into<Vec<SiteListener>>) {
+pub fn serve(fixture: &Fixture, at: SocketAddr, listeners: impl Into<Vec<SiteListener>>) {
     fixture.proxy.set_sites(vec![Site {
         address: Some(at.ip()),
         port: at.port(),

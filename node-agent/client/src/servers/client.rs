@@ -88,10 +88,11 @@ impl NodeIdentity {
             let uri = request.uri();
             let is_urgent = uri.path().starts_with("/apis/coordination.k8s.io/")
                 || uri.path().starts_with("/api/v1/nodes/")
+                || uri.path() == skiff_sleep_protocol::WAKE_PATH
                 || uri.query().is_some_and(|query| query.contains("watch=true"));
             let (permits, unauthorized) = (Arc::clone(&permits), Arc::clone(&unauthorized));
             async move {
-                // Heartbeats and watches never queue behind pods.
+                // Heartbeats, watches and demands never queue behind pods.
                 let _permit = if is_urgent {
                     None
                 } else {

@@ -25,22 +25,19 @@ pub(super) fn admit(namespace: &str, count: usize) -> Result<Permit, NodeError> 
     })
 }
 
-/// A connection or a session that keeps its permit.
-pub(super) struct Counted<T> {
+/// A connection or a session that keeps its permit, and any other guard.
+pub(super) struct Counted<T, G = Permit> {
     inner: T,
-    _permit: Permit,
+    _guard: G,
 }
 
-impl<T> Counted<T> {
-    pub fn new(inner: T, permit: Permit) -> Self {
-        Self {
-            inner,
-            _permit: permit,
-        }
+impl<T, G> Counted<T, G> {
+    pub fn new(inner: T, guard: G) -> Self {
+        Self { inner, _guard: guard }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
+impl<T: AsyncRead + Unpin, G: Unpin> AsyncRead for Counted<T, G> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -50,7 +47,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
+impl<T: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Counted<T, G> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }

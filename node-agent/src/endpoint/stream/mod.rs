@@ -5,7 +5,7 @@ mod dial;
 mod listeners;
 mod session;
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
 use futures::FutureExt as _;
@@ -259,8 +259,9 @@ impl Node for Streams {
     ) -> Result<Box<dyn Duplex>, NodeError> {
         let shared = self.pod(ns, pod)?;
         let permit = admit(ns, 1)?;
+        let visits = self.traffic.visit_pod(ns, pod, port);
         let socket = dial::dial(&self.node, &self.traffic, &shared, to, port).await?;
-        Ok(Box::new(Counted::new(socket, permit)))
+        Ok(Box::new(Counted::new(socket, (permit, visits))))
     }
 
     async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError> {
@@ -319,5 +320,9 @@ impl Node for Streams {
 
     async fn services(&self) -> serde_json::Value {
         self.traffic.services_report().await
+    }
+
+    async fn activity(&self, asked: BTreeMap<String, Option<String>>) -> serde_json::Value {
+        self.traffic.activity_report(&asked).await
     }
 }

@@ -3,9 +3,11 @@
 use std::{convert::Infallible, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_sleep_protocol::ACTIVITY_PATH;
 
 use crate::{
     Duplex, Node, NodeError, logs,
@@ -19,6 +21,9 @@ use crate::{
 
 /// The `Upgrade` protocol name of a packet stream to another node.
 pub const PACKETS: &str = "skiff-packets/1";
+
+/// Enough to ask for the activity of 40,000 Services.
+const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// Serves one connection to its end.
 pub async fn serve(io: TokioIo<impl Duplex>, node: Arc<dyn Node>) {
@@ -91,6 +96,12 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             switch(request, TRANSFER_PROTOCOL, |stream| async move {
                 node.transfer(from, stream).await
             })
+        }
+        _ if path == ACTIVITY_PATH && request.method() == Method::POST => {
+            let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect().await;
+            let body = body.map_err(|error| bad_request(error.to_string()))?.to_bytes();
+            let asked = serde_json::from_slice(&body).map_err(|error| bad_request(error.to_string()))?;
+            Ok(json_response(StatusCode::OK, &node.activity(asked).await))
         }
         _ => Err(NodeError {
             code: 404,

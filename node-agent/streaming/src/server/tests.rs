@@ -70,6 +70,10 @@ impl Node for Untouched {
     async fn services(&self) -> serde_json::Value {
         unreachable!("services")
     }
+
+    async fn activity(&self, _: std::collections::BTreeMap<String, Option<String>>) -> serde_json::Value {
+        unreachable!("activity")
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use skiff_gateway_config::{Route, Rule};
-use skiff_ingress::{BackendGroup, BackendProtocol, Proxy};
+use skiff_ingress::{BackendGroup, Proxy};
 use tokio::sync::watch;
 
 use crate::{
@@ -117,6 +117,8 @@ impl Backends {
                 self.applied.insert(key.clone(), Arc::clone(service));
             }
         }
+        let subscription = &self.table.gateway_subscription;
+        subscription.acknowledge(subscription.version());
         drop(services);
         self.admit_peers();
     }
@@ -146,8 +148,5 @@ fn group(service: &Resolved, number: u16, protocol: &str) -> BackendGroup {
     let found = ports.iter().find(|(port, _)| {
         port.port == i32::from(number) && port.protocol.as_deref().unwrap_or("TCP") == protocol
     });
-    found.map_or_else(BackendGroup::default, |(port, backends)| BackendGroup {
-        protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
-        backends: backends.clone(),
-    })
+    found.map_or_else(BackendGroup::default, |(_, group)| group.clone())
 }

@@ -7,8 +7,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::ServicePort;
-use skiff_ingress::{BackendGroup, BackendProtocol, Proxy};
-use skiff_netns_proxy::Backend;
+use skiff_ingress::{BackendGroup, Proxy};
 
 use super::translate::{GroupSource, Plan};
 use crate::{
@@ -78,10 +77,7 @@ impl Groups {
 
     pub fn group(&self, source: &GroupSource) -> BackendGroup {
         self.port(source)
-            .map_or_else(BackendGroup::default, |(port, backends)| BackendGroup {
-                protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
-                backends: backends.clone(),
-            })
+            .map_or_else(BackendGroup::default, |(_, group)| group.clone())
     }
 
     fn opened(&self) -> HashSet<SocketAddr> {
@@ -91,12 +87,12 @@ impl Groups {
             .filter(|source| source.is_opened)
             .filter_map(|source| self.port(source));
         ports
-            .flat_map(|(_, backends)| backends)
+            .flat_map(|(_, group)| &group.backends)
             .map(|backend| backend.address)
             .collect()
     }
 
-    fn port(&self, source: &GroupSource) -> Option<&(ServicePort, Vec<Backend>)> {
+    fn port(&self, source: &GroupSource) -> Option<&(ServicePort, BackendGroup)> {
         match &**self.services.get(&source.service)? {
             Resolved::Ports(ports) => ports.iter().find(|(port, _)| port.port == source.port),
             _ => None,

@@ -130,6 +130,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         }),
         secrets: Secrets::new(context.node.client.clone(), &context.tasks),
         services: table.subscription.subscribe(),
+        services_version: 0,
         listeners: Listeners::default(),
         shards: Shards::default(),
         groups: Groups::default(),
@@ -165,6 +166,8 @@ struct Controller {
     ingresses: Mirror<Ingress, Arc<Source>>,
     secrets: Secrets,
     services: watch::Receiver<Services>,
+    /// The version of the Services in `groups`.
+    services_version: u64,
     listeners: Listeners,
     shards: Shards,
     groups: Groups,
@@ -241,7 +244,11 @@ impl Controller {
             self.shards.invalidate(None);
         }
         if changes.services {
-            let services = self.services.borrow_and_update().clone();
+            let services = {
+                let services = self.services.borrow_and_update();
+                self.services_version = self.table.subscription.version();
+                services.clone()
+            };
             for name in self.groups.observe(services) {
                 self.shards.invalidate(Some(&name));
             }
@@ -274,6 +281,7 @@ impl Controller {
             .iter()
             .flatten()
             .for_each(|name| self.proxy.remove_backends(name));
+        self.table.subscription.acknowledge(self.services_version);
         Some(has_new_groups.is_some())
     }
 

@@ -24,6 +24,8 @@ use skiff_netns_proxy::{
     dns::{self, NamedPort, ServiceRecord},
 };
 
+use crate::sleep;
+
 /// The node's location, as traffic policies and hints see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeLocation {
@@ -142,7 +144,14 @@ pub(super) fn service(
         None => Vec::new(),
     };
     external.retain(|address| !balanced.contains(address));
-    let together = inside_local == outside_local;
+    // Its pod may wake on any node, and a held client cannot move there.
+    let prefers_local = outside_local && sleep::settings(service).is_some();
+    let outside = if prefers_local {
+        Reach::NodeFirst(location)
+    } else {
+        reach(outside_local)
+    };
+    let together = inside_local == outside_local && !prefers_local;
     let inside = proxy::Service {
         name: name.to_owned(),
         addresses,
@@ -159,7 +168,7 @@ pub(super) fn service(
         services.push(proxy::Service {
             name: format!("{name}{EXTERNAL_SUFFIX}"),
             addresses: Vec::new(),
-            ports: ports(*first, reach(outside_local), true),
+            ports: ports(*first, outside, true),
             affinity,
             host_addresses: location.node_port_addresses.clone(),
             external,
@@ -170,7 +179,7 @@ pub(super) fn service(
         services.push(proxy::Service {
             name: format!("{name}{LOAD_BALANCER_SUFFIX}"),
             addresses: Vec::new(),
-            ports: ports(*first, reach(outside_local), false),
+            ports: ports(*first, outside, false),
             affinity,
             host_addresses: Vec::new(),
             external: balanced,
@@ -199,7 +208,12 @@ pub(super) fn service(
         .health_check_node_port
         .and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port != 0 && outside_local)
-        .map(|port| (port, local_endpoints(&of_family(slices, *first), location)));
+        .map(|port| {
+            (
+                port,
+                local_endpoints(&of_family(slices, *first), location).max(prefers_local.into()),
+            )
+        });
     Proxied { services, health }
 }
 
@@ -274,7 +288,8 @@ pub(super) fn announced(
 ) -> Option<Ipv4Addr> {
     let status = service.status.as_ref()?;
     let spec = service.spec.as_ref()?;
-    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let is_local =
+        spec.external_traffic_policy.as_deref() == Some("Local") && sleep::settings(service).is_none();
     let is_fit = !location.is_excluded && (!is_local || local_endpoints(slices, location) > 0);
     let ingress = status.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
     (is_from_pool(service) && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
@@ -326,6 +341,8 @@ pub(super) enum Reach<'a> {
     Cluster(&'a NodeLocation),
     /// Those on this node: traffic policy `Local`.
     Node(&'a NodeLocation),
+    /// The same, but all for a TCP port that has no ready one here.
+    NodeFirst(&'a NodeLocation),
 }
 
 /// An endpoint address that may get connections.
@@ -368,7 +385,14 @@ pub(super) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Rea
         }
     }
     match reach {
-        Reach::Node(location) => found.retain(|candidate| is_on(candidate.endpoint, location)),
+        Reach::NodeFirst(location)
+            if protocol(port.protocol.as_deref()) == Some(Protocol::Tcp)
+                && !found
+                    .iter()
+                    .any(|one| !one.backend.terminating && is_on(one.endpoint, location)) => {}
+        Reach::Node(location) | Reach::NodeFirst(location) => {
+            found.retain(|candidate| is_on(candidate.endpoint, location))
+        }
         Reach::Cluster(location) => prefer_hinted(&mut found, location),
     }
     let backends: BTreeSet<Backend> = found.into_iter().map(|candidate| candidate.backend).collect();
@@ -607,6 +631,23 @@ mod tests {
             [None, Some(30053)],
             "TCP is listened for by the first"
         );
+    }
+
+    #[test]
+    fn a_local_service_that_may_sleep_is_served_by_every_node() {
+        let object: Service = parse(json!({
+            "metadata": {"annotations": {"skiff.dev/sleep-after": "1m"}},
+            "spec": {"clusterIP": "10.96.0.5", "externalTrafficPolicy": "Local", "healthCheckNodePort": 31000,
+                "ports": [{"name": "web", "port": 80, "nodePort": 30080}]},
+            "status": {"conditions": [{"type": FROM_POOL, "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}],
+                "loadBalancer": {"ingress": [{"ip": "192.0.2.10"}]}}}));
+        assert!(announced(&object, &[], &here()).is_some());
+        assert_eq!(service("n/s", &object, &[], &here()).health, Some((31000, 1)));
+        let external = |slice: &_| backends_of(&service("n/s", &object, &[slice], &here()).services[1]);
+        let mut slice = slice();
+        assert_eq!(external(&slice), [1, 3, 4]);
+        slice.endpoints.as_mut().unwrap()[0].node_name = Some("here".into());
+        assert_eq!(external(&slice), [1]);
     }
 
     #[test]

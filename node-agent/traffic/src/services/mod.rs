@@ -44,7 +44,10 @@ use self::{
     announce::Announcer, balancer::Balancers, convert::NodeLocation, health::HealthPorts,
     reserved::Reservations, retry::Retries,
 };
-use crate::context::Context;
+use crate::{
+    context::Context,
+    sleep::{self, Sleepers},
+};
 
 /// The service of the API servers.
 const API_SERVICE: &str = "default/kubernetes";
@@ -54,6 +57,7 @@ const API_SERVICE: &str = "default/kubernetes";
 pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
+    pub sleepers: Sleepers,
     pub host_pods: host_network::Requests,
     pub subscription: subscription::Subscription,
     pub gateway_subscription: subscription::Subscription,
@@ -66,6 +70,7 @@ impl Default for Table {
         Self {
             services: RwLock::default(),
             synced: watch::Sender::new(false),
+            sleepers: Sleepers::default(),
             host_pods: host_network::Requests::default(),
             subscription: subscription::Subscription::default(),
             gateway_subscription: subscription::Subscription::with_udp(),
@@ -265,6 +270,7 @@ async fn run(
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 dirty.extend(retries.due(tokio::time::Instant::now()));
             }
+            () = table.sleepers.monitors_changed.notified() => dirty.extend(table.sleepers.monitored()),
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
             () = table.gateway_subscription.requested.notified() => {}
@@ -274,13 +280,19 @@ async fn run(
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
+        for name in &dirty {
+            let service = cache.services.get(name).map(Arc::as_ref);
+            table
+                .sleepers
+                .prepare(&outputs.proxy, name, service, &cache.slices_of(name));
+        }
         // The Ingress listens once it has its Services. A load balancer that had its port before a restart gets there first.
         if is_first && applied.reservations.is_ingress_waiting() {
             table.subscription.requested.notify_one();
         } else {
-            table.subscription.publish(&cache, &dirty);
+            table.subscription.publish(&cache, &dirty, &outputs.proxy);
         }
-        table.gateway_subscription.publish(&cache, &dirty);
+        table.gateway_subscription.publish(&cache, &dirty, &outputs.proxy);
         if is_first {
             // Replaced at once, because a name that is briefly missing would be reported as nonexistent.
             outputs.dns.replace(cache.records());
@@ -300,6 +312,7 @@ async fn run(
         }
         for name in std::mem::take(&mut dirty) {
             let listening = apply_service(&context, &cache, &name, &outputs, &mut applied).await;
+            table.sleepers.note_applied(&name, &cache.slices_of(&name));
             retries.record(&name, listening, tokio::time::Instant::now());
         }
         if changed {
@@ -475,7 +488,8 @@ impl ServiceCache {
 }
 
 /// Returns a port's traffic as `skiff services` reads it. Times are in microseconds.
-pub(crate) fn report(port: &PortReport) -> serde_json::Value {
+pub(crate) fn report(table: &Table, port: &PortReport) -> serde_json::Value {
+    let service = table.services.read().get(&port.service).cloned();
     let micros = |time: Option<Duration>| time.map(|time| time.as_micros() as u64);
     let backends = port.backends.iter().map(|backend| {
         json!({
@@ -487,7 +501,7 @@ pub(crate) fn report(port: &PortReport) -> serde_json::Value {
         "service": port.service, "port": port.port, "protocol": port.protocol, "connections": port.connections,
         "inFlight": port.in_flight, "failures": port.failures, "retries": port.retries, "received": port.received,
         "sent": port.sent, "connectP50": micros(port.connect_p50), "connectP99": micros(port.connect_p99),
-        "backends": backends.collect::<Vec<_>>(),
+        "backends": backends.collect::<Vec<_>>(), "sleep": service.as_deref().and_then(sleep::state),
     })
 }
 

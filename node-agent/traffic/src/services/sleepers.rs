@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt as _;
 use skiff_pod_spec::pod;
-use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Footprint, Reason};
+use skiff_sleep_protocol::{FOOTPRINT, Footprint, Reason};
 
 use super::Table;
 
@@ -36,13 +36,7 @@ impl Table {
 
 /// The two are not told apart, because a woken pod may arrive before its Service's new state.
 fn is_asleep_or_waking(service: &Service) -> bool {
-    let mut conditions = service
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten());
-    let reason = conditions
-        .find(|one| one.type_ == CONDITION)
-        .and_then(|one| Reason::parse(&one.reason));
+    let reason = crate::sleep::state(service).and_then(Reason::parse);
     matches!(reason, Some(Reason::Asleep | Reason::Waking | Reason::WakeFailed))
 }
 
@@ -51,6 +45,7 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{from_value, json};
+    use skiff_sleep_protocol::CONDITION;
 
     use super::*;
 

@@ -3,12 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
 use k8s_openapi::api::core::v1::ServicePort;
 use parking_lot::Mutex;
-use skiff_netns_proxy::{Backend, Protocol};
+use skiff_ingress::{BackendGroup, BackendProtocol, GroupService};
+use skiff_netns_proxy::{Protocol, Proxy};
 use tokio::sync::{Notify, watch};
 
 use super::{ServiceCache, convert};
@@ -21,7 +25,7 @@ pub(crate) enum Resolved {
     /// It has this annotation, by which another ingress controller restricts access.
     Restricted(String),
     /// The ports with their usable endpoints.
-    Ports(Vec<(ServicePort, Vec<Backend>)>),
+    Ports(Vec<(ServicePort, BackendGroup)>),
 }
 
 /// The requested Services by `namespace/name`. One that is absent has not been resolved yet.
@@ -34,6 +38,10 @@ pub(crate) struct Subscription {
     /// Wakes the Service loop when `wanted` changes.
     pub(super) requested: Notify,
     resolved: watch::Sender<Services>,
+    /// Counts the changes of `resolved`, under its lock.
+    version: AtomicU64,
+    /// The version that the subscriber has given to the HTTP proxy.
+    applied: watch::Sender<u64>,
     /// Whether it gets UDP ports besides the TCP ones.
     has_udp: bool,
 }
@@ -60,24 +68,45 @@ impl Subscription {
         self.resolved.subscribe()
     }
 
+    /// Returns the version of the Services that the caller has borrowed from its receiver.
+    pub fn version(&self) -> u64 {
+        self.version.load(SeqCst)
+    }
+
+    /// Records that the HTTP proxy has the endpoints of this version.
+    pub fn acknowledge(&self, version: u64) {
+        self.applied.send_replace(version);
+    }
+
+    /// Waits until the HTTP proxy has the endpoints that have been published so far.
+    pub async fn settled(&self) {
+        let version = self.version();
+        let _ = self
+            .applied
+            .subscribe()
+            .wait_for(|applied| *applied >= version)
+            .await;
+    }
+
     /// Resolves the requested Services that are new or `dirty`.
-    pub(super) fn publish(&self, cache: &ServiceCache, dirty: &BTreeSet<String>) {
+    pub(super) fn publish(&self, cache: &ServiceCache, dirty: &BTreeSet<String>, proxy: &Proxy) {
         let wanted = self.wanted.lock();
         self.resolved.send_if_modified(|services| {
             services.retain(|name, _| wanted.contains(name));
             let mut changed = false;
             for name in wanted.iter() {
                 if dirty.contains(name) || !services.contains_key(name) {
-                    let new = Arc::new(resolve(cache, name, self.has_udp));
+                    let new = Arc::new(resolve(cache, name, self.has_udp, proxy));
                     changed |= services.insert(name.clone(), Arc::clone(&new)) != Some(new);
                 }
             }
+            self.version.fetch_add(changed.into(), SeqCst);
             changed
         });
     }
 }
 
-fn resolve(cache: &ServiceCache, name: &str, has_udp: bool) -> Resolved {
+fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Resolved {
     let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
         return Resolved::Missing;
     };
@@ -97,6 +126,15 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool) -> Resolved {
         convert::protocol(port.protocol.as_deref())
             .is_some_and(|protocol| has_udp || protocol == Protocol::Tcp)
     });
-    let backends = |port| convert::backends(port, &slices, convert::Reach::Cluster(&cache.location));
-    Resolved::Ports(ports.map(|port| (port.clone(), backends(port))).collect())
+    let monitors = crate::sleep::settings(&cache.services[name]).map(|settings| Arc::new(settings.monitors));
+    let group = |port: &ServicePort| BackendGroup {
+        protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+        backends: convert::backends(port, &slices, convert::Reach::Cluster(&cache.location)),
+        service: u16::try_from(port.port).ok().map(|port| GroupService {
+            gate: proxy.gate(name),
+            port,
+            monitors: monitors.clone(),
+        }),
+    };
+    Resolved::Ports(ports.map(|port| (port.clone(), group(port))).collect())
 }

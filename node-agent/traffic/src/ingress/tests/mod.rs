@@ -52,7 +52,13 @@ fn services() -> Services {
             address: address.parse().unwrap(),
             terminating: false,
         };
-        (serde_json::from_value(port).unwrap(), vec![backend])
+        let protocol = BackendProtocol::from_app_protocol(port["appProtocol"].as_str());
+        let group = skiff_ingress::BackendGroup {
+            protocol,
+            backends: vec![backend],
+            service: None,
+        };
+        (serde_json::from_value(port).unwrap(), group)
     };
     let web = || {
         Resolved::Ports(vec![

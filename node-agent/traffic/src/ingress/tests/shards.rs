@@ -113,7 +113,7 @@ fn a_change_keeps_other_routes_and_new_endpoints_translate_nothing() {
     let Some(Resolved::Ports(ports)) = changed.get_mut("a/web").and_then(Arc::get_mut) else {
         panic!("a/web has ports");
     };
-    ports[0].1.clear();
+    ports[0].1.backends.clear();
     changed.insert("b/web".to_owned(), Arc::new(Resolved::Missing));
     assert_eq!(groups.observe(changed), ["b/web"]);
 }

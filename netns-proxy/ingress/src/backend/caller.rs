@@ -1,0 +1,113 @@
+//! Counts a request as activity of its Service, and holds it while a Service that may sleep has no backend that accepts.
+
+use std::{io, net::IpAddr};
+
+use http::{HeaderMap, HeaderValue, header::USER_AGENT};
+use skiff_netns_proxy::hold::{HoldError, Next, Via, Visit};
+use tokio::net::TcpStream;
+
+use super::Group;
+use crate::{Reach, refusal::Refusal};
+
+/// A request or stream that has passed the access rules. It keeps its Service awake until it is dropped.
+#[derive(Default)]
+pub(crate) struct Caller {
+    /// `None` for a monitor's request, and for a group without a Service.
+    visit: Option<Visit>,
+    obstacle: Obstacle,
+}
+
+/// The cause of the last failed connect.
+#[derive(Clone, Copy, Default)]
+enum Obstacle {
+    /// No backend listens yet.
+    #[default]
+    Absent,
+    /// A NetworkPolicy, or a node that has yet to learn of the endpoint.
+    Denied,
+    /// The backend accepted, but its TLS handshake failed.
+    Handshake,
+}
+
+impl Caller {
+    /// Begins to count. `request` has the path and headers by which a monitor is recognized.
+    pub fn enter(group: &Group, client: IpAddr, request: Option<(&str, &HeaderMap)>) -> Self {
+        let Some(service) = &*group.service.load() else {
+            return Self::default();
+        };
+        if let (Some(monitors), Some((path, headers))) = (&service.monitors, request)
+            && monitors.has_request(path, headers.get(USER_AGENT).map_or(&[], HeaderValue::as_bytes))
+        {
+            return Self::default();
+        }
+        let via = if group.reach() == Reach::Own {
+            Via::OwnRoute
+        } else {
+            Via::ForeignRoute
+        };
+        Self {
+            visit: Some(service.gate.enter(service.port, client, via)),
+            obstacle: Obstacle::Absent,
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.visit.as_ref().is_some_and(Visit::is_held)
+    }
+
+    /// Whether this process drains, so that its backends may have been withdrawn since.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.visit.as_ref().is_some_and(Visit::is_superseded)
+    }
+
+    pub(super) fn connected(&mut self) {
+        if let Some(visit) = &mut self.visit {
+            visit.connected();
+        }
+    }
+
+    pub(super) fn failed(&mut self, error: &io::Error, has_accepted: bool) {
+        self.obstacle = match error.kind() {
+            _ if has_accepted => Obstacle::Handshake,
+            io::ErrorKind::PermissionDenied => Obstacle::Denied,
+            _ => Obstacle::Absent,
+        };
+    }
+
+    /// Waits until the backends are worth another try. In a drain, returns a connection through the next process instead.
+    ///
+    /// # Errors
+    /// `refusal` if the caller is not to be held.
+    pub(super) async fn wait(
+        &mut self,
+        group: &Group,
+        refusal: Refusal,
+    ) -> Result<Option<TcpStream>, Refusal> {
+        let has_backends = refusal != Refusal::NoBackends;
+        let unheld = if !has_backends && group.may_sleep() {
+            Refusal::Asleep
+        } else {
+            refusal
+        };
+        let visit = self.visit.as_mut().ok_or(unheld)?;
+        let may_pass = match std::mem::take(&mut self.obstacle) {
+            Obstacle::Absent => true,
+            Obstacle::Denied => group.reach() == Reach::Own || visit.outlasts_denial(),
+            Obstacle::Handshake => false,
+        };
+        // A group that has been removed gets no more endpoints.
+        if !may_pass || refusal == Refusal::Overloaded || group.service.load().is_none() {
+            return Err(refusal);
+        }
+        match visit.wait(has_backends).await {
+            Ok(Next::Retry) => Ok(None),
+            Ok(Next::Successor(socket)) => TcpStream::from_std(socket)
+                .map(Some)
+                .map_err(|_| Refusal::Overloaded),
+            Err(HoldError::NotHeld | HoldError::Denied) => Err(unheld),
+            Err(HoldError::Unavailable) => Err(Refusal::WakeFailed),
+            Err(HoldError::Full) => Err(Refusal::Overloaded),
+            Err(HoldError::TimedOut) => Err(Refusal::WakeTimeout),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Posts the proxy's demands to a server. Each Service port has one request at a time, so a flood on one does not delay the others.
+//!
+//! The proxy repeats a demand that gets no answer, so dropping one is a retry.
+
+use std::{
+    collections::{HashMap, VecDeque, hash_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use http::{Request, header::CONTENT_TYPE};
+use kube::Client;
+use skiff_netns_proxy::{
+    Proxy,
+    hold::{Demand, Verdict},
+};
+use skiff_sleep_protocol::{self as protocol, WAKE_PATH};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tracing::debug;
+
+/// Each takes a connection to the server.
+const MAX_REQUESTS: usize = 16;
+/// Demands of one Service port, in its request and behind it.
+const MAX_QUEUED: usize = 256;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between the requests for one Service port. After a denial it is shorter, because the Service still sleeps.
+const PAUSE: Duration = Duration::from_millis(10);
+const DENIAL_PAUSE: Duration = Duration::from_millis(1);
+
+/// `namespace/name` and port.
+type Key = (String, u16);
+
+/// Runs until it is cancelled.
+pub(crate) async fn run(proxy: Arc<Proxy>, client: Client) {
+    let permits = Semaphore::new(MAX_REQUESTS);
+    // A port has an entry for as long as it has a round.
+    let mut waiting: HashMap<Key, VecDeque<Demand>> = HashMap::new();
+    let mut rounds = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            demand = proxy.next_demand() => match waiting.entry((demand.service.clone(), demand.port)) {
+                Entry::Vacant(entry) => {
+                    rounds.push(round(&client, &permits, demand, VecDeque::new()));
+                    entry.insert(VecDeque::new());
+                }
+                Entry::Occupied(mut entry) => enqueue(entry.get_mut(), demand),
+            },
+            Some((key, mut rest)) = rounds.next() => {
+                for demand in waiting.remove(&key).into_iter().flatten() {
+                    enqueue(&mut rest, demand);
+                }
+                if let Some(first) = rest.pop_front() {
+                    rounds.push(round(&client, &permits, first, rest));
+                    waiting.insert(key, VecDeque::new());
+                }
+            }
+        }
+    }
+}
+
+/// A demand that no policy can deny goes first.
+fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
+    match demand.client {
+        None => queue.push_front(demand),
+        Some(_) => queue.push_back(demand),
+    }
+    queue.truncate(MAX_QUEUED);
+}
+
+/// Posts `first`, and returns those of `rest` that still need a request.
+///
+/// Only a denial depends on the client, since policies apply again when a held one dials. Later demands never share a verdict: the
+/// Service may have gone back to sleep.
+async fn round(
+    client: &Client,
+    permits: &Semaphore,
+    first: Demand,
+    mut rest: VecDeque<Demand>,
+) -> (Key, VecDeque<Demand>) {
+    let key = (first.service.clone(), first.port);
+    let permit = permits.acquire().await;
+    let verdict = timeout(REQUEST_TIMEOUT, post(client, &first))
+        .await
+        .ok()
+        .flatten();
+    drop(permit);
+    match verdict {
+        Some(Verdict::Denied) => first.answer(Verdict::Denied),
+        Some(verdict) => rest
+            .drain(..)
+            .chain([first])
+            .for_each(|demand| demand.answer(verdict)),
+        None => rest.clear(),
+    }
+    sleep(if verdict == Some(Verdict::Denied) {
+        DENIAL_PAUSE
+    } else {
+        PAUSE
+    })
+    .await;
+    (key, rest)
+}
+
+/// Returns `None` for any failure, such as an election or the 404 of an older server.
+async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
+    let service = &demand.service;
+    let (namespace, name) = service.split_once('/')?;
+    let body = protocol::Demand {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        port: demand.port,
+        client: demand.client,
+    };
+    let request = Request::post(WAKE_PATH).header(CONTENT_TYPE, "application/json");
+    let verdict = client
+        .request(request.body(serde_json::to_vec(&body).ok()?).ok()?)
+        .await;
+    debug!(service, ?verdict, "posted a demand");
+    Some(match verdict.ok()? {
+        protocol::Verdict::Hold => Verdict::Hold,
+        protocol::Verdict::Denied => Verdict::Denied,
+        protocol::Verdict::Unavailable { .. } => Verdict::Unavailable,
+    })
+}

@@ -1,0 +1,193 @@
+//! The node's part in scale to zero. It knows no state of a Service: it counts clients, and holds those that find no backend.
+//!
+//! ```text
+//! Services ─► Sleepers ─► Gate (netns-proxy) ─┬─► demands ──► any server
+//!                                             └─► activity ◄─ the leader
+//! ```
+
+pub(crate) mod activity;
+pub(crate) mod demands;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use kube::ResourceExt as _;
+use parking_lot::Mutex;
+use skiff_netns_proxy::{
+    Proxy,
+    hold::{self, Gate, Via, Visit},
+};
+use skiff_sleep_protocol::{CONDITION, Settings, WITHDRAWAL};
+use tokio::sync::{Notify, watch};
+
+/// Returns the reason of a Service's condition, such as `Asleep`.
+pub(crate) fn state(service: &Service) -> Option<&str> {
+    let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
+    Some(&conditions.find(|condition| condition.type_ == CONDITION)?.reason)
+}
+
+/// Returns the settings of a Service that may sleep. One that loses its annotation keeps the condition until it has woken.
+pub(crate) fn settings(service: &Service) -> Option<Settings> {
+    // The server reports invalid values.
+    let (settings, _) = Settings::parse(|key| service.annotations().get(key).map(String::as_str));
+    (settings.sleep_after.is_some() || state(service).is_some()).then_some(settings)
+}
+
+/// The Services that may sleep.
+#[derive(Debug, Default)]
+pub(crate) struct Sleepers {
+    /// By `namespace/name`.
+    services: watch::Sender<BTreeMap<String, Sleeper>>,
+    /// The namespace and addresses of each local pod, by UID.
+    pods: Mutex<HashMap<String, (String, Vec<IpAddr>)>>,
+    /// Wakes the Service loop when a pod of an excluded namespace comes or goes.
+    pub monitors_changed: Notify,
+}
+
+#[derive(Debug)]
+struct Sleeper {
+    uid: String,
+    gate: Arc<Gate>,
+    monitor_namespaces: Vec<String>,
+    /// The pod's name and the port of each endpoint. They stay during a withdrawal, when the pods still run.
+    targets: Vec<(String, i32)>,
+    /// The withdrawal that the Service proxy has applied, and the HTTP proxy's controllers have been sent.
+    withdrawal: Option<String>,
+}
+
+impl Sleepers {
+    /// Configures a Service's gate. Call it before any proxy gets these slices.
+    pub fn prepare(&self, proxy: &Proxy, name: &str, service: Option<&Service>, slices: &[&EndpointSlice]) {
+        let wanted = service.and_then(|service| settings(service).zip(service.uid()));
+        self.services.send_modify(|services| {
+            let mut old = services.remove(name);
+            if let Some(gone) = old.take_if(|old| wanted.as_ref().is_none_or(|(_, uid)| *uid != old.uid)) {
+                gone.gate.configure(None);
+            }
+            let Some((
+                Settings {
+                    wake_timeout,
+                    monitors,
+                    ..
+                },
+                uid,
+            )) = wanted
+            else {
+                return;
+            };
+            let (gate, mut excluded) = (proxy.gate(name), monitors.sources);
+            for (namespace, addresses) in self.pods.lock().values() {
+                if monitors.namespaces.contains(namespace) {
+                    excluded.extend(addresses.iter().copied().map(ipnet::IpNet::from));
+                }
+            }
+            excluded.sort_unstable();
+            gate.configure(Some(hold::Settings {
+                timeout: wake_timeout,
+                excluded,
+            }));
+            let (targets, withdrawal) = match old.zip(withdrawal(slices)) {
+                Some((old, id)) => (old.targets, old.withdrawal.filter(|applied| applied == id)),
+                None => (slices.iter().copied().flat_map(targets).collect(), None),
+            };
+            let monitor_namespaces = monitors.namespaces;
+            services.insert(
+                name.to_owned(),
+                Sleeper {
+                    uid,
+                    gate,
+                    monitor_namespaces,
+                    targets,
+                    withdrawal,
+                },
+            );
+        });
+    }
+
+    /// Records that the Service proxy has these slices, and that the subscriptions have published them.
+    pub fn note_applied(&self, name: &str, slices: &[&EndpointSlice]) {
+        self.services.send_modify(|services| {
+            if let Some(sleeper) = services.get_mut(name) {
+                sleeper.withdrawal = withdrawal(slices).cloned();
+            }
+        });
+    }
+
+    /// Records the addresses of a local pod, or that it has none left.
+    pub fn note_pod(&self, uid: &str, namespace: &str, addresses: Option<Vec<IpAddr>>) {
+        let namespace = namespace.to_owned();
+        match addresses {
+            Some(addresses) => self
+                .pods
+                .lock()
+                .insert(uid.to_owned(), (namespace.clone(), addresses)),
+            None => self.pods.lock().remove(uid),
+        };
+        if self
+            .services
+            .borrow()
+            .values()
+            .any(|sleeper| sleeper.monitor_namespaces.contains(&namespace))
+        {
+            self.monitors_changed.notify_one();
+        }
+    }
+
+    /// Returns the Services that exclude namespaces.
+    pub fn monitored(&self) -> Vec<String> {
+        let services = self.services.borrow();
+        let monitored = services
+            .iter()
+            .filter(|(_, sleeper)| !sleeper.monitor_namespaces.is_empty());
+        monitored.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an endpoint.
+    pub fn visit(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
+        let (services, prefix, target) = (
+            self.services.borrow(),
+            format!("{namespace}/"),
+            (pod.to_owned(), port.into()),
+        );
+        services
+            .range(prefix.clone()..)
+            .take_while(|(name, _)| name.starts_with(&prefix))
+            .filter(|(_, sleeper)| sleeper.targets.contains(&target))
+            .map(|(_, sleeper)| {
+                sleeper
+                    .gate
+                    .enter(port, Ipv4Addr::UNSPECIFIED.into(), Via::OwnRoute)
+            })
+            .collect()
+    }
+}
+
+/// Returns the withdrawal that all slices have, if none has an endpoint.
+fn withdrawal<'a>(slices: &[&'a EndpointSlice]) -> Option<&'a String> {
+    let id = slices.first()?.annotations().get(WITHDRAWAL)?;
+    let is_withdrawn = |slice: &&EndpointSlice| {
+        slice.annotations().get(WITHDRAWAL) == Some(id) && slice.endpoints.as_ref().is_none_or(Vec::is_empty)
+    };
+    slices.iter().all(is_withdrawn).then_some(id)
+}
+
+fn targets(slice: &EndpointSlice) -> impl Iterator<Item = (String, i32)> {
+    let pods = slice
+        .endpoints
+        .iter()
+        .flatten()
+        .filter_map(|endpoint| endpoint.target_ref.as_ref()?.name.as_ref());
+    pods.flat_map(|pod| {
+        slice
+            .ports
+            .iter()
+            .flatten()
+            .filter_map(|port| Some((pod.clone(), port.port?)))
+    })
+}
