@@ -36,8 +36,8 @@ pub fn shells(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
     dashboard.open(browser, &format!("/r/-/v1/pods/{}/box", ns.name()))?;
     browser.click("[data-verb=terminal]")?;
     browser.wait_text("#terminal-screen", "#")?;
-    keys("echo run $((n += 1))\n", "run 1\n/ #")?;
-    keys(&format!("{UP}\n"), "run 2\n/ #")?;
+    keys("echo run $((n += 1))\n", "run 1\n~ #")?;
+    keys(&format!("{UP}\n"), "run 2\n~ #")?;
     keys(
         &format!("printf '\\033[31m{MARKUP}\\033[m\\n'; head -n 1 | tr a b\n"),
         &format!("\n{MARKUP}"),
@@ -47,7 +47,7 @@ pub fn shells(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
         "(clipboardData => (clipboardData.setData('text/plain', 'a é 日本\\n'),
             document.activeElement.dispatchEvent(new ClipboardEvent('paste', {clipboardData, bubbles: true}))))(new DataTransfer())",
     )?;
-    browser.wait_text("#terminal-screen", "b é 日本\n/ #")?;
+    browser.wait_text("#terminal-screen", "b é 日本\n~ #")?;
     keys("vi /tmp/note\n", "- /tmp/note")?;
     keys("iwritten", "I /tmp/note")?;
     keys(ESCAPE, "- /tmp/note")?;
@@ -56,14 +56,14 @@ pub fn shells(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
         &ns.kubectl("exec box -c main -- cat /tmp/note").ok()?,
         &["written"],
     )?;
-    keys("seq 300\n", "300\n/ #")?;
+    keys("seq 300\n", "300\n~ #")?;
     browser.wait_text("#terminal-history", "\n99\n100\n")?;
     browser.evaluate("document.querySelector('#terminal-view').style.height = '20lh'")?;
     keys(
         "until busybox stty size | grep -q '^20 '; do sleep 0.1; done; top\n",
         "Load average",
     )?;
-    keys(CTRL_C, "/ #")?;
+    keys(CTRL_C, "~ #")?;
     keys("echo $((6 * 7))nd; sleep 4242\n", "42nd")?;
 
     dashboard.open(
