@@ -18,6 +18,7 @@ use skiff_auth::User;
 use skiff_controllers::{Api, ApiError, Binding, PatchKind, ResourceKind, ResourceName, WatchEvent};
 use skiff_json_path::text;
 use skiff_resources::{Part, Resource};
+use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 
 /// One controller's API client, with its own identity.
 pub struct ControllerApi {
@@ -365,6 +366,32 @@ impl Api for ControllerApi {
     ) -> Result<Value, ApiError> {
         let read = self.extensions.metrics(&self.ctx.user, group, path, parameters);
         Box::pin(read).await.map_err(error)
+    }
+
+    fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload> {
+        self.registry.workload(namespace, reference)
+    }
+
+    async fn commit_sleep(
+        &self,
+        namespace: &str,
+        transition: &Transition,
+    ) -> Result<Vec<Arc<Value>>, ApiError> {
+        self.registry
+            .commit_sleep(&self.ctx, namespace, transition)
+            .await
+            .map_err(error)
+    }
+
+    async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError> {
+        self.registry
+            .restore_abandoned(&self.ctx, namespace)
+            .await
+            .map_err(error)
+    }
+
+    async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError> {
+        self.extensions.activity(node, questions).await.map_err(error)
     }
 
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {

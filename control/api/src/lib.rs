@@ -39,6 +39,7 @@ mod response;
 mod router;
 mod selector;
 pub mod server;
+mod sleep;
 pub mod status;
 pub mod storage;
 mod table;

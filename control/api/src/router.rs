@@ -72,6 +72,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if stream::peer_stream(&call.info).is_some() {
         return stream::carry_peer_stream(app, call).await;
     }
+    if call.info.path == skiff_sleep_protocol::WAKE_PATH {
+        return crate::sleep::answer(&app.registry, call).await;
+    }
     if volume_backups::is_ours(&call.info) {
         return volume_backups::answer(app, call).await;
     }

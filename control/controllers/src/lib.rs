@@ -22,6 +22,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt as _, stream::BoxStream};
 use serde_json::Value;
+use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -165,6 +166,18 @@ pub trait Api: Send + Sync + 'static {
         path: &[&str],
         parameters: &[(&str, &str)],
     ) -> Result<Value, ApiError>;
+    /// Reads an owner of pods of any stored kind, without a read barrier.
+    fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload>;
+    /// Changes the sleep state of Services and their workloads in one transaction, and returns the changed Services.
+    async fn commit_sleep(
+        &self,
+        namespace: &str,
+        transition: &Transition,
+    ) -> Result<Vec<Arc<Value>>, ApiError>;
+    /// Restores the sleeping workloads that no Service would wake, in one namespace or (empty) everywhere.
+    async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError>;
+    /// Asks a node for its use of Services. 501 if its agent is too old.
+    async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError>;
     /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one result
     /// per pod, in order.
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>>;

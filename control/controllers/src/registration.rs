@@ -9,7 +9,7 @@ use crate::{
     access::{accounttoken, aggregation, certificate, resourcequota, rootca, serviceaccount},
     lifecycle::{crd, eviction, expiry, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
-    network::{endpointslice, gateway, ingress, ipaddress, loadbalancer},
+    network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, sleep},
     scheduler,
     storage::{attach, localvolume, placement, volume},
     workloads::{
@@ -65,6 +65,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
+    list.add("sleep", "sleep-controller", sleep::Controller::new);
     list.add("ipaddress", "service-cidrs-controller", ipaddress::Controller::new);
     list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
     list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));

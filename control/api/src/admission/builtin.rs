@@ -59,6 +59,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         _ => volumes::mutate_create(storage, resource, object)?,
     }
     certificate::date_conditions(attributes, object);
+    super::sleep::mutate(attributes, object);
     if resource.is("resource.k8s.io", "resourceslices") {
         super::device::date_taints(object);
     }
@@ -100,6 +101,8 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     node::check_pod_certificate(attributes, object)?;
     super::virtual_ip::check(attributes, object)?;
     super::signer::check(attributes, object)?;
+    // A write of the status can change annotations too.
+    let sleep_warnings = super::sleep::check(attributes, object)?;
     super::device::check_admin_access(attributes, object)?;
     if matches!(
         operation,
@@ -114,6 +117,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
             warnings.extend(ingress::warnings(storage, resource, object)?);
             warnings.extend(super::volume_settings::check(attributes, object)?);
             warnings.extend(super::rootless::warnings(attributes, object));
+            warnings.extend(sleep_warnings);
             Ok(warnings)
         }
         _ => Ok(Vec::new()),

@@ -26,6 +26,7 @@ mod runtime_class;
 mod security;
 mod service_account;
 mod signer;
+mod sleep;
 mod virtual_ip;
 mod volume_settings;
 mod volumes;

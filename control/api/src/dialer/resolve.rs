@@ -139,7 +139,11 @@ pub(crate) fn endpoint(
         .filter_map(backend)
         .collect();
     let chosen = backends.choose(&mut rand::rng()).cloned();
-    chosen.ok_or_else(|| Status::unavailable(format!("no endpoints available for service \"{name}\"")))
+    let hint = match crate::storage::sleep::condition(service) {
+        Some(condition) if condition["status"] == "True" => ": it is asleep; remove skiff.dev/sleep-after",
+        _ => "",
+    };
+    chosen.ok_or_else(|| Status::unavailable(format!("no endpoints available for service \"{name}\"{hint}")))
 }
 
 /// The ready endpoints of an EndpointSlice, each with the number of its port of this name.

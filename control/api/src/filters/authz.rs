@@ -67,7 +67,7 @@ pub(super) fn authorize(
     if volume_backups::is_ours(info) {
         return Ok(());
     }
-    if join::is_renewal(info) && user.node().is_some() {
+    if (join::is_renewal(info) || info.path == skiff_sleep_protocol::WAKE_PATH) && user.node().is_some() {
         return Ok(());
     }
     match app.registry.authorize(user, &info.attributes()) {

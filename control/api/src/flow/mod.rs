@@ -159,7 +159,7 @@ impl FlowControl {
 fn is_always_exempt(call: &Call) -> bool {
     // The administrator must be able to repair the configuration.
     call.user.is_in("system:masters")
-        // Raft, joins and node tunnels.
+        // Raft, joins, wakes and node tunnels.
         || call.info.path.starts_with("/skiff/")
         // These last as long as their client wants.
         || crate::images::is_distribution(&call.info.path)

@@ -21,6 +21,7 @@ mod owners;
 mod patch;
 mod payload;
 mod scale;
+mod sleep;
 mod unreadable;
 mod update;
 

@@ -11,7 +11,7 @@ use super::{
     Preconditions, Registry, RequestContext, Target, Written, api_version_of,
     identity::{check_identity, to_storage},
     managed::Tracking,
-    meta,
+    meta, sleep,
 };
 use crate::{request::body, status::Status};
 
@@ -175,7 +175,7 @@ impl Registry {
             &Preconditions::default(),
             |old| {
                 let failed = Status::patch;
-                let old = from_storage(target, old);
+                let old = sleep::patch_base(resource, from_storage(target, old), &parsed);
                 let mut new = match (patch.format, ty) {
                     (PatchFormat::Json, _) => skiff_schema::json_patch(&old, &parsed).map_err(failed)?,
                     (PatchFormat::Strategic, Some(ty)) => {
@@ -197,6 +197,7 @@ impl Registry {
                 {
                     return Err(invalid(&format!("{field} must be {}", old[field])));
                 }
+                sleep::keep_saved_replicas(resource, &old, &mut new);
                 to_storage(resource, &mut new)?;
                 Ok(new)
             },
@@ -320,7 +321,7 @@ impl Registry {
                     Tracking::Done,
                     &Preconditions::default(),
                     |live| {
-                        let live = from_storage(target, live);
+                        let live = sleep::patch_base(resource, from_storage(target, live), &applied);
                         let mut new =
                             skiff_schema::apply(Some(&live), &applied, ty, &writer, force).map_err(failed)?;
                         to_storage(resource, &mut new)?;

@@ -211,6 +211,27 @@ impl Registry {
         Err(Status::modified(target.resource, target.name))
     }
 
+    /// Asks webhooks and policies whether an object may be scaled to zero.
+    pub(super) async fn admit_scale_to_zero(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+    ) -> Result<(), Status> {
+        let old = self.get_scale(target).await?;
+        let mut new = old.clone();
+        new["spec"] = json!({});
+        self.admit_payload(ctx, target, UPDATE, &mut new, Some(&old))
+            .await?;
+        match new["spec"]["replicas"].as_i64() {
+            None | Some(0) => Ok(()),
+            Some(_) => Err(Status::forbidden(
+                target.resource,
+                target.name,
+                "admission changed the replicas",
+            )),
+        }
+    }
+
     async fn write_scale(
         &self,
         ctx: &RequestContext,
@@ -231,6 +252,12 @@ impl Registry {
                     check(target, Some(replicas))?;
                     let mut new = (**old).clone();
                     set(&mut new, paths.spec_replicas, json!(replicas));
+                    // Zero stops a sleeping workload.
+                    crate::storage::sleep::set_annotation(
+                        &mut new,
+                        skiff_sleep_protocol::SAVED_REPLICAS,
+                        None,
+                    );
                     let version = meta::text(scale, "metadata.resourceVersion");
                     if !version.is_empty() {
                         new["metadata"]["resourceVersion"] = json!(version);

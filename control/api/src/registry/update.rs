@@ -143,6 +143,39 @@ impl Registry {
         }
     }
 
+    /// Adds an update to a transaction over several objects. It tracks no fields and charges no quota.
+    pub(super) async fn stage(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+        part: Part,
+        txn: &mut Txn,
+        change: impl Fn(&mut Value),
+    ) -> Result<(), Status> {
+        let update = Update {
+            ctx,
+            target,
+            part,
+            tracking: Tracking::Done,
+            preconditions: &Preconditions::default(),
+        };
+        let entry = Attempts::new(self, target).entry()?;
+        let unchanged = Compare::At(entry.key.clone(), entry.mod_revision);
+        let mut change = |old: &Arc<Value>| {
+            let mut new = Value::clone(old);
+            change(&mut new);
+            Ok(new)
+        };
+        match self.plan_update(&update, Ok(entry), &mut change).await? {
+            Plan::Nothing(_) => txn.compare.push(unchanged),
+            Plan::Write(own, _) => {
+                txn.compare.extend(own.compare);
+                txn.ops.extend(own.ops);
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the change to the object as this member has it.
     async fn plan_update(
         &self,

@@ -17,6 +17,7 @@ mod parsed;
 mod pod_index;
 mod read;
 mod seal;
+pub(crate) mod sleep;
 pub(crate) mod unreadable;
 mod verified;
 

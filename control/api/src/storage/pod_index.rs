@@ -43,7 +43,7 @@ pub(crate) fn selected_node<'a>(resource: &Resource, selector: &'a Selector) -> 
 
 impl Storage {
     /// Returns the pods of a namespace that are bound to a node.
-    pub(super) fn pods_on<'a>(
+    pub(crate) fn pods_on<'a>(
         &'a self,
         node: &'a str,
         namespace: &str,

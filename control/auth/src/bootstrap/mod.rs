@@ -466,6 +466,14 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "sleep-controller",
+        &[
+            "R @ core : nodes pods services",
+            "update @ core : services/status",
+            "get update @ * : */scale",
+        ],
+    ),
+    (
         "horizontal-pod-autoscaler",
         &[
             "R @ autoscaling : horizontalpodautoscalers",

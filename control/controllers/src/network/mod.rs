@@ -5,3 +5,4 @@ pub mod gateway;
 pub mod ingress;
 pub mod ipaddress;
 pub mod loadbalancer;
+pub mod sleep;

@@ -21,6 +21,7 @@ use futures::{
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -495,6 +496,23 @@ impl Api for MemoryApi {
 
     async fn metrics(&self, group: &str, _: &[&str], _: &[(&str, &str)]) -> Result<Value, ApiError> {
         Err(error(503, "ServiceUnavailable", format!("{group} is not served")))
+    }
+
+    /// Sleep is not modelled, because it depends on the real server's transactions and admission.
+    fn workload(&self, _: &str, _: &WorkloadRef) -> Option<Workload> {
+        None
+    }
+
+    async fn commit_sleep(&self, _: &str, _: &Transition) -> Result<Vec<Arc<Value>>, ApiError> {
+        Err(error(503, "ServiceUnavailable", "no Service can sleep"))
+    }
+
+    async fn restore_abandoned(&self, _: &str) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn activity(&self, _: &str, _: &Questions) -> Result<Reports, ApiError> {
+        Ok(Reports::new())
     }
 
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {

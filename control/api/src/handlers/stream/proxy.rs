@@ -50,7 +50,12 @@ pub(super) async fn answer(
     };
     let object = app.registry.get_value(&target).await?;
     let backend = if resource.is("", "services") {
-        resolve::endpoint(&app.registry, &object, resolve::port_name(&object, port)?, false)?
+        Box::pin(crate::sleep::endpoint(
+            &app.registry,
+            &object,
+            resolve::port_name(&object, port)?,
+        ))
+        .await?
     } else {
         Backend::of_pod(&object, port_of_pod(&object, port)?, false)?
     };

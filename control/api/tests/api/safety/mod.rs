@@ -10,6 +10,7 @@ mod node_index;
 mod nodes;
 mod pod_security;
 mod readable;
+mod sleep;
 mod timeouts;
 mod unreadable;
 mod volumes;

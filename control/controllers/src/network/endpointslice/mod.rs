@@ -11,6 +11,7 @@ mod slices;
 #[cfg(test)]
 mod tests;
 mod trigger;
+mod withdrawal;
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker, selector},
 };
-use slices::{MANAGED_BY, MANAGER, Plan, plan};
+use slices::{MANAGED_BY, MANAGER, Plan};
 use trigger::{Triggers, annotate};
 
 /// The EndpointSlice controller.
@@ -78,7 +79,7 @@ impl Controller {
         };
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
-        let mut plan = plan(&service, &backends::of(&service, &pods, &zone), ours);
+        let mut plan = withdrawal::plan(caches, &service, backends::of(&service, &pods, &zone), ours);
         if service.is_terminating() {
             // The garbage collector may be deleting its slices.
             plan.create.clear();

@@ -301,7 +301,9 @@ fn addresses_of_nodes(
     let endpoints = slices.iter().flat_map(|s| s.endpoints.iter().flatten());
     let ready = endpoints.filter(|e| e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true));
     let with_endpoint: BTreeSet<&str> = ready.filter_map(|e| e.node_name.as_deref()).collect();
-    let only_there = is_local(service) || is_on_hosts(service, nodes, slices);
+    // A sleeping pod may wake on any node.
+    let only_there = (is_local(service) && super::sleep::service::sleep_after(service).is_none())
+        || is_on_hosts(service, nodes, slices);
     let named = nodes
         .iter()
         .filter(|n| can_listen(n, service))

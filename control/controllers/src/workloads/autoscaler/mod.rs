@@ -31,6 +31,7 @@ use crate::{
         client::{api_error, difference},
         resource_of,
     },
+    network::sleep,
 };
 use behavior::History;
 use plan::{Measured, Observed};
@@ -158,8 +159,12 @@ impl Controller {
             }
         };
         let measured = self.measure(autoscaler, &scale).await;
+        let raised = measured
+            .as_ref()
+            .ok()
+            .and_then(|measured| self.leaving_zero_to_sleep(autoscaler, &measured.pods));
         let observed = Observed {
-            autoscaler,
+            autoscaler: raised.as_ref().unwrap_or(autoscaler),
             scale: &scale,
             measured,
         };
@@ -179,6 +184,22 @@ impl Controller {
             Err(error) => plan.report.rescale_failed(&rescale, &error),
         }
         plan.report
+    }
+
+    /// Raises `minReplicas: 0` for the pods of a Service that sleeps, because connections only wake what sleep has scaled to zero.
+    fn leaving_zero_to_sleep(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        pods: &[Arc<Pod>],
+    ) -> Option<HorizontalPodAutoscaler> {
+        let pod = pods.first().filter(|_| autoscaler.spec.min_replicas == Some(0))?;
+        let services = sleep::service::selecting(&self.client.caches, pod.namespace(), pod.labels());
+        services
+            .iter()
+            .find_map(|service| sleep::service::sleep_after(service))?;
+        let mut raised = autoscaler.clone();
+        raised.spec.min_replicas = Some(1);
+        Some(raised)
     }
 
     /// Selects the target's pods and fetches the metrics, unless the replicas alone decide.

@@ -32,7 +32,8 @@ pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 const MAX_NAME: usize = 253;
 
 /// Annotations that are not copied from a Deployment to its ReplicaSets.
-const OWN: [&str; 6] = [
+const OWN: [&str; 7] = [
+    skiff_sleep_protocol::SAVED_REPLICAS,
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,

@@ -14,6 +14,7 @@ use super::{claims, identity};
 use crate::{
     DeleteOptions,
     machinery::{Client, Error, EventType, Object, podcontrol::api_message, pods, replica::Replica},
+    network::sleep,
     storage::volume::matching::is_controlled_by,
 };
 
@@ -90,7 +91,8 @@ impl Writer<'_> {
                 {
                     // While a scale-down waits for unavailable pods, the surplus ones may hold the only good data.
                     let has_begun = may_scale_down || is_controlled_by(&claim, pod);
-                    let scaled_down = (has_begun && !self.is_in_range(pod)).then_some(&**pod);
+                    let scaled_down =
+                        (has_begun && !self.is_in_range(pod) && !self.is_sleeping(pod)).then_some(&**pod);
                     self.set_owner(&claim, pod.name(), claims::owner(self.set, scaled_down))
                         .await?;
                 }
@@ -142,6 +144,14 @@ impl Writer<'_> {
             self.record(("SuccessfulCreate", "FailedCreate"), &action, "success", result)?;
         }
         Ok(())
+    }
+
+    /// Whether sleep removes the pod, perhaps through an owner of the set. It will need its claims again.
+    fn is_sleeping(&self, pod: &Pod) -> bool {
+        self.set
+            .annotations()
+            .contains_key(skiff_sleep_protocol::SAVED_REPLICAS)
+            || sleep::service::is_sleeping(&self.client.caches, pod)
     }
 
     fn is_in_range(&self, pod: &Pod) -> bool {

@@ -445,3 +445,16 @@ async fn a_default_or_zero_value_in_the_template_starts_no_rollout() {
     cluster.settle(LIMIT).await;
     assert_eq!(revisions(&cluster), [1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn sleep_deletes_no_claim_whatever_the_retention_policy() {
+    let cluster = running(with_claims("Delete", "Delete")).await;
+    let before = claims(&cluster);
+    assert!(!before.is_empty());
+    cluster.api.change::<StatefulSet>("default", "db", |set| {
+        set["metadata"]["annotations"][skiff_sleep_protocol::SAVED_REPLICAS] = json!("3");
+        set["spec"]["replicas"] = json!(0);
+    });
+    cluster.settle(LIMIT).await;
+    assert_eq!((summary(&cluster), claims(&cluster)), (String::new(), before));
+}

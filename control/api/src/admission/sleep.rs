@@ -1,0 +1,140 @@
+//! Checks the settings of scale to zero, and keeps clients from changing or losing its state.
+
+use serde_json::Value;
+use skiff_resources::{
+    Part,
+    validate::{Errors, Path},
+};
+use skiff_sleep_plan::{RECORD, unsupported};
+use skiff_sleep_protocol::{
+    FOOTPRINT, IGNORE_NAMESPACES, IGNORE_PATHS, IGNORE_SOURCES, IGNORE_USER_AGENTS, SAVED_REPLICAS,
+    SLEEP_AFTER, Settings, WAKE_TIMEOUT,
+};
+
+use super::attributes::{Attributes, Operation, name_or_prefix};
+use crate::{
+    status::Status,
+    storage::sleep::{annotation, condition, replicas, restore, set_annotation, set_condition},
+};
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+const KEYS: [&str; 8] = [
+    SLEEP_AFTER,
+    WAKE_TIMEOUT,
+    IGNORE_SOURCES,
+    IGNORE_NAMESPACES,
+    IGNORE_PATHS,
+    IGNORE_USER_AGENTS,
+    RECORD,
+    FOOTPRINT,
+];
+
+/// Keeps a Service's state as stored, and wakes a workload whose spec changes, so that its rollout runs now.
+pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
+    let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
+    // Transitions and writes to `scale` are nested.
+    if attributes.ctx.is_nested {
+        return;
+    }
+    if resource.is("", "services") {
+        for key in [RECORD, FOOTPRINT] {
+            set_annotation(object, key, annotation(old, key));
+        }
+        return set_condition(object, condition(old));
+    }
+    if resource.strategy.scale().is_none() {
+        return;
+    }
+    let saved = annotation(old, SAVED_REPLICAS);
+    if attributes.operation == Operation::Update(Part::Status) {
+        return set_annotation(object, SAVED_REPLICAS, saved);
+    }
+    if saved.is_none() {
+        return;
+    }
+    // Client-side apply sends no replicas if they are zero already.
+    let applied = annotation(object, LAST_APPLIED).filter(|new| Some(*new) != annotation(old, LAST_APPLIED));
+    let applied: Value = applied
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default();
+    if replicas(resource, &applied) == Some(0) && annotation(&applied, SAVED_REPLICAS).is_none() {
+        set_annotation(object, SAVED_REPLICAS, None);
+    } else if object["spec"] != old["spec"] {
+        restore(resource, object);
+    }
+}
+
+/// Refuses changed settings that are invalid or not permitted, and returns warnings about those without effect.
+pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
+    let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
+    let changed = |key: &str| annotation(object, key).filter(|new| Some(*new) != annotation(old, key));
+    let warning = |key: &str, why: &str| format!("metadata.annotations[{key}]: has no effect: {why}");
+    if !resource.is("", "services") {
+        return Ok(Vec::from_iter(
+            changed(SLEEP_AFTER).map(|_| warning(SLEEP_AFTER, "it belongs on a Service")),
+        ));
+    }
+    let mut errors = Errors::new();
+    for error in Settings::parse(changed).1 {
+        let value = changed(error.annotation).unwrap_or_default();
+        errors.invalid(
+            &Path::root("metadata.annotations").key(error.annotation),
+            value,
+            &format!("must be {}", error.expected),
+        );
+    }
+    if let errors @ [_, ..] = &errors.into_vec()[..] {
+        return Err(Status::invalid(resource, name_or_prefix(object), errors));
+    }
+    let keys = skiff_json_path::entries(object, "metadata.annotations").map(|(key, _)| key);
+    let unknown = keys.filter(|key| {
+        (key.starts_with("skiff.dev/sleep") || key.starts_with("skiff.dev/wake")) && !KEYS.contains(key)
+    });
+    let mut warnings: Vec<_> = unknown
+        .map(|key| warning(key, "there is no such setting"))
+        .collect();
+    if annotation(object, SLEEP_AFTER).is_none() {
+        return Ok(warnings);
+    }
+    let (spec, old_spec) = (&object["spec"], &old["spec"]);
+    let opts_in = changed(SLEEP_AFTER).is_some()
+        || spec["selector"] != old_spec["selector"]
+        || unsupported(old_spec).is_some();
+    if let Some(why) = unsupported(spec) {
+        warnings.push(warning(SLEEP_AFTER, why));
+    } else if opts_in && !may_scale(attributes) {
+        let why = format!(
+            "{SLEEP_AFTER} scales workloads, so it needs the permission to update or patch deployments/scale or statefulsets/scale in this namespace"
+        );
+        return Err(Status::forbidden(resource, name_or_prefix(object), &why));
+    }
+    Ok(warnings)
+}
+
+fn may_scale(attributes: &Attributes<'_>) -> bool {
+    let Attributes {
+        storage,
+        ctx,
+        namespace,
+        ..
+    } = *attributes;
+    let targets = [
+        ("deployments", "scale"),
+        ("deployments", ""),
+        ("statefulsets", "scale"),
+        ("statefulsets", ""),
+    ];
+    targets.into_iter().any(|(resource, subresource)| {
+        ["update", "patch"].into_iter().any(|verb| {
+            let what = skiff_auth::Attributes {
+                verb,
+                group: "apps",
+                resource,
+                subresource,
+                namespace,
+                ..Default::default()
+            };
+            storage.authorize(&ctx.user, &what).is_allowed()
+        })
+    })
+}

@@ -1,0 +1,56 @@
+//! Asks a node for its use of Services.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use skiff_sleep_plan::{Questions, Reports};
+use skiff_sleep_protocol::ACTIVITY_PATH;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{aggregation::Extensions, status::Status};
+
+/// Longer than a node waits for a withdrawal.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_REPORT_BYTES: usize = 256;
+
+impl Extensions {
+    /// Returns a node's reports.
+    ///
+    /// # Errors
+    /// 501 for an agent of an earlier release; another 5xx if the node does not answer.
+    pub async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, Status> {
+        let ask = async {
+            let stream = TokioIo::new(self.dialer.node(node).await?);
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
+                .await
+                .map_err(Status::internal)?;
+            let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+            let body = Full::new(Bytes::from(serde_json::json!(questions).to_string()));
+            let request = Request::post(ACTIVITY_PATH)
+                .header(header::HOST, "node")
+                .body(body)
+                .map_err(Status::internal)?;
+            let response = sender.send_request(request).await.map_err(Status::internal)?;
+            match response.status().as_u16() {
+                200 => {}
+                404 | 405 => {
+                    return Err(Status::new(
+                        501,
+                        "NotImplemented",
+                        "the agent cannot hold connections",
+                    ));
+                }
+                code => return Err(Status::unavailable(format!("the node answered {code}"))),
+            }
+            let body = Limited::new(response.into_body(), (questions.len() + 1) * MAX_REPORT_BYTES);
+            serde_json::from_slice(&body.collect().await.map_err(Status::internal)?.to_bytes())
+                .map_err(Status::internal)
+        };
+        tokio::time::timeout(TIMEOUT, ask)
+            .await
+            .map_err(Status::internal)?
+    }
+}

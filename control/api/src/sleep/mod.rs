@@ -1,0 +1,137 @@
+//! The servers' exchanges with nodes about Services that sleep: demands come in, and questions about activity go out.
+
+mod activity;
+mod policy;
+
+use std::time::Duration;
+
+use http::{Method, Response};
+use serde_json::Value;
+use skiff_json_path::text;
+use skiff_resources::validate::names;
+use skiff_sleep_plan::{RECORD, Record, on_demand};
+use skiff_sleep_protocol::{Demand, Reason, Settings, Verdict};
+
+use crate::{
+    dialer::{Backend, resolve},
+    registry::{Registry, RequestContext},
+    request::{Call, body},
+    response::{self, Body},
+    status::Status,
+    storage::{
+        meta,
+        sleep::{annotation, condition},
+    },
+};
+use policy::Client;
+
+const MAX_DEMAND_BYTES: usize = 1024;
+/// Attempts of a wake that loses to other writers. The node repeats its demand anyway.
+const ATTEMPTS: usize = 8;
+const PROXY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Answers a node's [`Demand`].
+pub(crate) async fn answer(registry: &Registry, mut call: Call) -> Result<Response<Body>, Status> {
+    let Some(node) = call.user.node() else {
+        return Err(Status::new(403, "Forbidden", "only nodes may wake Services"));
+    };
+    if call.request.method() != Method::POST {
+        return Err(Status::method_not_allowed());
+    }
+    call.request.body_mut().limit = MAX_DEMAND_BYTES;
+    let demand: Demand = serde_json::from_slice(&body::read(call.request.into_body()).await?)
+        .map_err(|error| Status::bad_request(format!("invalid demand: {error}")))?;
+    if [&demand.namespace, &demand.name]
+        .iter()
+        .any(|name| !names::dns1123_label(name).is_empty())
+    {
+        return Err(Status::bad_request("invalid demand: not the name of a Service"));
+    }
+    let client = demand.client.map(|address| Client {
+        node,
+        address: address.to_canonical(),
+        port: demand.port,
+    });
+    response::json(&wake(registry, &demand.namespace, &demand.name, client).await?)
+}
+
+async fn wake(
+    registry: &Registry,
+    namespace: &str,
+    name: &str,
+    client: Option<Client<'_>>,
+) -> Result<Verdict, Status> {
+    for _ in 0..ATTEMPTS {
+        registry.fresh(None).await?;
+        let Some(service) = registry.try_peek("", "services", namespace, name)? else {
+            return Ok(Verdict::Unavailable {
+                message: "the Service does not exist".into(),
+            });
+        };
+        // Without a condition it has just opted in or out, and there is nothing to wake.
+        let Some(state) = condition(&service) else { break };
+        let reason = Reason::parse(text(state, "reason"));
+        if matches!(
+            reason,
+            Some(Reason::WakeFailed | Reason::Stopped | Reason::Unsupported)
+        ) {
+            return Ok(Verdict::Unavailable {
+                message: text(state, "message").into(),
+            });
+        }
+        let record = annotation(&service, RECORD).and_then(|json| serde_json::from_str::<Record>(json).ok());
+        if let Some(client) = client
+            && let Some(verdict) = policy::objection(registry, &service, record.as_ref(), client)?
+        {
+            return Ok(verdict);
+        }
+        let Some((reason, record)) = reason.zip(record) else {
+            break;
+        };
+        let since = text(state, "lastTransitionTime").parse().unwrap_or_default();
+        let elapsed = jiff::Timestamp::now()
+            .duration_since(since)
+            .try_into()
+            .unwrap_or_default();
+        let Some(step) = on_demand(reason, record.withdrawal.is_some(), elapsed) else {
+            break;
+        };
+        let revision = text(&service, "metadata.resourceVersion")
+            .parse()
+            .map_err(Status::internal)?;
+        let transition = step.transition(name, revision, Some(record), None);
+        match registry
+            .commit_sleep(&RequestContext::default(), namespace, &transition)
+            .await
+        {
+            Err(status) if status.code == 409 => {}
+            done => return done.map(|_| Verdict::Hold),
+        }
+    }
+    Ok(Verdict::Hold)
+}
+
+/// Returns a ready pod for `services/proxy`. Wakes a sleeping Service, and waits up to its wake timeout.
+pub(crate) async fn endpoint(
+    registry: &Registry,
+    service: &Value,
+    port_name: &str,
+) -> Result<Backend, Status> {
+    let deadline =
+        tokio::time::Instant::now() + Settings::parse(|key| annotation(service, key)).0.wake_timeout;
+    let has_port = skiff_json_path::list(service, "spec.ports")
+        .iter()
+        .any(|port| text(port, "name") == port_name);
+    loop {
+        let found = resolve::endpoint(registry, service, port_name, false);
+        if found.is_ok()
+            || !has_port
+            || condition(service).is_none()
+            || tokio::time::Instant::now() >= deadline
+            || wake(registry, meta::namespace(service), meta::name(service), None).await? != Verdict::Hold
+        {
+            return found;
+        }
+        tokio::time::sleep(PROXY_INTERVAL).await;
+    }
+}

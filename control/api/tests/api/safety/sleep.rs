@@ -1,0 +1,339 @@
+//! Scale to zero: its settings, its stored state, and the clients that may wake a Service.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use skiff_api::RequestContext;
+use skiff_json_path::text;
+use skiff_sleep_plan::{PodSample, RECORD, Record, ServiceChange, Transition, WorkloadRef};
+use skiff_sleep_protocol::{
+    IGNORE_NAMESPACES, IGNORE_SOURCES, Reason, SAVED_REPLICAS, SLEEP_AFTER, WAKE_PATH,
+};
+
+use super::{DEFAULT, MERGE, cluster, create, grant};
+use crate::support::{Client, Cluster};
+
+const SERVICE: &str = "/api/v1/namespaces/default/services/web";
+const WORKLOAD: &str = "/apis/apps/v1/namespaces/default/deployments/web";
+const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+const APPLY: &str = "apply-patch+yaml";
+
+struct Fixture {
+    cluster: Cluster,
+    admin: Client,
+    node: Client,
+}
+
+fn deployment(replicas: i32) -> Value {
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {
+        "replicas": replicas, "selector": {"matchLabels": {"app": "web"}},
+        "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [
+            {"name": "web", "image": "web", "ports": [{"name": "http", "containerPort": 8080}]}]}}}})
+}
+
+fn annotated(key: &str, value: impl Into<Value>) -> Value {
+    json!({"metadata": {"annotations": {key: value.into()}}})
+}
+
+impl Fixture {
+    async fn new() -> Result<Self> {
+        let (cluster, admin) = cluster().await?;
+        let service = json!({"metadata": {"name": "web", "annotations": {SLEEP_AFTER: "1m"}},
+            "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]}});
+        create(&admin, &format!("{DEFAULT}/services"), service).await?;
+        let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+        Ok(Self { cluster, admin, node })
+    }
+
+    /// Applies three replicas, and returns the transition that puts them to sleep.
+    async fn prepare(&self) -> Result<Transition> {
+        let path = format!("{WORKLOAD}?fieldManager=first&force=true");
+        let workload = self.admin.patch(&path, APPLY, &deployment(3)).await?.json();
+        let reference = WorkloadRef::new("apps/v1", "Deployment", &workload["metadata"]).unwrap();
+        let pod = PodSample {
+            addresses: vec!["10.42.1.5".parse()?],
+            ..PodSample::of(&workload["spec"]["template"])
+        };
+        let change = ServiceChange {
+            name: "web".into(),
+            revision: text(&self.admin.get(SERVICE).await?.json(), "metadata.resourceVersion").parse()?,
+            reason: Some(Reason::Asleep),
+            detail: None,
+            record: Some(Record {
+                workloads: vec![reference.clone()],
+                pods: vec![pod],
+                ..Record::default()
+            }),
+            footprint: None,
+        };
+        let suspend = vec![(reference, text(&workload, "metadata.resourceVersion").into())];
+        Ok(Transition {
+            services: vec![change],
+            suspend,
+            restore: Vec::new(),
+        })
+    }
+
+    async fn commit(&self, transition: &Transition) -> u16 {
+        let committed = self
+            .cluster
+            .server
+            .registry()
+            .commit_sleep(&RequestContext::default(), "default", transition)
+            .await;
+        committed.map_or_else(|status| status.code, |_| 200)
+    }
+
+    async fn sleep(&self) -> Result<()> {
+        assert_eq!(self.commit(&self.prepare().await?).await, 200);
+        Ok(())
+    }
+
+    /// Returns the desired and the saved replicas.
+    async fn replicas(&self) -> Result<Value> {
+        let workload = self.admin.get(WORKLOAD).await?.json();
+        Ok(json!([
+            workload["spec"]["replicas"],
+            workload["metadata"]["annotations"][SAVED_REPLICAS]
+        ]))
+    }
+
+    /// Puts the Service to sleep, and returns "woken" or else the verdict on a client.
+    async fn demand(&self, client: &str) -> Result<String> {
+        self.sleep().await?;
+        let demand = json!({"namespace": "default", "name": "web", "port": 80, "client": client});
+        let answer = self.node.post(WAKE_PATH, &demand).await?.json();
+        let is_woken = self.replicas().await? == json!([3, null]);
+        Ok(if is_woken {
+            "woken"
+        } else {
+            text(&answer, "verdict")
+        }
+        .into())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_are_checked_and_clients_cannot_write_the_state() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { cluster, admin, .. } = &fixture;
+    fixture.sleep().await?;
+    let rule = json!({"apiGroups": [""], "resources": ["services", "services/status"], "verbs": ["patch"]});
+    grant(admin, "services", "editor", rule).await?;
+    let editor = cluster.client(Some(&cluster.identity("editor", &[])?))?;
+    let stored = admin.get(SERVICE).await?.json();
+    for path in [SERVICE, &format!("{SERVICE}/status")] {
+        for forged in [
+            annotated(RECORD, "{}"),
+            annotated(RECORD, ()),
+            json!({"status": {"conditions": null}}),
+        ] {
+            let written = admin.patch(path, MERGE, &forged).await?.json();
+            assert_eq!(
+                written["metadata"]["annotations"],
+                stored["metadata"]["annotations"]
+            );
+            assert_eq!(written["status"], stored["status"]);
+        }
+        assert_eq!(
+            admin
+                .patch(path, MERGE, &annotated(SLEEP_AFTER, "1d"))
+                .await?
+                .code,
+            422
+        );
+        let refused = editor
+            .patch(path, MERGE, &annotated(SLEEP_AFTER, "1s"))
+            .await?
+            .json();
+        assert!(
+            text(&refused, "message").contains("deployments/scale"),
+            "{refused}"
+        );
+    }
+    assert_eq!(
+        editor
+            .patch(SERVICE, MERGE, &json!({"spec": {"selector": {"app": "db"}}}))
+            .await?
+            .code,
+        403
+    );
+    let udp = json!({"spec": {"ports": [{"port": 53, "protocol": "UDP"}]}});
+    assert!(
+        editor
+            .patch(SERVICE, MERGE, &udp)
+            .await?
+            .warnings()
+            .contains("UDP")
+    );
+    fixture.cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_to_a_sleeping_workload_keep_restore_or_replace_its_replicas() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { cluster, admin, .. } = &fixture;
+    for path in [SERVICE, WORKLOAD] {
+        let stale = fixture.prepare().await?;
+        admin.patch(path, MERGE, &annotated("note", "new")).await?;
+        assert_eq!(fixture.commit(&stale).await, 409);
+        assert_eq!(fixture.replicas().await?, json!([3, null]));
+        assert!(admin.get(SERVICE).await?.json()["status"]["conditions"].is_null());
+    }
+    for (suffix, format, patch, expected) in [
+        ("?fieldManager=first", APPLY, deployment(0), json!([0, null])),
+        ("?fieldManager=first", APPLY, deployment(2), json!([2, null])),
+        ("?fieldManager=second", APPLY, deployment(3), json!([3, null])),
+        (
+            "",
+            MERGE,
+            json!({"metadata": {"annotations": null}}),
+            json!([0, "3"]),
+        ),
+        (
+            "",
+            MERGE,
+            json!({"spec": {"minReadySeconds": 1}}),
+            json!([3, null]),
+        ),
+        ("", MERGE, json!({"spec": {"replicas": 0}}), json!([0, null])),
+        (
+            "/scale",
+            MERGE,
+            json!({"spec": {"replicas": 0}}),
+            json!([0, null]),
+        ),
+        (
+            "/scale",
+            MERGE,
+            json!({"spec": {"replicas": 5}}),
+            json!([5, null]),
+        ),
+        ("/status", MERGE, annotated(SAVED_REPLICAS, "99"), json!([0, "3"])),
+    ] {
+        fixture.sleep().await?;
+        let code = admin
+            .patch(&format!("{WORKLOAD}{suffix}"), format, &patch)
+            .await?
+            .code;
+        assert_eq!(
+            (code, fixture.replicas().await?),
+            (200, expected),
+            "{suffix} {patch}"
+        );
+    }
+    for expected in [json!([0, "3"]), json!([3, null])] {
+        cluster
+            .server
+            .registry()
+            .restore_abandoned(&RequestContext::default(), "")
+            .await?;
+        assert_eq!(fixture.replicas().await?, expected);
+        admin.delete(SERVICE, &json!({})).await?;
+    }
+    fixture.cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
+    const POD: &str = "10.42.0.7";
+    const OUTSIDE: &str = "192.0.2.1";
+    let fixture = Fixture::new().await?;
+    let Fixture { admin, node, .. } = &fixture;
+    for (client, name, code) in [
+        (admin, "web", 403),
+        (node, "a/b", 400),
+        (node, &"a".repeat(2000), 413),
+    ] {
+        let demand = json!({"namespace": "default", "name": name, "port": 80});
+        assert_eq!(client.post(WAKE_PATH, &demand).await?.code, code);
+    }
+    let host = json!({"metadata": {"name": "n1"}, "spec": {"podCIDR": "10.42.0.0/24", "podCIDRs": ["10.42.0.0/24"]}});
+    create(admin, "/api/v1/nodes", host).await?;
+    let pod = json!({"metadata": {"name": "client", "labels": {"app": "client"}},
+        "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "c"}]}});
+    create(admin, &format!("{DEFAULT}/pods"), pod).await?;
+    let status = json!({"status": {"podIP": POD, "podIPs": [{"ip": POD}]}});
+    admin
+        .patch(&format!("{DEFAULT}/pods/client/status"), MERGE, &status)
+        .await?;
+
+    let app = |name| json!({"podSelector": {"matchLabels": {"app": name}}});
+    let block = |cidr, except| json!({"ipBlock": {"cidr": cidr, "except": [except]}});
+    for (kind, rule, client, expected) in [
+        ("Ingress", json!({"from": [app("client")]}), POD, "woken"),
+        ("Ingress", json!({"from": [app("other")]}), POD, "denied"),
+        (
+            "Ingress",
+            json!({"from": [{"namespaceSelector": {}}]}),
+            POD,
+            "woken",
+        ),
+        (
+            "Ingress",
+            json!({"from": [{"namespaceSelector": {}}]}),
+            OUTSIDE,
+            "denied",
+        ),
+        (
+            "Ingress",
+            json!({"from": [{"namespaceSelector": {"matchLabels": {"a": "b"}}}]}),
+            POD,
+            "denied",
+        ),
+        (
+            "Ingress",
+            json!({"from": [block("192.0.2.0/24", "192.0.2.8/29")]}),
+            OUTSIDE,
+            "woken",
+        ),
+        (
+            "Ingress",
+            json!({"from": [block("192.0.2.0/24", "192.0.2.0/29")]}),
+            OUTSIDE,
+            "denied",
+        ),
+        (
+            "Ingress",
+            json!({"ports": [{"port": 8000, "endPort": 9000}]}),
+            POD,
+            "woken",
+        ),
+        (
+            "Ingress",
+            json!({"ports": [{"port": 80}, {"protocol": "UDP"}]}),
+            POD,
+            "denied",
+        ),
+        (
+            "Egress",
+            json!({"to": [app("web")], "ports": [{"port": "http"}]}),
+            POD,
+            "woken",
+        ),
+        (
+            "Egress",
+            json!({"to": [block("0.0.0.0/0", "10.0.0.0/8")]}),
+            POD,
+            "denied",
+        ),
+        ("Egress", json!({"to": [app("other")]}), "10.42.0.0", "woken"),
+        ("Egress", json!({}), "10.42.0.8", "hold"),
+    ] {
+        let spec = json!({"podSelector": {}, "policyTypes": [kind], kind.to_lowercase(): [rule]});
+        create(admin, POLICIES, json!({"metadata": {"name": "p"}, "spec": spec})).await?;
+        assert_eq!(fixture.demand(client).await?, expected, "{client} {spec}");
+        admin.delete(&format!("{POLICIES}/p"), &json!({})).await?;
+    }
+    for (key, value, client) in [
+        (IGNORE_NAMESPACES, "default", POD),
+        (IGNORE_SOURCES, OUTSIDE, OUTSIDE),
+    ] {
+        assert_eq!(fixture.demand(client).await?, "woken");
+        admin.patch(SERVICE, MERGE, &annotated(key, value)).await?;
+        assert_eq!(fixture.demand(client).await?, "denied");
+    }
+    fixture.cluster.stop().await;
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! The Services and workloads that can only sleep together, because they share pods.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use skiff_resources::value::text;
+use skiff_sleep_plan::{PodSample, Record, WorkloadRef};
+use skiff_sleep_protocol::{Footprint, Reason, SLEEP_AFTER};
+
+use super::{
+    service,
+    workload::{self, Tree},
+};
+use crate::machinery::{Client, Object, pods};
+
+/// The most Services and workloads in one transaction.
+const MAX_OBJECTS: usize = 32;
+
+/// A reason other than traffic to stay awake. Its text is the condition's message.
+#[derive(Debug, thiserror::Error)]
+pub enum Blocker {
+    #[error("Service {0} selects no pod")]
+    NoPods(String),
+    #[error("pod {0} has no owner that can be scaled")]
+    Unscalable(String),
+    #[error("pod {0} is not ready")]
+    NotReady(String),
+    #[error("pod {0} has a hostPort or hostNetwork, whose connections cannot wake it")]
+    OnHost(String),
+    #[error("{} {} is starting, scaling or rolling out", .0.kind, .0.name)]
+    Unsettled(WorkloadRef),
+    #[error("{} {} would lose its claims; set persistentVolumeClaimRetentionPolicy.whenScaled to Retain", .0.kind, .0.name)]
+    DeletesClaims(WorkloadRef),
+    #[error("Service {0} uses the same workload, and has no {SLEEP_AFTER} in effect")]
+    Shared(String),
+    #[error("more than {MAX_OBJECTS} Services and workloads share pods")]
+    TooLarge,
+    #[error("node {0} does not confirm that it is idle; start or upgrade its agent, or delete the Node")]
+    SilentNode(String),
+    #[error("cannot scale to zero: {0}")]
+    Refused(String),
+}
+
+pub struct Member {
+    pub service: Arc<Service>,
+    pub sleep_after: Duration,
+    /// Without a withdrawal.
+    pub record: Record,
+    pub footprint: String,
+}
+
+#[derive(Default)]
+pub struct Group {
+    /// By name.
+    pub members: BTreeMap<String, Member>,
+    /// With their resourceVersions.
+    pub workloads: BTreeMap<WorkloadRef, String>,
+}
+
+impl Group {
+    /// Collects the group of a Service.
+    pub fn of(client: &Client, first: Arc<Service>) -> Result<Self, Blocker> {
+        let (mut group, mut pending) = (Self::default(), vec![first]);
+        while let Some(service) = pending.pop() {
+            if !group.members.contains_key(service.name()) {
+                pending.extend(group.add(client, service)?);
+            }
+            if group.members.len() + group.workloads.len() > MAX_OBJECTS {
+                return Err(Blocker::TooLarge);
+            }
+        }
+        Ok(group)
+    }
+
+    /// Whether no member drains, sleeps or wakes.
+    pub fn is_awake(&self) -> bool {
+        self.members.values().all(|member| {
+            matches!(
+                service::reason(&member.service),
+                Some(Reason::Awake | Reason::Blocked)
+            )
+        })
+    }
+
+    /// Adds a Service and its workloads, and returns the Services of their pods.
+    fn add(&mut self, client: &Client, service: Arc<Service>) -> Result<Vec<Arc<Service>>, Blocker> {
+        let name = service.name().to_owned();
+        let sleep_after = service::sleep_after(&service).ok_or_else(|| Blocker::Shared(name.clone()))?;
+        let selected = service::live_pods(&client.caches, &service);
+        if selected.is_empty() {
+            return Err(Blocker::NoPods(name));
+        }
+        let mut record = Record {
+            selector: service::selector(&service).cloned().unwrap_or_default(),
+            ..Record::default()
+        };
+        let (mut all, mut owners) = (selected.clone(), BTreeSet::new());
+        for pod in selected
+            .iter()
+            .filter(|pod| owners.insert(pod.controller().map(|owner| owner.uid.clone())))
+        {
+            let (reference, top) =
+                workload::topmost(client, pod).ok_or_else(|| Blocker::Unscalable(pod.name().into()))?;
+            if record.workloads.contains(&reference) {
+                continue;
+            }
+            self.workloads.insert(
+                reference.clone(),
+                text(&top.object, "metadata.resourceVersion").into(),
+            );
+            let tree = Tree::read(client, top);
+            if tree.deletes_claims() {
+                return Err(Blocker::DeletesClaims(reference));
+            }
+            if !tree.is_settled() {
+                return Err(Blocker::Unsettled(reference));
+            }
+            all.extend(tree.live_pods(client));
+            record.workloads.push(reference);
+            record.pods.push(PodSample::of(&serde_json::json!(pod)));
+        }
+        all.iter().try_for_each(|pod| check(pod))?;
+        let labels: BTreeSet<_> = all.iter().map(|pod| pod.labels()).collect();
+        let related = labels
+            .into_iter()
+            .flat_map(|labels| service::selecting(&client.caches, service.namespace(), labels))
+            .collect();
+        self.members.insert(
+            name,
+            Member {
+                service,
+                sleep_after,
+                record,
+                footprint: footprint(&all),
+            },
+        );
+        Ok(related)
+    }
+}
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    })
+}
+
+fn check(pod: &Pod) -> Result<(), Blocker> {
+    let mut ports = containers(pod).flat_map(|container| container.ports.iter().flatten());
+    if ports.any(|port| port.host_port > Some(0))
+        || pod.spec.iter().any(|spec| spec.host_network == Some(true))
+    {
+        return Err(Blocker::OnHost(pod.name().into()));
+    }
+    pods::is_ready(pod)
+        .then_some(())
+        .ok_or_else(|| Blocker::NotReady(pod.name().into()))
+}
+
+fn footprint(all: &[Arc<Pod>]) -> String {
+    let volumes = all
+        .iter()
+        .flat_map(|pod| &pod.spec)
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    let mounted = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
+    let images = all
+        .iter()
+        .flat_map(|pod| containers(pod))
+        .filter_map(|container| container.image.clone());
+    Footprint::new(
+        all.iter().map(|pod| pods::node_name(pod).into()),
+        images.chain(mounted),
+    )
+    .to_string()
+}

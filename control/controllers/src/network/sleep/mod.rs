@@ -1,0 +1,183 @@
+//! Scale to zero: puts idle Services to sleep, and follows their wakes. `docs/internals/sleep.md` has the protocol.
+//!
+//! A reconcile gives the facts from `observe` to the state machine of `skiff-sleep-plan`, and commits its step. Once the idle time has
+//! passed, it runs an `attempt` for the Service's `group`.
+
+mod attempt;
+mod group;
+mod observe;
+pub mod service;
+mod survey;
+mod tracker;
+mod workload;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt as _;
+use k8s_openapi::api::core::v1::Service;
+use skiff_sleep_plan::Questions;
+use skiff_sleep_protocol::Reason;
+use tokio::time::Instant;
+
+use crate::machinery::{
+    self, Client, EventType, Key, Object, Outcome, Worker, client::api_error, resource_of,
+};
+use attempt::{Attempt, Setback};
+use group::Blocker;
+use observe::Observed;
+use survey::Survey;
+use tracker::{Memory, Tracker, Work};
+
+/// An attempt mostly waits for nodes.
+const PARALLEL: usize = 256;
+/// Limits the requests to nodes that a short idle time can cause.
+const MIN_RETRY: Duration = Duration::from_millis(100);
+const MAX_BLOCKED_RETRY: Duration = Duration::from_secs(30);
+/// The pause between searches for abandoned workloads, which read a whole namespace.
+const SEARCH_PAUSE: Duration = Duration::from_millis(200);
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    tracker: Arc<Tracker>,
+    survey: Survey,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || {
+            self.tracker
+                .keys()
+                .into_iter()
+                .map(Work::Service)
+                .chain([Work::Abandoned(String::new())])
+                .collect()
+        };
+        let process = worker.process(&self.tracker.queue, PARALLEL, all, |work| match work {
+            Work::Service(key) => self.reconcile(key).boxed(),
+            Work::Abandoned(namespace) => self.restore_abandoned(namespace).boxed(),
+            Work::Node(name) => self.check_node(name).boxed(),
+        });
+        tokio::join!(process, self.survey.run(&self.client));
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client) -> Self {
+        Self {
+            tracker: Tracker::listening(&client.caches),
+            client,
+            survey: Survey::default(),
+        }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let client = &self.client;
+        let Some(service) = client.caches.services.get_key(&key) else {
+            return Ok(None);
+        };
+        // The listener queues the key again once it has seen this state.
+        let is_current = |memory: &Memory| !memory.is_claimed && memory.reason == service::reason(&service);
+        let Some(memory) = self.tracker.get(&key).filter(is_current) else {
+            return Ok(None);
+        };
+        let observed = Observed::read(client, &service, &memory);
+        self.tracker
+            .queue
+            .pace(&Work::Service(key.clone()), observed.pods.len());
+        let step = skiff_sleep_plan::step(&observed.facts());
+        let detail = step.reason.and_then(|reason| observed.detail(reason));
+        let transition = step.transition(&key.name, service.revision(), observed.record.clone(), detail);
+        let change = &transition.services[0];
+        let stored = service::condition(&service).map(|condition| (&*condition.reason, &*condition.message));
+        if step.restores
+            || change.record != observed.record
+            || stored != step.reason.map(|reason| (reason.as_str(), change.message()))
+        {
+            let committed = attempt::commit(client, &key.namespace, &transition).await;
+            let failure = match &committed {
+                Ok(_) if step.reason == Some(Reason::WakeFailed) => change.detail.clone(),
+                Err(error) if step.restores && !matches!(error.code, 404 | 409) => {
+                    Some(format!("cannot restore the replicas: {}", error.message))
+                }
+                _ => None,
+            };
+            if let Some(message) = failure {
+                client.event(&*service, EventType::Warning, "WakeFailed", message);
+            }
+            committed.map_err(api_error(
+                "update",
+                resource_of::<Service>(),
+                &key.namespace,
+                &key.name,
+            ))?;
+        } else if matches!(step.reason, Some(Reason::Awake | Reason::Blocked)) {
+            return Ok(self.sleep_if_due(&service, &memory).await);
+        }
+        Ok(step.again)
+    }
+
+    /// Makes an attempt, or returns the time until the next one.
+    async fn sleep_if_due(&self, service: &Arc<Service>, memory: &Memory) -> Option<Duration> {
+        let due = memory
+            .retry
+            .unwrap_or(memory.changed + service::sleep_after(service)?);
+        if due > Instant::now() {
+            return Some(due - Instant::now());
+        }
+        let attempt = Attempt {
+            client: &self.client,
+            survey: &self.survey,
+            tracker: &self.tracker,
+            service,
+        };
+        let (delay, blocker) = match attempt.run().await.err()? {
+            Setback::Busy(left) => (left, None),
+            Setback::Changed => (MIN_RETRY, None),
+            Setback::Blocked(blocker @ Blocker::Refused(_)) => (MAX_BLOCKED_RETRY, Some(blocker)),
+            Setback::Blocked(blocker) => (
+                (memory.changed.elapsed() / 4).min(MAX_BLOCKED_RETRY),
+                Some(blocker),
+            ),
+        };
+        self.tracker.update(&service.key(), |current| {
+            if current.changed == memory.changed {
+                current.retry = Some(Instant::now() + delay.max(MIN_RETRY));
+                current.blocker = blocker.map(|blocker| blocker.to_string());
+            }
+        });
+        None
+    }
+
+    async fn restore_abandoned(&self, namespace: String) -> Outcome {
+        let restored = self.client.api.restore_abandoned(&namespace).await;
+        restored.map_err(api_error(
+            "restore the workloads of",
+            resource_of::<Service>(),
+            &namespace,
+            "*",
+        ))?;
+        tokio::time::sleep(SEARCH_PAUSE).await;
+        Ok(None)
+    }
+
+    /// Wakes all Services for an agent of an earlier release, which would refuse their clients.
+    async fn check_node(&self, name: String) -> Outcome {
+        let node = self.client.caches.nodes.get("", &name);
+        if self.tracker.is_empty() || node.as_deref().and_then(tracker::ready_version).is_none() {
+            return Ok(None);
+        }
+        match self.client.api.activity(&name, &Questions::new()).await {
+            Ok(_) => {}
+            Err(error) if error.code == 501 => {
+                for key in self.tracker.keys() {
+                    self.tracker.update(&key, |memory| memory.must_wake = true);
+                }
+            }
+            // Its tunnel is not open yet.
+            Err(_) => return Ok(Some(Duration::from_secs(1))),
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,186 @@
+//! Finds the workloads of pods, and tells how far their controllers have got.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::{
+    apps::v1::{Deployment, ReplicaSet, StatefulSet},
+    core::v1::{Pod, PodTemplateSpec, ReplicationController, Service},
+};
+use serde_json::json;
+use skiff_resources::value::{int, list, text};
+use skiff_sleep_plan::{Workload, WorkloadRef};
+use skiff_sleep_protocol::SAVED_REPLICAS;
+
+use super::service;
+use crate::machinery::{Cached, Caches, Client, Object, selector::Labels};
+
+/// Owner references can form a cycle.
+const MAX_DEPTH: usize = 6;
+const MAX_DEPENDENTS: usize = 1024;
+
+/// A built-in kind with replicas.
+pub trait Scalable: Cached {
+    fn replicas(&self) -> Option<i32>;
+    fn template(&self) -> Option<&PodTemplateSpec>;
+
+    fn pod_labels(&self) -> Option<&Labels> {
+        self.template()?.metadata.as_ref()?.labels.as_ref()
+    }
+}
+
+macro_rules! scalable {
+    ($($kind:ty: $object:ident => $replicas:expr, $template:expr;)*) => {$(
+        impl Scalable for $kind {
+            fn replicas(&self) -> Option<i32> {
+                let $object = self;
+                $replicas
+            }
+
+            fn template(&self) -> Option<&PodTemplateSpec> {
+                let $object = self;
+                $template
+            }
+        }
+    )*};
+}
+
+scalable! {
+    Deployment: it => it.spec.replicas, Some(&it.spec.template);
+    StatefulSet: it => it.spec.replicas, Some(&it.spec.template);
+    ReplicaSet: it => it.spec.replicas, it.spec.template.as_ref();
+    ReplicationController: it => it.spec.as_ref()?.replicas, it.spec.as_ref()?.template.as_ref();
+}
+
+/// Returns whether a user has scaled all built-in workloads of a Service to zero, or `None` if it has none.
+pub fn are_stopped(caches: &Caches, service: &Service) -> Option<bool> {
+    fn of<T: Scalable>(caches: &Caches, service: &Service) -> Option<bool> {
+        let all = T::cache(caches).in_namespace(service.namespace());
+        let selected = all.iter().filter(|one| {
+            one.pod_labels()
+                .is_some_and(|labels| service::selects(service, labels))
+        });
+        selected
+            .map(|one| one.replicas() == Some(0) && !one.annotations().contains_key(SAVED_REPLICAS))
+            .min()
+    }
+    let kinds = [
+        of::<Deployment>,
+        of::<StatefulSet>,
+        of::<ReplicaSet>,
+        of::<ReplicationController>,
+    ];
+    kinds.iter().filter_map(|of| of(caches, service)).min()
+}
+
+/// Returns a pod's topmost owner with a `scale` subresource. That owner would undo a change to any lower one.
+pub fn topmost(client: &Client, pod: &Pod) -> Option<(WorkloadRef, Workload)> {
+    let read = |owners: &_| {
+        let reference = WorkloadRef::controller(owners)?;
+        client
+            .api
+            .workload(pod.namespace(), &reference)
+            .map(|workload| (reference, workload))
+    };
+    let first = read(&json!(pod.metadata.owner_references));
+    let owners = std::iter::successors(first, |(_, below)| {
+        read(&below.object["metadata"]["ownerReferences"])
+    });
+    owners
+        .take(MAX_DEPTH)
+        .filter(|(_, owner)| owner.replicas.is_some())
+        .last()
+}
+
+/// A workload and the built-in workloads below it.
+pub struct Tree(Vec<Workload>);
+
+impl Tree {
+    pub fn read(client: &Client, top: Workload) -> Self {
+        fn below<T: Scalable>(client: &Client, owner: &Workload) -> Vec<Workload> {
+            let read = |one: &Arc<T>| {
+                let reference = WorkloadRef {
+                    group: T::GROUP.into(),
+                    kind: T::KIND.into(),
+                    name: one.name().into(),
+                    uid: one.uid().into(),
+                };
+                client
+                    .api
+                    .workload(text(&owner.object, "metadata.namespace"), &reference)
+            };
+            T::cache(&client.caches)
+                .owned_by(text(&owner.object, "metadata.uid"))
+                .iter()
+                .filter_map(read)
+                .collect()
+        }
+        let (mut tree, mut next) = (vec![top], 0);
+        while next < tree.len() && tree.len() < MAX_DEPENDENTS {
+            for below in [
+                below::<Deployment>,
+                below::<StatefulSet>,
+                below::<ReplicaSet>,
+                below::<ReplicationController>,
+            ] {
+                tree.extend(below(client, &tree[next]));
+            }
+            next += 1;
+        }
+        Self(tree)
+    }
+
+    pub fn live_pods(&self, client: &Client) -> Vec<Arc<Pod>> {
+        let pods = self
+            .0
+            .iter()
+            .flat_map(|one| client.caches.pods.owned_by(text(&one.object, "metadata.uid")));
+        let namespace = text(&self.0[0].object, "metadata.namespace");
+        pods.filter(|pod| service::is_live(pod) && pod.namespace() == namespace)
+            .collect()
+    }
+
+    /// Whether every controller that reports it has acted on the current spec.
+    pub fn is_observed(&self) -> bool {
+        self.0.iter().all(|Workload { object, .. }| {
+            int(object, "status.observedGeneration")
+                .is_none_or(|observed| Some(observed) >= int(object, "metadata.generation"))
+        })
+    }
+
+    /// Whether no start, rollout or scaling is in progress.
+    pub fn is_settled(&self) -> bool {
+        let is_complete = |Workload { object, replicas, .. }: &Workload| {
+            let counts: &[_] = match (text(object, "apiVersion"), text(object, "kind")) {
+                ("apps/v1", "Deployment" | "StatefulSet") => {
+                    &["replicas", "availableReplicas", "updatedReplicas"]
+                }
+                ("apps/v1" | "v1", _) => &["replicas", "availableReplicas"],
+                _ => &[],
+            };
+            counts
+                .iter()
+                .all(|count| int(&object["status"], count).or(Some(0)) == *replicas)
+        };
+        self.0[0].replicas > Some(0) && self.is_observed() && self.0.iter().all(is_complete)
+    }
+
+    pub fn deletes_claims(&self) -> bool {
+        self.0.iter().any(|one| {
+            text(
+                &one.object,
+                "spec.persistentVolumeClaimRetentionPolicy.whenScaled",
+            ) == "Delete"
+        })
+    }
+
+    /// Returns why pods cannot be created.
+    pub fn creation_failure(&self) -> Option<String> {
+        let mut conditions = self
+            .0
+            .iter()
+            .flat_map(|one| list(&one.object, "status.conditions"));
+        conditions
+            .find(|condition| condition["type"] == "ReplicaFailure")
+            .map(|condition| text(condition, "message").into())
+    }
+}

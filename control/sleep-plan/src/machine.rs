@@ -1,0 +1,170 @@
+//! The transitions of one Service.
+//!
+//! ```text
+//!                  idle            still idle          demand
+//! Awake, Blocked ───────► Draining ──────────► Asleep ───────► Waking ──► WakeFailed, Stopped
+//!       ▲                    │ demand                             │ a pod is ready  │
+//!       └────────────────────┴────────────────────────────────────┴─────────────────┘
+//! ```
+//!
+//! The withdrawal lasts from Draining until the old pods terminate. An earlier wake waits for that, because their deletion may
+//! already be on its way.
+
+use std::time::Duration;
+
+use skiff_sleep_protocol::Reason::{self, *};
+
+use crate::{Record, ServiceChange, Transition};
+
+/// A wake waits this long for a scale-down, which an ordered StatefulSet or an operator can prolong without limit.
+const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this long, a wake also stops waiting for the workloads' controllers to observe it.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Custom workloads are not watched.
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The observed state of a Service, its workloads and its pods.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The stored state.
+    pub reason: Option<Reason>,
+    /// The time in that state.
+    pub elapsed: Duration,
+    /// The Service's wake timeout.
+    pub wake_timeout: Duration,
+    /// The state in which it belongs while it runs: Awake, Blocked, Unsupported, or `None` without the annotation.
+    pub resting: Option<Reason>,
+    /// Its endpoints are withdrawn.
+    pub is_withdrawn: bool,
+    /// It would not go to sleep as things are now, for example because another Service selects its pods.
+    pub must_wake: bool,
+    /// A workload has saved replicas.
+    pub has_saved: bool,
+    /// A workload has replicas.
+    pub has_replicas: bool,
+    /// A user removed the replicas of all workloads.
+    pub is_stopped: bool,
+    /// The workloads' controllers have acted on the current replicas.
+    pub is_observed: bool,
+    /// A pod is not terminating.
+    pub has_pods: bool,
+    /// Such a pod is ready.
+    pub has_ready_pod: bool,
+    /// Every pod has an error that waiting will not cure.
+    pub cannot_start: bool,
+}
+
+/// The next state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Step {
+    /// The condition's reason.
+    pub reason: Option<Reason>,
+    /// The endpoints stay withdrawn.
+    pub is_withdrawn: bool,
+    /// The saved replicas are restored in the same transaction.
+    pub restores: bool,
+    /// The time after which the step may differ without any other change.
+    pub again: Option<Duration>,
+}
+
+impl Step {
+    fn to(reason: impl Into<Option<Reason>>) -> Self {
+        Self {
+            reason: reason.into(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the transaction for the Service of this name, revision and record.
+    pub fn transition(
+        self,
+        name: &str,
+        revision: u64,
+        record: Option<Record>,
+        detail: Option<String>,
+    ) -> Transition {
+        let mut record = record.filter(|_| matches!(self.reason, Some(Asleep | Waking)));
+        let mut transition = Transition::default();
+        if let Some(record) = &mut record {
+            record.withdrawal.take_if(|_| !self.is_withdrawn);
+            if self.restores {
+                transition.restore.clone_from(&record.workloads);
+            }
+        }
+        transition.services.push(ServiceChange {
+            name: name.into(),
+            revision,
+            reason: self.reason,
+            detail,
+            record,
+            footprint: None,
+        });
+        transition
+    }
+}
+
+/// Returns the leader's next step. It abandons a drain, so do not call it during one's own.
+pub fn step(facts: &Facts) -> Step {
+    let is_enabled = matches!(facts.resting, Some(Awake | Blocked));
+    let has_slept = matches!(facts.reason, Some(Asleep | Waking));
+    let is_withdrawn = has_slept && facts.is_withdrawn && (facts.has_pods || !facts.is_observed);
+    let is_disturbed = facts.must_wake || facts.has_replicas || (facts.has_pods && !is_withdrawn);
+    if facts.reason == Some(Asleep) && is_enabled && facts.has_saved && !is_disturbed {
+        return Step {
+            is_withdrawn,
+            ..Step::to(Asleep)
+        };
+    }
+    let waited = if facts.reason == Some(Waking) {
+        facts.elapsed
+    } else {
+        Duration::ZERO
+    };
+    if is_withdrawn {
+        let is_overdue = waited >= SCALE_DOWN_TIMEOUT;
+        let is_cancelled = !facts.has_saved && (facts.is_observed || waited >= OBSERVE_TIMEOUT);
+        return Step {
+            is_withdrawn: !(is_overdue && is_cancelled),
+            restores: is_overdue && facts.has_saved,
+            again: Some(OBSERVE_INTERVAL),
+            ..Step::to(Waking)
+        };
+    }
+    if has_slept && facts.has_saved {
+        return Step {
+            restores: true,
+            ..Step::to(Waking)
+        };
+    }
+    let failure = if facts.has_ready_pod {
+        None
+    } else if facts.is_stopped && !facts.has_pods {
+        Some(Stopped)
+    } else if has_slept && !facts.cannot_start && waited < facts.wake_timeout {
+        return Step {
+            again: Some(facts.wake_timeout - waited),
+            ..Step::to(Waking)
+        };
+    } else {
+        (has_slept || facts.cannot_start || facts.reason == Some(WakeFailed)).then_some(WakeFailed)
+    };
+    Step::to(failure.filter(|_| is_enabled).or(facts.resting))
+}
+
+/// Returns the step of a server that gets a permitted demand, if any. `elapsed` is the time in the state.
+pub fn on_demand(reason: Reason, is_withdrawn: bool, elapsed: Duration) -> Option<Step> {
+    let waking = |restores| {
+        Some(Step {
+            is_withdrawn,
+            restores,
+            ..Step::to(Waking)
+        })
+    };
+    match reason {
+        Draining => Some(Step::to(Awake)),
+        Asleep => waking(!is_withdrawn),
+        // A leader of an earlier release never ends the withdrawal.
+        Waking if elapsed >= 2 * SCALE_DOWN_TIMEOUT => waking(true),
+        _ => None,
+    }
+}

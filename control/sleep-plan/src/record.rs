@@ -1,0 +1,146 @@
+//! The data that a sleeping Service stores, and the transactions that change it.
+
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skiff_json_path::{list, text};
+use skiff_sleep_protocol::Reason;
+
+/// On a Service that drains, sleeps or wakes: its [`Record`] as JSON. Clients cannot change it.
+pub const RECORD: &str = "skiff.dev/sleep-record";
+
+/// The facts that cannot be observed without pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Set while pods that are not terminating must be kept out of the EndpointSlices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<String>,
+    /// The selector that found the workloads.
+    pub selector: BTreeMap<String, String>,
+    /// The workloads to wake.
+    pub workloads: Vec<WorkloadRef>,
+    /// One former pod of each workload.
+    pub pods: Vec<PodSample>,
+}
+
+/// An object in the Service's namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WorkloadRef {
+    /// API group, empty for core.
+    pub group: String,
+    /// Kind.
+    pub kind: String,
+    /// Name.
+    pub name: String,
+    /// UID.
+    pub uid: String,
+}
+
+impl WorkloadRef {
+    /// Refers to an object of this API version and kind. `metadata` has its `name` and `uid`.
+    pub fn new(api_version: &str, kind: &str, metadata: &Value) -> Option<Self> {
+        Some(Self {
+            group: api_version.split_once('/').map_or("", |(group, _)| group).into(),
+            kind: kind.into(),
+            name: metadata["name"].as_str()?.into(),
+            uid: metadata["uid"].as_str()?.into(),
+        })
+    }
+
+    /// Returns the controlling owner among `ownerReferences`.
+    pub fn controller(owners: &Value) -> Option<Self> {
+        let owner = owners
+            .as_array()?
+            .iter()
+            .find(|owner| owner["controller"] == true)?;
+        Self::new(owner["apiVersion"].as_str()?, owner["kind"].as_str()?, owner)
+    }
+}
+
+/// An owner of pods, as stored.
+#[derive(Clone, Debug)]
+pub struct Workload {
+    /// The whole object.
+    pub object: Arc<Value>,
+    /// The desired replicas, or `None` without a `scale` subresource.
+    pub replicas: Option<i64>,
+    /// The replicas to restore.
+    pub saved: Option<i32>,
+}
+
+/// The fields of a pod that NetworkPolicies and Services select by.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodSample {
+    /// Labels.
+    pub labels: BTreeMap<String, String>,
+    /// Named TCP ports.
+    pub ports: BTreeMap<String, i64>,
+    /// One address per IP family.
+    pub addresses: Vec<IpAddr>,
+}
+
+impl PodSample {
+    /// Samples a Pod.
+    pub fn of(pod: &Value) -> Self {
+        let containers = list(pod, "spec.containers")
+            .iter()
+            .chain(list(pod, "spec.initContainers"));
+        let ports = containers
+            .flat_map(|container| list(container, "ports"))
+            .filter(|port| port["protocol"] == "TCP");
+        Self {
+            labels: BTreeMap::deserialize(&pod["metadata"]["labels"]).unwrap_or_default(),
+            ports: ports
+                .filter_map(|port| Some((port["name"].as_str()?.into(), port["containerPort"].as_i64()?)))
+                .collect(),
+            addresses: list(pod, "status.podIPs")
+                .iter()
+                .filter_map(|entry| text(entry, "ip").parse().ok())
+                .collect(),
+        }
+    }
+}
+
+/// Changes in one namespace that are committed together or not at all.
+#[derive(Clone, Debug, Default)]
+pub struct Transition {
+    /// The new states.
+    pub services: Vec<ServiceChange>,
+    /// Workloads that save their replicas and scale to zero, each with its expected resourceVersion.
+    pub suspend: Vec<(WorkloadRef, String)>,
+    /// Workloads that get their saved replicas back, if they have any.
+    pub restore: Vec<WorkloadRef>,
+}
+
+/// The new state of a Service.
+#[derive(Clone, Debug)]
+pub struct ServiceChange {
+    /// Name.
+    pub name: String,
+    /// The expected resourceVersion.
+    pub revision: u64,
+    /// The condition's reason. `None` removes the condition.
+    pub reason: Option<Reason>,
+    /// The condition's message, unless the reason says all.
+    pub detail: Option<String>,
+    /// The record. `None` removes it.
+    pub record: Option<Record>,
+    /// A new footprint. `None` keeps the stored one for as long as the condition.
+    pub footprint: Option<String>,
+}
+
+impl ServiceChange {
+    /// Returns the condition's message.
+    pub fn message(&self) -> &str {
+        self.detail.as_deref().unwrap_or(match self.reason {
+            Some(Reason::Draining) => "idle; its endpoints are withdrawn",
+            Some(Reason::Asleep) => "scaled to zero; the next connection wakes it",
+            Some(Reason::Waking) => "waiting for a ready pod",
+            Some(Reason::Stopped) => {
+                "its workloads were scaled to zero or deleted, so connections do not wake it"
+            }
+            _ => "sleeps when idle",
+        })
+    }
+}
