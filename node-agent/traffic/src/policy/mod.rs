@@ -34,7 +34,8 @@ use self::{
 };
 use crate::context::Context;
 
-/// Changes within this time are applied together.
+/// Changes within this time after an update are applied together. The first after a quiet period is applied at once, because a held
+/// client may wait for that pod.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -197,6 +198,7 @@ async fn follow(
 ) {
     let mut watches = Watches::new(client, node);
     let mut due = None;
+    let mut quiet_from = Instant::now();
     let mut waiting = Vec::new();
     let mut in_force = None;
     loop {
@@ -233,12 +235,13 @@ async fn follow(
                     let has_rules = rules.contains_key(&address.v4.into());
                     let _ = answer.send(if has_rules { outcome.clone() } else { Ok(()) });
                 }
+                quiet_from = Instant::now() + DEBOUNCE;
                 in_force = outcome.is_ok().then_some(rules);
                 false
             }
         };
         if changed {
-            due.get_or_insert_with(|| Instant::now() + DEBOUNCE);
+            due.get_or_insert(quiet_from);
         }
     }
 }
