@@ -18,6 +18,7 @@ mod operators;
 mod pods;
 mod safety;
 mod scale;
+mod sleep;
 mod storage;
 mod support_bundle;
 mod upgrade;

@@ -110,7 +110,8 @@ impl Work {
             .with_any(pod.namespace(), pod.labels());
         let footprints = services.iter().filter_map(|service| {
             let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
-            let is_waking = conditions.any(|one| one.type_ == CONDITION && one.reason == Waking.as_str());
+            let is_waking = conditions
+                .any(|one| one.type_ == CONDITION && (one.status == "True" || one.reason == Waking.as_str()));
             let selects = selector::matches_map(service.spec.as_ref()?.selector.as_ref()?, pod.labels());
             Footprint::parse(
                 service

@@ -43,7 +43,7 @@ pub fn gateway(listeners: &[(&str, u16)]) -> Value {
         "spec": {"gatewayClassName": "skiff", "listeners": listeners.iter().map(listener).collect::<Vec<_>>()}})
 }
 
-fn route(version: &str, kind: &str, service: &str) -> Value {
+pub fn route(version: &str, kind: &str, service: &str) -> Value {
     json!({"apiVersion": format!("{GROUP}/{version}"), "kind": kind, "metadata": {"name": "route"},
         "spec": {"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": [{"name": service, "port": 80}]}]}})
 }

@@ -17,6 +17,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Namespace, Netns, Role, User, eventually, pod, web_service};
 
+pub(crate) use self::restart::load::Place;
 use crate::{has, same};
 
 skiff_tests::cases! {

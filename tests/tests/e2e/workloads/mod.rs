@@ -4,7 +4,7 @@ mod batch;
 mod budget;
 mod canonical;
 mod daemonset;
-mod postgres;
+pub mod postgres;
 mod quota;
 mod scheduling;
 mod statefulset;

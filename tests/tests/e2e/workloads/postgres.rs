@@ -15,10 +15,15 @@ skiff_tests::cases! {
 }
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/postgres");
-const IMAGE: &str = "localhost/postgres:v1";
+pub const IMAGE: &str = "localhost/postgres:v1";
+
+pub fn image() -> Result<ImageArchive> {
+    need("pg_ctlcluster").map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
+    ImageArchive::build(&Path::new(CHART).join("build-image.sh"), &[])
+}
 
 /// Runs `helm VERB db CHART OPTIONS` and waits for the release.
-fn helm(server: &Host, ns: &Namespace<'_>, verb: &str, options: &[&str]) -> Result<()> {
+pub fn helm(server: &Host, ns: &Namespace<'_>, verb: &str, options: &[&str]) -> Result<()> {
     let mut command = server.link().netns().command("helm");
     command
         .args([
@@ -92,8 +97,7 @@ fn ensure_survived(ns: &Namespace<'_>, what: &str) -> Result<BTreeSet<u64>> {
 fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Result<()> {
     need("helm")?;
     let lan = Lan::new()?;
-    need("pg_ctlcluster").map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
-    let archive = ImageArchive::build(&Path::new(CHART).join("build-image.sh"), &[])?;
+    let archive = image()?;
     let (server, agent) = (lan.host(user)?, lan.host(user)?);
     start(&server, &agent)?;
     archive.import(&server, IMAGE)?;
@@ -112,7 +116,7 @@ fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Resu
     })
 }
 
-fn start(server: &Host, agent: &Host) -> Result<()> {
+pub fn start(server: &Host, agent: &Host) -> Result<()> {
     server.up(server.node_options()).ok()?;
     agent.join(server, "")?;
     server.wait_nodes_ready(&[server, agent])

@@ -39,7 +39,7 @@ impl Place {
         Ok(Self(netns.inside(|| File::open("/proc/thread-self/ns/net"))?))
     }
 
-    fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let inside = || {
             move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?;
             work()

@@ -1,6 +1,6 @@
 //! A graceful restart or upgrade of an agent fails no request, and its drain is bounded.
 
-mod load;
+pub mod load;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 

@@ -1,0 +1,94 @@
+//! Sleep beside the other writers of `replicas`.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::json;
+use skiff_tests::run;
+
+use super::{app::App, site::Site};
+use crate::{has, same};
+
+/// Wakes the app, and checks its page and its replicas.
+fn wakes_as(app: &App<'_>, text: &str, replicas: i32) -> Result<()> {
+    app.wait_asleep()?;
+    let route = app.by_cluster_ip(0)?;
+    let visit = route.connect()?;
+    app.wait_replicas(replicas)?;
+    has(&route.exchange(visit, "/", "test")?, &[text])
+}
+
+pub fn an_autoscaler_pauses_and_resumes(site: &Site) -> Result<()> {
+    let app = App::new(site)?.start()?;
+    let route = app.by_cluster_ip(0)?;
+    let visit = route.connect()?;
+    app.ns.kubectl("autoscale deployment web --min 2 --max 4").ok()?;
+    app.wait_replicas(2)?;
+    route.get_on(visit)?;
+    app.wait_asleep()?;
+    app.is_unmoved_by(|| {
+        app.ns.kubectl(r#"patch hpa web -p {"spec":{"minReplicas":3}}"#).ok()?;
+        let paused = r#"wait hpa/web --for=jsonpath={.status.conditions[?(@.type=="ScalingActive")].reason}=ScalingDisabled"#;
+        app.ns.kubectl(paused).ok().map(drop)
+    })?;
+    wakes_as(&app, "Hello", 3)
+}
+
+pub fn helm_upgrades_a_sleeping_release(site: &Site) -> Result<()> {
+    let (server, mut app) = (&site.servers[0], App::new(site)?);
+    let chart = server.home().join("chart");
+    fs::create_dir_all(chart.join("templates"))?;
+    fs::write(
+        chart.join("Chart.yaml"),
+        "apiVersion: v2\nname: web\nversion: 1.0.0\n",
+    )?;
+    for (tag, text, replicas) in [("v1", "Hello", 1), ("v2", "Bye", 1), ("v2", "Bye", 2)] {
+        app.pod()["containers"][0]["image"] = json!(server.image(tag)?);
+        app.deployment["spec"]["replicas"] = json!(replicas);
+        fs::write(
+            chart.join("templates/web.yaml"),
+            format!("{}\n---\n{}", app.deployment, app.service),
+        )?;
+        let mut helm = server.link().netns().command("helm");
+        helm.args([
+            "upgrade",
+            "--install",
+            "--wait",
+            "--namespace",
+            app.ns.name(),
+            "web",
+        ])
+        .arg(&chart);
+        run(helm
+            .env("KUBECONFIG", server.kubeconfig())
+            .env("HOME", server.home()))?
+        .ok()?;
+        wakes_as(&app, text, replicas)?;
+        app.wait_asleep()?;
+    }
+    Ok(())
+}
+
+pub fn server_side_apply_has_no_conflict_and_can_remove_the_annotation(site: &Site) -> Result<()> {
+    let mut app = App::new(site)?;
+    let apply =
+        |app: &App<'_>, text: String| app.ns.kubectl_with_input("apply --server-side -f -", text).ok();
+    for replicas in [1, 1, 2] {
+        app.deployment["spec"]["replicas"] = json!(replicas);
+        apply(&app, format!("{}{}", app.deployment, app.service))?;
+        wakes_as(&app, "Hello", replicas)?;
+        app.wait_asleep()?;
+    }
+    app.service["metadata"]["annotations"] = json!({});
+    apply(&app, app.service.to_string())?;
+    app.wait_replicas(2)?;
+    app.by_cluster_ip(0)?.get()?;
+    app.wait_state("")?;
+    let left = app
+        .ns
+        .kubectl("get deployment,service,endpointslice -o yaml")
+        .ok()?;
+    same(left.lines().find(|line| line.contains("skiff.dev/")), None)?;
+    app.deployment["spec"]["replicas"] = json!(1);
+    apply(&app, app.deployment.to_string()).map(drop)
+}
