@@ -8,7 +8,7 @@ mod race;
 mod site;
 mod waking;
 
-use std::thread;
+use std::{thread, time::Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_tests::{User, need};
@@ -26,11 +26,10 @@ macro_rules! named {
 }
 
 /// They mostly wait, so they run together.
-const SCENARIOS: &[(&str, Scenario)] = named![
+const TOGETHER: &[(&str, Scenario)] = named![
     waking::every_path_wakes,
     waking::a_woken_pod_returns_to_its_node_and_is_probed_rapidly,
     waking::denied_clients_wake_nothing,
-    waking::held_connections_are_bounded_in_number,
     waking::a_failed_wake_ends_in_time_and_names_its_cause,
     idle::an_open_connection_prevents_sleep,
     idle::probes_and_monitors_do_not_count,
@@ -38,13 +37,21 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     owners::helm_upgrades_a_sleeping_release,
     owners::server_side_apply_has_no_conflict_and_can_remove_the_annotation,
 ];
+const ALONE: &[(&str, Scenario)] = named![
+    waking::held_connections_are_bounded_in_number,
+    idle::a_silent_node_prevents_sleep,
+];
 
 fn services_sleep_and_wake(user: User) -> Result<()> {
     need("helm")?;
     let site = &Site::start(user, 1)?;
-    together(SCENARIOS, |(name, scenario)| scenario(site).context(*name))
-        .and_then(|()| idle::a_silent_node_prevents_sleep(site))
-        .inspect_err(|_| site.print_logs())
+    let run = |(name, scenario): &(&'static str, Scenario)| {
+        let (begun, outcome) = (Instant::now(), scenario(site).context(*name));
+        println!("{name}: {:.1?}", begun.elapsed());
+        outcome
+    };
+    let outcomes = [together(TOGETHER, run)].into_iter().chain(ALONE.iter().map(run));
+    all_of(outcomes).inspect_err(|_| site.print_logs())
 }
 
 /// Runs `work` on a thread for each item, and reports all failures.
@@ -54,14 +61,21 @@ fn together<T: Send>(
 ) -> Result<()> {
     thread::scope(|scope| {
         let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
-        let outcomes = threads
-            .into_iter()
-            .map(|thread| thread.join().ok().context("a panic")?);
-        let failures: Vec<_> = outcomes
-            .filter_map(Result::err)
-            .map(|error| format!("{error:#}"))
-            .collect();
-        ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
-        Ok(())
+        all_of(
+            threads
+                .into_iter()
+                .map(|thread| thread.join().ok().context("a panic")?),
+        )
     })
+}
+
+fn all_of(outcomes: impl Iterator<Item = Result<()>>) -> Result<()> {
+    let mut failures: Vec<_> = outcomes
+        .filter_map(Result::err)
+        .map(|error| format!("{error:#}"))
+        .collect();
+    let count = failures.len();
+    failures.dedup();
+    ensure!(count == 0, "{count} failed:\n{}", failures.join("\n\n"));
+    Ok(())
 }

@@ -6,15 +6,18 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::net::{RecvFlags, recv};
+use rustix::{
+    net::{RecvFlags, recv},
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 use serde_json::{Value, json};
 use skiff_tests::{Role, eventually};
 
 use super::{app::App, site::Site, together};
 use crate::{has, ingress::gateway, same};
 
-/// The most connections that a node holds for one Service and client.
-const MAX_HELD: usize = 256;
+/// The most connections that a node holds for one client.
+const MAX_HELD: usize = 1024;
 
 pub fn every_path_wakes(site: &Site) -> Result<()> {
     let (probed, gated) = (App::new(site)?.start()?, App::new(site)?.start()?);
@@ -106,8 +109,17 @@ pub fn denied_clients_wake_nothing(site: &Site) -> Result<()> {
     app.by_cluster_ip(0)?.get().map(drop)
 }
 
+/// It uses up the share of the outside client, so it runs alone.
 pub fn held_connections_are_bounded_in_number(site: &Site) -> Result<()> {
     const EXCESS: usize = 10;
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            ..limit
+        },
+    )?;
     let app = App::new(site)?.start()?;
     app.patch_container(json!({"command": ["sh", "-c", "trap exit TERM; /bin/sleep 4321; serve & wait"]}))?;
     let route = app.by_node_port(0)?;
