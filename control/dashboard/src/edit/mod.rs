@@ -1,5 +1,6 @@
 //! Editing and creating objects as YAML. The browser holds all state of an edit, so its text outlives any failure here.
 
+mod ambiguity;
 pub mod create;
 mod merge;
 pub mod secret;
@@ -37,22 +38,28 @@ pub struct Change {
 
 /// Writes YAML that reads back as the same value, also after a browser has normalised its line ends.
 pub fn to_yaml(value: &Value) -> String {
-    let write = |blocks| {
-        let options =
-            serde_saphyr::ser_options! { prefer_block_scalars: blocks, folded_wrap_chars: usize::MAX };
+    let write = |quote_all| {
+        let options = serde_saphyr::ser_options! { quote_all: quote_all, folded_wrap_chars: usize::MAX };
         let text = serde_saphyr::to_string_with_options(value, options).ok()?;
-        (!text.contains('\r') && skiff_yaml::parse::<Value>(text.as_bytes()).ok()?.0 == *value)
-            .then_some(text)
+        let is_same = skiff_yaml::parse::<Value>(text.as_bytes()).ok()?.0 == *value;
+        (is_same && !text.contains('\r') && ambiguity::find(&text).is_none()).then_some(text)
     };
-    write(true)
-        .or_else(|| write(false))
+    write(false)
+        .or_else(|| write(true))
         .unwrap_or_else(|| format!("{value:#}\n"))
 }
 
 /// Returns the objects of all documents and lists.
 fn parse(text: &str) -> Result<Vec<Value>, Failure> {
-    let (documents, mut problems) =
-        skiff_yaml::parse_all::<Value>(text.as_bytes()).map_err(Failure::Refused)?;
+    let refuse = |problem: String| match text.lines().position(|line| line.contains('\u{a0}')) {
+        Some(index) => Failure::Refused(format!(
+            "{problem}; line {} has a no-break space, which is no space in YAML",
+            index + 1
+        )),
+        None => Failure::Refused(problem),
+    };
+    let (documents, mut problems) = skiff_yaml::parse_all::<Value>(text.as_bytes()).map_err(refuse)?;
+    problems.extend(ambiguity::find(text));
     let unpack = |document: Value| match document["items"].as_array() {
         Some(items) if document.text("kind").ends_with("List") => items.clone(),
         _ => vec![document],
@@ -71,7 +78,7 @@ fn parse(text: &str) -> Result<Vec<Value>, Failure> {
     problems
         .into_iter()
         .next()
-        .map_or(Ok(objects), |problem| Err(Failure::Refused(problem)))
+        .map_or(Ok(objects), |problem| Err(refuse(problem)))
 }
 
 fn without_server_fields(mut object: Value) -> Value {
@@ -115,6 +122,8 @@ mod tests {
         for text in [
             "no",
             "0644",
+            "1__0",
+            "yEs",
             "1e3",
             "~",
             "<<",

@@ -1,12 +1,12 @@
 //! A shell in a container: relays between the browser's WebSocket and an exec session, through an emulated screen.
 //!
-//! The browser acknowledges each frame before it gets the next, so a flood of output queues nowhere.
+//! The browser acknowledges each frame before it gets the next, so no frames pile up in a slow tab.
 
+mod backlog;
 mod screen;
 
 use std::{pin::pin, time::Duration};
 
-use bytes::Bytes;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, channel::mpsc};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -18,7 +18,10 @@ use tokio_tungstenite::tungstenite::{
     protocol::{Role, WebSocketConfig},
 };
 
-use self::screen::{Screen, Size};
+use self::{
+    backlog::Backlog,
+    screen::{Screen, Size},
+};
 use crate::{
     api::{Api, Failure, PODS, Socket},
     object::Object as _,
@@ -30,6 +33,8 @@ const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// Input that the container has not read yet is queued in chunks.
 const INPUT_CHUNK_BYTES: usize = 4 << 10;
 const MAX_INPUT_CHUNKS: usize = 1024;
+/// Read between two slices of time.
+const MAX_OUTPUT_MESSAGES: usize = 256;
 const FRAME_INTERVAL: Duration = Duration::from_millis(16);
 /// A few bytes can ask for much work, so output is emulated in slices of time.
 const TIME_SLICE: Duration = Duration::from_millis(5);
@@ -142,7 +147,8 @@ async fn session(api: &Api, browser: &mut Socket) -> Result<String, SessionError
 }
 
 async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String, SessionError> {
-    let (sink, mut exec) = exec.split();
+    let (sink, exec) = exec.split();
+    let mut exec = exec.ready_chunks(MAX_OUTPUT_MESSAGES);
     let (mut queue, queued) = mpsc::channel(MAX_INPUT_CHUNKS);
     let mut writer = pin!(queued.map(Ok).forward(sink).fuse());
     let mut write = |channel: u8, text: String| {
@@ -158,9 +164,12 @@ async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String,
         |size: Size| json!({"Height": size.bounded()[0], "Width": size.bounded()[1]}).to_string();
     write(RESIZE, dimensions(size))?;
 
-    let (mut screen, mut output) = (Screen::new(size), Bytes::new());
+    let (mut screen, mut output, mut end) = (Screen::new(size), Backlog::default(), None);
     let (mut has_changed, mut is_drawn, mut next_frame) = (false, true, Instant::now());
     let outcome = loop {
+        if let Some(outcome) = end.take_if(|_| output.is_empty()) {
+            break outcome;
+        }
         tokio::select! {
             // After a failed write, the reader still gets the reason.
             _ = &mut writer => {}
@@ -173,18 +182,22 @@ async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String,
                 }
                 Command::Drawn => is_drawn = true,
             },
-            message = exec.next(), if output.is_empty() => match message {
-                Some(Ok(Message::Binary(data))) if data.len() > 1 => match data[0] {
-                    STATUS => break exit_code(&serde_json::from_slice(&data[1..]).unwrap_or_default()),
-                    _ => output = data.slice(1..),
-                },
-                Some(Ok(_)) => {}
-                _ => break Err(SessionError::Disconnected),
-            },
+            messages = exec.next(), if end.is_none() => {
+                if messages.is_none() {
+                    end = Some(Err(SessionError::Disconnected));
+                }
+                for message in messages.into_iter().flatten().flatten().filter(Message::is_binary) {
+                    match &*message.into_data() {
+                        [] | [_] => {}
+                        [STATUS, status @ ..] => end = Some(exit_code(&serde_json::from_slice(status).unwrap_or_default())),
+                        [_, data @ ..] => output.push(data),
+                    }
+                }
+            }
             () = tokio::task::yield_now(), if !output.is_empty() => {
                 let (started, mut answers) = (Instant::now(), String::new());
                 while !output.is_empty() && started.elapsed() < TIME_SLICE {
-                    answers += &screen.write(&output.split_to(output.len().min(64)));
+                    answers += &screen.write(&output.pop());
                 }
                 write(STDIN, answers)?;
                 has_changed = true;

@@ -9,8 +9,9 @@ use crate::styled::{Span, Style};
 const MAX_ROWS: u16 = 200;
 const MAX_COLUMNS: u16 = 500;
 /// Of the scrollback in one frame. A flood loses its older lines.
-const MAX_SCROLLED_ROWS: usize = 2000;
+const MAX_SCROLLED_ROWS: usize = 5000;
 const MAX_SCROLLED_SPANS: usize = 20_000;
+pub const SKIPPED: &str = "[output skipped]";
 /// The DEC line-drawing set, from `` ` `` to `~`.
 const LINE_DRAWING: &str = "◆▒␉␌␍␊°±␤␋┘┐┌└┼⎺⎻─⎼⎽├┤┴┬│≤≥π≠£·";
 
@@ -152,6 +153,13 @@ impl Screen {
             spans += row.spans.len();
             scrolled.push(row);
         }
+        if scrolled.len() == MAX_SCROLLED_ROWS || scrolled.len() < screen.scrollback_len() {
+            let spans = vec![Span {
+                text: SKIPPED.into(),
+                ..Span::default()
+            }];
+            scrolled.push(Row { spans, wraps: false });
+        }
         scrolled.reverse();
         screen.clear_scrollback();
         let rows = (0..screen.size().0.get()).map(|index| row(screen, index, cursor));
@@ -233,7 +241,7 @@ mod tests {
         let frame = screen.frame();
         assert_eq!(
             (frame.scrolled.len(), frame.rows.len()),
-            (MAX_SCROLLED_ROWS, MAX_ROWS.into())
+            (MAX_SCROLLED_ROWS + 1, MAX_ROWS.into())
         );
     }
 }

@@ -118,7 +118,7 @@ pub fn drain_plan(drain: &Drain) -> Markup {
         (Loss::Unmanaged, "Delete ", " that no controller will replace"),
     ];
     html! {
-        p.muted { "The node is cordoned, and its pods are evicted as their disruption budgets allow." }
+        p.muted { "The node will be cordoned, and its pods evicted as their disruption budgets allow." }
         (drain_pods(drain))
         @for (loss, before, after) in losses {
             @let pods = drain.pods.iter().filter(|pod| pod.losses.contains(&loss));
