@@ -10,6 +10,7 @@ pub mod service;
 mod survey;
 mod tracker;
 mod workload;
+pub mod writers;
 
 use std::{sync::Arc, time::Duration};
 

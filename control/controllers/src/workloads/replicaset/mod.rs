@@ -18,6 +18,7 @@ use crate::machinery::{
     listen, ownership, podcontrol, pods,
     selector::{self, Labels},
 };
+use crate::network::sleep::writers;
 use plan::{Observed, Plan, plan};
 
 /// A kind that keeps a number of identical pods.
@@ -100,7 +101,7 @@ impl<T: Replicated> Replicator<T> {
         let (terminating, active): (Vec<_>, Vec<_>) =
             members.into_iter().partition(|member| member.is_deleting);
         let namespace = caches.namespaces.get("", set.namespace());
-        let plan = plan(
+        let mut plan = plan(
             &Observed {
                 set: &set,
                 may_create: namespace.is_none_or(|n| !n.is_terminating()),
@@ -110,10 +111,14 @@ impl<T: Replicated> Replicator<T> {
             },
             self.client.now(),
         );
+        if plan.create > 0 && writers::must_wait(caches, &set) {
+            (plan.create, plan.again) = (0, Some(writers::RECHECK));
+        }
         if plan.create == 0 && plan.delete == 0 {
             self.queue.pace(&key, active.len() + terminating.len());
         }
         let victims = self.victims(&set, &active, plan.delete);
+        writers::mark(&self.client, &set, &victims).await?;
         self.act(&owner, &set, plan, &victims).await
     }
 
