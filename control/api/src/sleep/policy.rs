@@ -61,47 +61,51 @@ pub(super) fn objection(
     if monitors.namespaces.is_empty() && storage.store().count(&policy_prefix(None)) == 0 {
         return Ok(None);
     }
-    let pod = match is_pod_address(storage, client)?.then(|| find_pod(storage, client)) {
-        // A pod can connect before its address is in its status. The node will ask again.
-        Some(None) => return Ok(Some(Verdict::Hold)),
-        pod => pod.flatten(),
-    };
-    let namespace = pod.as_deref().map(meta::namespace);
-    let client_scope = namespace.map(|name| Scope::read(storage, name)).transpose()?;
-    let source = End {
-        address: Some(client.address),
-        pod: client_scope
-            .as_ref()
-            .zip(pod.as_ref().map(|pod| &pod["metadata"]["labels"])),
-    };
     let scope = Scope::read(storage, meta::namespace(service))?;
-    let is_reachable = |sample: &PodSample| {
-        let Some(number) = port_number(&port["targetPort"], sample) else {
-            return false;
+    // Without a record it is awake, but a held client would keep it so.
+    let samples = record.map_or_else(
+        || running_pods(storage, service),
+        |record| Ok(record.pods.clone()),
+    )?;
+    let is_allowed = |pod: Option<Arc<Value>>| {
+        let namespace = pod.as_deref().map(meta::namespace);
+        let client_scope = namespace.map(|name| Scope::read(storage, name)).transpose()?;
+        let source = End {
+            address: Some(client.address),
+            pod: client_scope
+                .as_ref()
+                .zip(pod.as_ref().map(|pod| &pod["metadata"]["labels"])),
         };
-        let address = sample
-            .addresses
-            .iter()
-            .copied()
-            .find(|own| own.is_ipv4() == client.address.is_ipv4());
-        let labels = json!(sample.labels);
-        let target = End {
-            address,
-            pod: Some((&scope, &labels)),
+        let is_reachable = |sample: &PodSample| {
+            let Some(number) = port_number(&port["targetPort"], sample) else {
+                return false;
+            };
+            let address = sample
+                .addresses
+                .iter()
+                .copied()
+                .find(|own| own.is_ipv4() == client.address.is_ipv4());
+            let labels = json!(sample.labels);
+            let target = End {
+                address,
+                pod: Some((&scope, &labels)),
+            };
+            let has_port = |entry: &Value| covers(entry, number, sample);
+            source.allows(EGRESS, &target, has_port) && target.allows(INGRESS, &source, has_port)
         };
-        let has_port = |entry: &Value| covers(entry, number, sample);
-        source.allows(EGRESS, &target, has_port) && target.allows(INGRESS, &source, has_port)
+        Ok(!monitors.has_client(client.address, namespace)
+            && (samples.is_empty() || samples.iter().any(is_reachable)))
     };
-    let is_allowed = match record {
-        Some(record) => record.pods.iter().any(is_reachable),
-        // It is awake, but a held client would keep it so.
-        None => {
-            let pods = running_pods(storage, service)?;
-            pods.is_empty() || pods.iter().any(is_reachable)
-        }
-    };
-    let is_denied = !is_allowed || monitors.has_client(client.address, namespace);
-    Ok(is_denied.then_some(Verdict::Denied))
+    let allowed: Vec<bool> = identities(storage, client)?
+        .into_iter()
+        .map(is_allowed)
+        .collect::<Result<_, Status>>()?;
+    Ok(match (allowed.contains(&true), allowed.contains(&false)) {
+        (true, false) => None,
+        // The node will ask again.
+        (true, true) => Some(Verdict::Hold),
+        (false, _) => Some(Verdict::Denied),
+    })
 }
 
 fn running_pods(storage: &Storage, service: &Value) -> Result<Vec<PodSample>, Status> {
@@ -135,16 +139,29 @@ fn is_pod_address(storage: &Storage, client: Client<'_>) -> Result<bool, Status>
     }))
 }
 
-/// A terminating pod may have passed its address on, so it comes last.
-fn find_pod(storage: &Storage, client: Client<'_>) -> Option<Arc<Value>> {
-    let candidates = storage.pods_on(client.node, "").filter(|pod| {
-        list(pod, "status.podIPs")
+/// Returns the pods that the client may be, and `None` if it may be no pod. A pod can connect before its address is in its status, and
+/// `skiff exec` has an address in the pod range.
+fn identities(storage: &Storage, client: Client<'_>) -> Result<Vec<Option<Arc<Value>>>, Status> {
+    let mut possible = vec![None];
+    if !is_pod_address(storage, client)? {
+        return Ok(possible);
+    }
+    let pods = storage.pods_on(client.node, "").filter(|pod| {
+        !flag(pod, "spec.hostNetwork") && !matches!(text(pod, "status.phase"), "Succeeded" | "Failed")
+    });
+    for pod in pods {
+        let addresses = list(&pod, "status.podIPs");
+        if addresses
             .iter()
             .any(|entry| text(entry, "ip").parse() == Ok(client.address))
-            && !flag(pod, "spec.hostNetwork")
-            && !matches!(text(pod, "status.phase"), "Succeeded" | "Failed")
-    });
-    candidates.min_by_key(|pod| meta::deleting(pod))
+        {
+            return Ok(vec![Some(pod)]);
+        }
+        if addresses.is_empty() {
+            possible.push(Some(pod));
+        }
+    }
+    Ok(possible)
 }
 
 impl Scope {

@@ -251,9 +251,11 @@ async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
     }
     let host = json!({"metadata": {"name": "n1"}, "spec": {"podCIDR": "10.42.0.0/24", "podCIDRs": ["10.42.0.0/24"]}});
     create(admin, "/api/v1/nodes", host).await?;
-    let pod = json!({"metadata": {"name": "client", "labels": {"app": "client"}},
+    for name in ["client", "starting"] {
+        let pod = json!({"metadata": {"name": name, "labels": {"app": "client"}},
         "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "c"}]}});
-    create(admin, &format!("{DEFAULT}/pods"), pod).await?;
+        create(admin, &format!("{DEFAULT}/pods"), pod).await?;
+    }
     let status = json!({"status": {"podIP": POD, "podIPs": [{"ip": POD}]}});
     admin
         .patch(&format!("{DEFAULT}/pods/client/status"), MERGE, &status)
@@ -319,7 +321,9 @@ async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
             "denied",
         ),
         ("Egress", json!({"to": [app("other")]}), "10.42.0.0", "woken"),
-        ("Egress", json!({}), "10.42.0.8", "hold"),
+        // The pod without an address, or `skiff exec`.
+        ("Egress", json!({}), "10.42.0.8", "woken"),
+        ("Egress", json!({"to": [app("other")]}), "10.42.0.8", "hold"),
     ] {
         let spec = json!({"podSelector": {}, "policyTypes": [kind], kind.to_lowercase(): [rule]});
         create(admin, POLICIES, json!({"metadata": {"name": "p"}, "spec": spec})).await?;
