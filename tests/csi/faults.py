@@ -142,17 +142,19 @@ def mount_left(case: Case) -> None:
 def mounted_on_host(case: Case) -> None:
     """The driver mounts from the host's namespace. The pod must not start on an empty directory."""
     assert "csi /var/lib tmpfs" in pathlib.Path("/proc/self/mounts").read_text(), "run this through tests/compare/csi"
-    case.install(spec=NO_ATTACH)
-    case.inject(NodePublishVolume="fail")
-    case.claim("data")
-    case.pod("user", "data", wait=False)
-    case.wait_event("user FailedMount")
-    target = case.calls("NodePublishVolume")[0]["request"]["target_path"]
-    subprocess.run(["mount", "--mkdir", "--types", "tmpfs", "volume", target], check=True)
-    case.inject(NodePublishVolume="lie")
-    case.wait_event("user FailedMount .*host's mount namespace")
-    assert case.get("Pod", "user", "status", "phase") == "Pending"
-    subprocess.run(["umount", target], check=True)
+    case.install(STAGE, spec=NO_ATTACH)
+    for pod, field in (("staged", "staging_target_path"), ("published", "target_path")):
+        case.inject(NodeStageVolume="lie", NodePublishVolume="fail")
+        case.claim(pod)
+        case.pod(pod, pod, wait=False)
+        case.wait_event(f"{pod} FailedMount .*injected failure")
+        path = case.calls("NodePublishVolume")[-1]["request"][field]
+        subprocess.run(["mount", "--mkdir", "--types", "tmpfs", "volume", path], check=True)
+        case.inject(NodeStageVolume="lie", NodePublishVolume="lie")
+        case.wait_event(f"{pod} FailedMount .*host's mount namespace")
+        assert case.get("Pod", pod, "status", "phase") == "Pending"
+        case.delete("Pod", pod)
+        subprocess.run(["umount", path], check=True)
 
 
 def out_of_service(case: Case) -> None:

@@ -74,11 +74,13 @@ pub(crate) async fn publish(
 async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Error> {
     operation.set_up(state).await?;
     // The pod would otherwise write to an empty directory on the node's disk.
-    let place = state.record.place(&operation.request.target);
-    let (ours, on_host) = (place.for_agent(), place.for_driver());
-    let lane = ours.clone();
-    if on_path(&lane, move || !is_mounted(&ours) && is_mounted(on_host.as_ref())).await {
-        return Err(Error::MountedOnHost);
+    let target = state.record.place(&operation.request.target);
+    for place in state.record.staging_place().into_iter().chain([target]) {
+        let (ours, on_host) = (place.for_agent(), place.for_driver());
+        let lane = ours.clone();
+        if on_path(&lane, move || !is_mounted(&ours) && is_mounted(on_host.as_ref())).await {
+            return Err(Error::MountedOnHost);
+        }
     }
     state.expands_offline_only = false;
     expand::expand(operation, state).await.map(drop)
