@@ -1,6 +1,10 @@
 //! The data that a sleeping Service stores, and the transactions that change it.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,6 +26,9 @@ pub struct Record {
     pub workloads: Vec<WorkloadRef>,
     /// One former pod of each workload.
     pub pods: Vec<PodSample>,
+    /// The claims of all former pods.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub claims: BTreeSet<String>,
 }
 
 /// An object in the Service's namespace.

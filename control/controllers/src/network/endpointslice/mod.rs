@@ -7,7 +7,7 @@
 pub mod backends;
 pub mod manual;
 pub mod mirror;
-mod slices;
+pub mod slices;
 #[cfg(test)]
 mod tests;
 mod trigger;

@@ -7,18 +7,22 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::value::text;
 use skiff_sleep_plan::{PodSample, Record, WorkloadRef};
 use skiff_sleep_protocol::{Footprint, Reason, SLEEP_AFTER};
 
 use super::{
-    service,
+    claims, service,
     workload::{self, Tree},
 };
 use crate::machinery::{Client, Object, pods};
+use crate::network::endpointslice::slices::{MANAGED_BY, MANAGER};
 
 /// The most Services and workloads in one transaction.
 const MAX_OBJECTS: usize = 32;
+/// On a custom workload: `true` states that its operator keeps the data when it scales to zero.
+const KEEPS_DATA: &str = "skiff.dev/keeps-data-at-zero";
 
 /// A reason other than traffic to stay awake. Its text is the condition's message.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +39,14 @@ pub enum Blocker {
     Unsettled(WorkloadRef),
     #[error("{} {} would lose its claims; set persistentVolumeClaimRetentionPolicy.whenScaled to Retain", .0.kind, .0.name)]
     DeletesClaims(WorkloadRef),
+    #[error("the operator of {} {} may delete claims when it scales down; if it does not, annotate that object with {KEEPS_DATA}=true", .0.kind, .0.name)]
+    Operated(WorkloadRef),
+    #[error("claim {0} is owned by its pod, and would be deleted with it")]
+    OwnedClaim(String),
+    #[error("the volume of claim {0} is moving, or is to leave a cordoned node")]
+    Moving(String),
+    #[error("EndpointSlice {0} has another manager, so its endpoints cannot be withdrawn")]
+    ForeignSlice(String),
     #[error("Service {0} uses the same workload, and has no {SLEEP_AFTER} in effect")]
     Shared(String),
     #[error("more than {MAX_OBJECTS} Services and workloads share pods")]
@@ -94,6 +106,16 @@ impl Group {
         if selected.is_empty() {
             return Err(Blocker::NoPods(name));
         }
+        let foreign = client
+            .caches
+            .endpoint_slices
+            .labelled(service.namespace(), |labels| {
+                labels.get(SERVICE_NAME) == Some(&name)
+                    && labels.get(MANAGED_BY).is_none_or(|manager| manager != MANAGER)
+            });
+        if let Some(slice) = foreign.first() {
+            return Err(Blocker::ForeignSlice(slice.name().into()));
+        }
         let mut record = Record {
             selector: service::selector(&service).cloned().unwrap_or_default(),
             ..Record::default()
@@ -112,6 +134,8 @@ impl Group {
                 reference.clone(),
                 text(&top.object, "metadata.resourceVersion").into(),
             );
+            let keeps_data = matches!(&*reference.group, "" | "apps")
+                || top.object["metadata"]["annotations"][KEEPS_DATA] == "true";
             let tree = Tree::read(client, top);
             if tree.deletes_claims() {
                 return Err(Blocker::DeletesClaims(reference));
@@ -119,11 +143,21 @@ impl Group {
             if !tree.is_settled() {
                 return Err(Blocker::Unsettled(reference));
             }
-            all.extend(tree.live_pods(client));
+            let own = tree.live_pods(client);
+            if !keeps_data
+                && own
+                    .iter()
+                    .chain([pod])
+                    .any(|pod| claims::of(pod).next().is_some())
+            {
+                return Err(Blocker::Operated(reference));
+            }
+            all.extend(own);
             record.workloads.push(reference);
             record.pods.push(PodSample::of(&serde_json::json!(pod)));
         }
-        all.iter().try_for_each(|pod| check(pod))?;
+        all.iter().try_for_each(|pod| check(client, pod))?;
+        record.claims = all.iter().flat_map(|pod| claims::of(pod)).cloned().collect();
         let labels: BTreeSet<_> = all.iter().map(|pod| pod.labels()).collect();
         let related = labels
             .into_iter()
@@ -150,7 +184,15 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     })
 }
 
-fn check(pod: &Pod) -> Result<(), Blocker> {
+fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
+    for claim in claims::of(pod) {
+        if claims::is_owned_by(&client.caches, claim, pod) {
+            return Err(Blocker::OwnedClaim(claim.clone()));
+        }
+        if claims::needs_pod(&client.caches, pod.namespace(), claim) {
+            return Err(Blocker::Moving(claim.clone()));
+        }
+    }
     let mut ports = containers(pod).flat_map(|container| container.ports.iter().flatten());
     if ports.any(|port| port.host_port > Some(0))
         || pod.spec.iter().any(|spec| spec.host_network == Some(true))

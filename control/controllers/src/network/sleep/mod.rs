@@ -4,6 +4,7 @@
 //! passed, it runs an `attempt` for the Service's `group`.
 
 mod attempt;
+mod claims;
 mod group;
 mod observe;
 pub mod service;
@@ -33,6 +34,7 @@ use tracker::{Memory, Tracker, Work};
 const PARALLEL: usize = 256;
 /// Limits the requests to nodes that a short idle time can cause.
 const MIN_RETRY: Duration = Duration::from_millis(100);
+const MAX_BUSY_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BLOCKED_RETRY: Duration = Duration::from_secs(30);
 /// The pause between searches for abandoned workloads, which read a whole namespace.
 const SEARCH_PAUSE: Duration = Duration::from_millis(200);
@@ -134,7 +136,10 @@ impl Controller {
             service,
         };
         let (delay, blocker) = match attempt.run().await.err()? {
-            Setback::Busy(left) => (left, None),
+            Setback::Busy(left) => (
+                left.max((memory.changed.elapsed() / 16).min(MAX_BUSY_BACKOFF)),
+                None,
+            ),
             Setback::Changed => (MIN_RETRY, None),
             Setback::Blocked(blocker @ Blocker::Refused(_)) => (MAX_BLOCKED_RETRY, Some(blocker)),
             Setback::Blocked(blocker) => (

@@ -7,7 +7,7 @@ use skiff_sleep_plan::{Facts, Record, Workload};
 use skiff_sleep_protocol::Reason;
 
 use super::{
-    service,
+    claims, service,
     tracker::Memory,
     workload::{self, Tree},
 };
@@ -91,13 +91,17 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Whether the selector has changed, or a Service that could not wake the pods would select them.
+    /// Whether the selector has changed, a volume needs its pod, or a Service that could not wake the pods would select them.
     fn is_outdated(&self, record: &Record) -> bool {
         let mut users = record
             .pods
             .iter()
             .flat_map(|pod| service::selecting(&self.client.caches, self.service.namespace(), &pod.labels));
         service::selector(self.service) != Some(&record.selector)
+            || record
+                .claims
+                .iter()
+                .any(|claim| claims::needs_pod(&self.client.caches, self.service.namespace(), claim))
             || users.any(|user| service::record(&user).is_none())
     }
 

@@ -89,9 +89,22 @@ pub fn selecting(caches: &Caches, namespace: &str, labels: &Labels) -> Vec<Arc<S
 
 /// Whether a Service of this pod drains, sleeps or wakes.
 pub fn is_sleeping(caches: &Caches, pod: &Pod) -> bool {
-    selecting(caches, pod.namespace(), pod.labels())
+    has_record_for(caches, pod.namespace(), pod.labels())
+}
+
+pub fn has_record_for(caches: &Caches, namespace: &str, labels: &Labels) -> bool {
+    selecting(caches, namespace, labels)
         .iter()
         .any(|service| service.annotations().contains_key(RECORD))
+}
+
+/// Returns a Service whose sleeping pods use this claim.
+pub fn sleeping_user(caches: &Caches, namespace: &str, claim: &str) -> Option<Arc<Service>> {
+    let mut services = caches.services.in_namespace(namespace).into_iter();
+    services.find(|service| {
+        record(service).is_some_and(|record| record.claims.contains(claim))
+            && live_pods(caches, service).is_empty()
+    })
 }
 
 pub fn is_live(pod: &Pod) -> bool {

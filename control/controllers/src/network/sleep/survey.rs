@@ -1,6 +1,6 @@
 //! Asks all nodes for their activity. Concurrent questions share one request per node.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -11,6 +11,8 @@ use crate::machinery::{Client, Key};
 
 /// A node may take a second to answer one round.
 const PARALLEL_ROUNDS: usize = 4;
+/// Limits each node to 40 requests a second, whatever the Services are.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const PARALLEL_NODES: usize = 64;
 
 /// The reports of the nodes that answered, by node name.
@@ -64,6 +66,7 @@ impl Survey {
             senders
                 .into_iter()
                 .for_each(|sender| drop(sender.send(answers.clone())));
+            tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
 }

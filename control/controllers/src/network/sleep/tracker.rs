@@ -217,8 +217,12 @@ impl Tracker {
 
     fn workload_changed<T: Scalable>(&self, caches: &Caches, old: Option<&T>, new: Option<&T>) {
         let Some(workload) = new.or(old) else { return };
-        // Such as a copy of a sleeping workload.
-        if old.is_none() && workload.annotations().contains_key(SAVED_REPLICAS) {
+        // Such as a manifest that was exported during sleep.
+        let is_saved = |workload: &T| workload.annotations().contains_key(SAVED_REPLICAS);
+        let is_recorded = |labels| service::has_record_for(caches, workload.namespace(), labels);
+        if is_saved(workload)
+            && old.is_none_or(|old| !is_saved(old) && !workload.pod_labels().is_some_and(is_recorded))
+        {
             self.queue.add(Work::Abandoned(workload.namespace().into()));
         }
         if let Some(labels) = workload.pod_labels() {
@@ -240,6 +244,12 @@ impl Tracker {
     }
 
     fn node_changed(&self, _: &Caches, old: Option<&Node>, new: Option<&Node>) {
+        let is_cordoned = |node: Option<&Node>| node?.spec.as_ref()?.unschedulable;
+        if is_cordoned(new) > is_cordoned(old) {
+            self.keys()
+                .into_iter()
+                .for_each(|key| self.queue.add(Work::Service(key)));
+        }
         if let Some(node) = new.filter(|new| ready_version(new) != old.and_then(ready_version)) {
             self.queue.add(Work::Node(node.name().into()));
         }

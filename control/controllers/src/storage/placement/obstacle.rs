@@ -50,6 +50,8 @@ pub enum Obstacle {
     Deleted,
     #[error("the claim would be deleted with its pod")]
     Ephemeral,
+    #[error("its pod is asleep; connect to Service {0} first, or remove its skiff.dev/sleep-after")]
+    Asleep(String),
     #[error(
         "the volume has changed its node since the request was made; check its status, and repeat the request"
     )]

@@ -6,6 +6,7 @@ use skiff_volume_protocol::{Action, Answer, BackupOrder, Cause, Fill, Id, Origin
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{
     machinery::{EventType, Object},
+    network::sleep::service::sleeping_user,
     storage::record::new_id,
 };
 
@@ -60,6 +61,10 @@ impl Pass<'_> {
         }
         if volume.is_ephemeral() {
             return Err(Obstacle::Ephemeral);
+        }
+        // Only a pod tells which volumes move together, and where they fit.
+        if let Some(service) = sleeping_user(self.caches, self.namespace, volume.claim_name()) {
+            return Err(Obstacle::Asleep(service.name().into()));
         }
         let group = self.with_peers(index);
         self.check_start(&group, to)?;
