@@ -14,6 +14,8 @@ use crate::succession;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_REPEAT: Duration = Duration::from_millis(50);
+/// Limits the load that a denied client puts on the servers.
+const DELAY_AFTER_DENIAL: Duration = Duration::from_millis(250);
 
 /// A request to wake a Service. It is repeated while its clients wait, also if it is dropped without an answer.
 #[derive(Debug)]
@@ -24,7 +26,7 @@ pub struct Demand {
     pub port: u16,
     /// The source address that NetworkPolicies see, or `None` if they do not apply.
     pub client: Option<IpAddr>,
-    reply: oneshot::Sender<Verdict>,
+    pub(super) reply: oneshot::Sender<Verdict>,
 }
 
 /// The answer to a [`Demand`].
@@ -61,7 +63,7 @@ struct Asker {
 pub(super) struct Askers(HashMap<Key, Asker>);
 
 impl Askers {
-    pub fn join(&mut self, gate: &Gate, key: Key) -> Refusal {
+    pub fn join(&mut self, gate: &Gate, key: Key, was_denied: bool) -> Refusal {
         if let Some(asker) = self.0.get(&key).filter(|asker| asker.refusal.borrow().is_none()) {
             return asker.refusal.subscribe();
         }
@@ -71,6 +73,9 @@ impl Askers {
             refusal.clone(),
         );
         let _task = AbortOnDropHandle::new(succession::runtime().spawn(async move {
+            if was_denied {
+                sleep(DELAY_AFTER_DENIAL).await;
+            }
             sender.send_replace(Some(asking.await));
         }));
         self.0.insert(key, Asker { refusal, _task });

@@ -123,10 +123,15 @@ impl Proxy {
         self.environment.gates.get(service)
     }
 
-    /// Waits for the next demand. Cancel-safe.
+    /// Waits for the next demand whose clients still wait. Cancel-safe.
     pub async fn next_demand(&self) -> Demand {
         let mut queue = self.environment.gates.queue.lock().await;
-        queue.recv().await.expect("the proxy has a sender")
+        loop {
+            let demand = queue.recv().await.expect("the proxy has a sender");
+            if !demand.reply.is_closed() {
+                return demand;
+            }
+        }
     }
 
     /// Returns the time since each gate's last client left, on any path. `None` means that it has a client, may have one, or has no

@@ -189,7 +189,7 @@ impl Visit {
             begun: Instant::now(),
             deadline,
             retry: retry.subscribe(),
-            refusal: state.askers.join(&self.gate, self.demand()),
+            refusal: state.askers.join(&self.gate, self.demand(), !self.is_counted),
             slot: Slot::Open {
                 _shares: shares.into(),
             },

@@ -117,7 +117,7 @@ pub async fn translated_connections_count_unless_excluded_or_denied() -> Result<
     let mut long = client.connect(WEB).await?;
     greeting(&mut long).await?;
     ensure!(idle(&proxy).await.is_none());
-    drop((proxy, network));
+    translated::end_agent(proxy, network).await?;
     let network = PodNetwork::start(dual::dual(dir.path())).await?;
     let proxy = proxy_of(&network);
     let _gate = gate(&proxy, &[monitor.address]);

@@ -145,6 +145,20 @@ pub async fn a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one(
     Ok(())
 }
 
+pub async fn end_agent(proxy: Proxy, network: Arc<PodNetwork>) -> Result<()> {
+    let node = network.node();
+    drop((proxy, network));
+    // Only one socket can bind an nflog group; in production the previous agent's exit would release it.
+    let logged = || std::fs::read_to_string("/proc/thread-self/net/netfilter/nfnetlink_log");
+    let unheard = async {
+        while !node.run(logged).await??.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        anyhow::Ok(())
+    };
+    timeout(SOON, unheard).await?
+}
+
 pub async fn services_go_on_until_the_next_agent_knows_them_all() -> Result<()> {
     let (dir, network) = start().await?;
     let [client, one, two] = pods(&network, ["client", "one", "two"]).await?;
@@ -156,17 +170,7 @@ pub async fn services_go_on_until_the_next_agent_knows_them_all() -> Result<()> 
     let proxy = proxy_of(&network);
     proxy.set(web(&to_one)).await?;
     proxy.set(removed).await?;
-    let node = network.node();
-    drop((proxy, network));
-    // Only one socket can bind an nflog group; in production the previous agent's exit would release it.
-    let logged = || std::fs::read_to_string("/proc/thread-self/net/netfilter/nfnetlink_log");
-    let unheard = async {
-        while !node.run(logged).await??.is_empty() {
-            tokio::task::yield_now().await;
-        }
-        anyhow::Ok(())
-    };
-    timeout(SOON, unheard).await??;
+    end_agent(proxy, network).await?;
 
     let network = PodNetwork::start(config(dir.path())).await?;
     let proxy = proxy_of(&network);
