@@ -175,7 +175,7 @@ impl Proxy {
         let environment = Environment {
             workers: Workers::start(&config.node)?,
             listened: Arc::default(),
-            gates: hold::Gates::new(&config.node),
+            gates: hold::Gates::new(&config.host),
             node: config.node,
             host: config.host,
             dialer: config.dialer,

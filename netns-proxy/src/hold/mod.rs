@@ -49,13 +49,13 @@ pub(crate) struct Gates {
     half_closed: Arc<SlotLimiter>,
     demands: mpsc::Sender<Demand>,
     queue: tokio::sync::Mutex<mpsc::Receiver<Demand>>,
-    node: Arc<Namespace>,
+    host: Arc<Namespace>,
     lock_file: OnceLock<PathBuf>,
     channel: OnceLock<succession::Channel>,
 }
 
 impl Gates {
-    pub fn new(node: &Arc<Namespace>) -> Arc<Self> {
+    pub fn new(host: &Arc<Namespace>) -> Arc<Self> {
         let (demands, queue) = mpsc::channel(QUEUED_DEMANDS);
         Arc::new(Self {
             by_service: Mutex::default(),
@@ -64,7 +64,7 @@ impl Gates {
             half_closed: SlotLimiter::new(MAX_HALF_CLOSED, MAX_PER_CLIENT),
             demands,
             queue: queue.into(),
-            node: Arc::clone(node),
+            host: Arc::clone(host),
             lock_file: OnceLock::new(),
             channel: OnceLock::new(),
         })

@@ -45,6 +45,7 @@ const PATHS: [(Via, &str); 4] = [
 ];
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+const PAIR_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This process's ends of the socket pair.
@@ -119,21 +120,30 @@ impl Visit {
     /// Hands over one end of a new connection, and returns the other. It is TCP, so that resets pass.
     pub(super) async fn connect_to_successor(&mut self) -> io::Result<TcpStream> {
         let gate = Arc::clone(&self.gate);
-        // Pods cannot reach the loopback of the node namespace.
-        let pair = gate.gates.node.run(|| {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            let ends = [TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0];
-            for end in &ends {
-                end.set_nonblocking(true)?;
-                end.set_nodelay(true)?;
-            }
-            io::Result::Ok(ends)
-        });
-        let [near, far] = pair.await??;
+        // The node namespace drops packets for its loopback.
+        let [near, far] = gate.gates.host.run(connected_pair).await??;
         self.hand_over(&gate.service, (self.client, 0).into(), far)
             .await?;
         Ok(near)
     }
+}
+
+fn connected_pair() -> io::Result<[TcpStream; 2]> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket2::SockRef::from(&listener).set_read_timeout(Some(PAIR_TIMEOUT))?;
+    let near = TcpStream::connect_timeout(&listener.local_addr()?, PAIR_TIMEOUT)?;
+    // Another user of the host may have connected first.
+    let far = loop {
+        let (far, from) = listener.accept()?;
+        if from == near.local_addr()? {
+            break far;
+        }
+    };
+    for end in [&near, &far] {
+        end.set_nonblocking(true)?;
+        end.set_nodelay(true)?;
+    }
+    Ok([near, far])
 }
 
 async fn receive(environment: Weak<Environment>, reader: UnixDatagram) {

@@ -106,6 +106,7 @@ fn main() -> ExitCode {
             an_inherited_listener_accepts_no_pod_before_its_service_is_known;
         sleep:
             a_syn_is_held_until_a_backend_listens,
+            a_draining_agent_can_pass_a_request_on,
             translated_connections_count_unless_excluded_or_denied needs Nft;
         host:
             as_root_processes_of_the_host_reach_pods_and_services needs Root,

@@ -1,6 +1,9 @@
 //! Services that may sleep: held SYNs, and the activity of the kernel path.
 
-use proxy::hold::{Gate, Settings};
+use proxy::{
+    hold::{Gate, Next, Settings, Via},
+    succession::{self, Phase},
+};
 
 use super::{
     hold::{both, isolated, silent_listener, start_connects, start_dual},
@@ -82,6 +85,21 @@ pub async fn a_syn_is_held_until_a_backend_listens() -> Result<()> {
         );
     }
     ensure!(client.asked_again().await? == 0, "waited for a retransmission");
+    network.destroy().await?;
+    Ok(())
+}
+
+pub async fn a_draining_agent_can_pass_a_request_on() -> Result<()> {
+    let (_dir, network) = start_dual(EgressMode::Sockets).await?;
+    let proxy = proxy_of(&network);
+    let mut request = gate(&proxy, &[]).enter(80, HOST.into(), Via::OwnRoute);
+    proxy.retire()?;
+    let _successor: Vec<_> = succession::sockets::offered()?.collect();
+    succession::enter(Phase::Draining);
+    ensure!(matches!(
+        timeout(SOON, request.wait(false)).await??,
+        Next::Successor(_)
+    ));
     network.destroy().await?;
     Ok(())
 }

@@ -204,6 +204,13 @@ pub(super) fn service(
             clients: None,
         });
     }
+    // A host-network pod may be about to bind the same port. Such pods never sleep.
+    if sleep::settings(service).is_some() && !sleep::has_slept(service, slices) {
+        let unserved = services
+            .iter_mut()
+            .filter(|one| one.ports.iter().all(|port| port.backends.is_empty()));
+        unserved.for_each(|one| one.external.clear());
+    }
     let health = spec
         .health_check_node_port
         .and_then(|port| u16::try_from(port).ok())
@@ -631,6 +638,19 @@ mod tests {
             [None, Some(30053)],
             "TCP is listened for by the first"
         );
+    }
+
+    #[test]
+    fn external_addresses_without_backends_are_kept_only_after_a_sleep() {
+        for (annotation, kept) in [("other", 0), (skiff_sleep_protocol::FOOTPRINT, 1)] {
+            let object: Service = parse(json!({
+                "metadata": {"annotations": {"skiff.dev/sleep-after": "1m", annotation: "{}"}},
+                "spec": {"clusterIP": "10.96.0.5", "externalIPs": ["192.0.2.10"], "ports": [{"port": 80}]}}));
+            assert_eq!(
+                service("n/s", &object, &[], &here()).services[0].external.len(),
+                kept
+            );
+        }
     }
 
     #[test]

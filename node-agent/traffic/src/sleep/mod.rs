@@ -23,13 +23,25 @@ use skiff_netns_proxy::{
     Proxy,
     hold::{self, Gate, Via, Visit},
 };
-use skiff_sleep_protocol::{CONDITION, Settings, WITHDRAWAL};
+use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
 use tokio::sync::{Notify, watch};
 
 /// Returns the reason of a Service's condition, such as `Asleep`.
 pub(crate) fn state(service: &Service) -> Option<&str> {
     let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
     Some(&conditions.find(|condition| condition.type_ == CONDITION)?.reason)
+}
+
+/// Whether a Service's endpoints are or were withdrawn for sleep.
+pub(crate) fn has_slept(service: &Service, slices: &[&EndpointSlice]) -> bool {
+    service.annotations().contains_key(FOOTPRINT)
+        || matches!(
+            state(service).and_then(Reason::parse),
+            Some(Reason::Draining | Reason::Asleep | Reason::Waking)
+        )
+        || slices
+            .iter()
+            .any(|slice| slice.annotations().contains_key(WITHDRAWAL))
 }
 
 /// Returns the settings of a Service that may sleep. One that loses its annotation keeps the condition until it has woken.
