@@ -21,6 +21,8 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Loss {
     EmptyDir,
+    /// kubectl does not ask about these, but their claims go with the pod.
+    EphemeralVolume,
     Unmanaged,
 }
 
@@ -64,11 +66,14 @@ impl Pod {
         }
         let (mut losses, mut volumes) = (Vec::new(), Vec::new());
         if matches!(state, State::Planned) && !is_finished {
-            let has_empty_dir = object
-                .items("spec.volumes")
-                .iter()
-                .any(|volume| volume["emptyDir"].is_object());
-            losses.extend(has_empty_dir.then_some(Loss::EmptyDir));
+            let has = |kind: &str| {
+                object
+                    .items("spec.volumes")
+                    .iter()
+                    .any(|volume| volume[kind].is_object())
+            };
+            losses.extend(has("emptyDir").then_some(Loss::EmptyDir));
+            losses.extend(has("ephemeral").then_some(Loss::EphemeralVolume));
             losses.extend((!is_managed).then_some(Loss::Unmanaged));
             for volume in object.items("spec.volumes") {
                 volumes.extend(local_volume(api, object.namespace(), volume).await);

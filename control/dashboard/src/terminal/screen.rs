@@ -237,7 +237,7 @@ mod tests {
             rows: u16::MAX,
             columns: 0,
         });
-        screen.write(&b"y\r\n".repeat(5000));
+        screen.write(&b"y\r\n".repeat(2 * MAX_SCROLLED_ROWS));
         let frame = screen.frame();
         assert_eq!(
             (frame.scrolled.len(), frame.rows.len()),

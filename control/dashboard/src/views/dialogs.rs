@@ -115,6 +115,7 @@ fn change(change: &Change) -> Markup {
 pub fn drain_plan(drain: &Drain) -> Markup {
     let losses = [
         (Loss::EmptyDir, "Delete the emptyDir data of ", ""),
+        (Loss::EphemeralVolume, "Delete the ephemeral volumes of ", ""),
         (Loss::Unmanaged, "Delete ", " that no controller will replace"),
     ];
     html! {
@@ -160,6 +161,7 @@ fn drain_pods(drain: &Drain) -> Markup {
         p.muted { (detail) }
         @for loss in &pod.losses { p.warn { @match loss {
             Loss::EmptyDir => "Its emptyDir data is deleted.",
+            Loss::EphemeralVolume => "Its ephemeral volumes are deleted.",
             Loss::Unmanaged => "No controller replaces it.",
         } } }
         @for volume in &pod.volumes { p.warn { (volume) } }

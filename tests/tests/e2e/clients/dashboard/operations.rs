@@ -75,13 +75,16 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
     let image = ns.cluster().image("v1")?;
     let spec = &web_deployment("daemon", &image, 1)["spec"];
     let mut scratch = shell_pod("scratch", &image, "sleep 600");
-    scratch["spec"]["volumes"] =
-        json!([{"name": "a", "emptyDir": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    scratch["spec"]["volumes"] = json!([
+        {"name": "a", "emptyDir": {}},
+        {"name": "b", "persistentVolumeClaim": {"claimName": "data"}},
+        {"name": "c", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}},
+    ]);
     ns.apply(&[
         json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "daemon"},
             "spec": {"selector": spec["selector"], "template": spec["template"]}}),
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim}),
     ])?;
     ns.kubectl("create pdb web --selector=app=web --min-available=1")
         .ok()?;
@@ -102,7 +105,12 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
 
     browser.click("[data-verb=drain]")?;
     browser.wait_text("#drain", "claim data is local")?;
-    for control in ["[value^=EmptyDir]", "[value^=Unmanaged]", "#drain-start"] {
+    for control in [
+        "[value^=EmptyDir]",
+        "[value^=Ephemeral]",
+        "[value^=Unmanaged]",
+        "#drain-start",
+    ] {
         browser.click(control)?;
     }
     browser.wait_text("#drain li", "disruption budget")?;
