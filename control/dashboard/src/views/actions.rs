@@ -7,7 +7,7 @@ use skiff_sleep_protocol::SAVED_REPLICAS;
 use super::{Context, containers, workload::Workload};
 use crate::{
     api::{AUTOSCALERS, CRON_JOBS, NAMESPACES, NODES, PODS, SECRETS},
-    object::Object as _,
+    object::{Object as _, plain},
     route::Target,
 };
 
@@ -37,10 +37,12 @@ pub fn buttons(
     let entry = served(&resource.plural);
     // Metrics, for example, can only be read.
     let allows = |verb: &str| entry.is_none_or(|entry| entry.items("verbs").contains(&verb.into()));
+    let saved = object.at("metadata.annotations").get(SAVED_REPLICAS);
+    let replicas = saved.unwrap_or(object.at("spec.replicas"));
     let button = |title: &str, consequence: &str| {
         html! {
             button.danger[title == "Delete"] data-key=(title) data-verb=(title.to_lowercase()) data-uid=(object.uid())
-                data-replicas=[object.at("spec.replicas").as_i64()] data-consequence=(consequence)
+                data-replicas=(plain(replicas)) data-consequence=(consequence)
                 data-question={
                     (title) " " (entry.map_or(&*resource.plural, |entry| entry.text("kind"))) " " (target.name)
                     @if !target.namespace.is_empty() { " in " (target.namespace) }
