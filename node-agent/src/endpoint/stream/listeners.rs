@@ -1,78 +1,111 @@
 //! The listening TCP sockets of pods, read on request for `skiff why` and the dashboard.
+//!
+//! They come from sock_diag(7), because each read of `/proc/PID/net/tcp` walks the connection table of the whole host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
-    io::{self, BufRead, BufReader},
+    io::{self, Read as _, Write as _},
     net::{IpAddr, SocketAddr},
 };
 
-use skiff_pod::Pods;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink};
+use skiff_pod::{Pods, model::Sandbox};
 use skiff_pod_spec::pod;
-use tokio::sync::Mutex;
+use skiff_traffic::Traffic;
 
-/// For each pod and address family.
+/// For each pod.
 const MAX_SOCKETS: usize = 1024;
-const TCP_LISTEN: &str = "0A";
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+/// `NLM_F_REQUEST | NLM_F_DUMP`.
+const DUMP: u16 = 0x301;
+const IPPROTO_TCP: u8 = 6;
+const TCPF_LISTEN: u32 = 1 << 10;
 
-/// Returns the addresses by pod UID, for one namespace or all. It leaves out `hostNetwork` pods, and those whose list would be incomplete.
-pub(super) async fn report(pods: &Pods, namespace: Option<&str>) -> io::Result<serde_json::Value> {
-    // Each read may walk the kernel's whole connection table.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
-    let turn = ONE_AT_A_TIME.lock().await;
-    let supervisors = Vec::from_iter(pods.list().into_iter().filter_map(|pod| {
-        let own = pod.metadata.namespace.as_deref()?;
-        if pod::host_network(&pod) || namespace.is_some_and(|wanted| wanted != own) {
-            return None;
-        }
+/// Returns the addresses by pod UID, for one namespace or all. It leaves out `hostNetwork` pods, and those with too many.
+pub(super) async fn report(
+    pods: &Pods,
+    traffic: &Traffic,
+    namespace: Option<&str>,
+) -> io::Result<serde_json::Value> {
+    let network = traffic.network().await;
+    let sandboxes = Vec::from_iter(pods.list().into_iter().filter_map(|pod| {
+        let own = pod
+            .metadata
+            .namespace
+            .as_deref()
+            .filter(|own| namespace.is_none_or(|wanted| wanted == *own))?;
         let state = pods.find(own, pod::name(&pod))?;
-        Some((state.pod().metadata.uid.clone()?, state.supervisor()?.pid()))
-    }));
-    let read = move || {
-        let _turn = turn;
-        let found = supervisors
-            .into_iter()
-            .filter_map(|(uid, pid)| Some((uid, of_process(pid)?)));
-        Ok(serde_json::json!(BTreeMap::from_iter(found)))
-    };
-    skiff_tasks::offload::blocking(read).await
-}
-
-fn of_process(pid: u32) -> Option<BTreeSet<SocketAddr>> {
-    let open = |table| File::open(format!("/proc/{pid}/net/{table}")).map(BufReader::new);
-    let mut found = match open("tcp6") {
-        // A kernel without IPv6.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeSet::new(),
-        table => parse(table.ok()?)?,
-    };
-    found.extend(parse(open("tcp").ok()?)?);
-    Some(found)
-}
-
-/// Stops at the first connection, because the kernel lists the listeners first.
-fn parse(table: impl BufRead) -> Option<BTreeSet<SocketAddr>> {
-    let mut found = BTreeSet::new();
-    for (index, line) in table.lines().enumerate().skip(1) {
-        let line = line.ok().filter(|_| index <= MAX_SOCKETS)?;
-        let mut fields = line.split_whitespace();
-        let (ip, port) = fields.nth(1)?.split_once(':')?;
-        if fields.nth(1)? != TCP_LISTEN {
-            break;
-        }
-        // An address is printed as 32-bit words in the host's byte order.
-        let word = |at: usize| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-        let ip = match ip.len() {
-            8 => IpAddr::from(word(0)?),
-            _ => {
-                IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?)
-            }
+        let Sandbox::Ready(Some(ip)) = state.view().sandbox.clone() else {
+            return None;
         };
-        found.insert(SocketAddr::new(
-            ip.to_canonical(),
-            u16::from_str_radix(port, 16).ok()?,
-        ));
+        Some((state.pod().metadata.uid.clone()?, network.pod(ip.v4.into())?))
+    }));
+    let mut found = BTreeMap::new();
+    for (uid, netns) in sandboxes {
+        found.extend(
+            netns
+                .run(|| list(MAX_SOCKETS))
+                .await??
+                .map(|sockets| (uid, sockets)),
+        );
     }
-    Some(found)
+    Ok(serde_json::json!(found))
+}
+
+/// Lists the listeners of this thread's network namespace, unless they exceed `limit`. The kernel answers without blocking.
+fn list(limit: usize) -> io::Result<Option<BTreeSet<SocketAddr>>> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let mut socket = File::from(rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        flags,
+        Some(netlink::SOCK_DIAG),
+    )?);
+    let (mut found, mut buffer) = (Vec::new(), vec![0; 32 << 10]);
+    'families: for family in [AddressFamily::INET, AddressFamily::INET6] {
+        // `nlmsghdr`, then `inet_diag_req_v2`.
+        let head = [
+            &72u32.to_ne_bytes()[..],
+            &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+            &DUMP.to_ne_bytes(),
+            &[0; 8],
+        ];
+        let body = [
+            &[family.as_raw() as u8, IPPROTO_TCP, 0, 0][..],
+            &TCPF_LISTEN.to_ne_bytes(),
+            &[0; 48],
+        ];
+        socket.write_all(&[head.concat(), body.concat()].concat())?;
+        while found.len() <= limit {
+            let length = socket.read(&mut buffer)?;
+            let mut rest = &buffer[..length];
+            while !rest.is_empty() {
+                // The last message and an error both carry a negated errno.
+                if u16::from_ne_bytes(field(rest, 4)?) != SOCK_DIAG_BY_FAMILY {
+                    match i32::from_ne_bytes(field(rest, 16)?) {
+                        0.. => continue 'families,
+                        code => return Err(io::Error::from_raw_os_error(-code)),
+                    }
+                }
+                // The source port and address of `inet_diag_msg`.
+                let ip = match family {
+                    AddressFamily::INET => IpAddr::from(field::<4>(rest, 24)?),
+                    _ => IpAddr::from(field::<16>(rest, 24)?).to_canonical(),
+                };
+                found.push(SocketAddr::new(ip, u16::from_be_bytes(field(rest, 20)?)));
+                let size = u32::from_ne_bytes(field(rest, 0)?).next_multiple_of(4);
+                rest = rest.get(size as usize..).unwrap_or_default();
+            }
+        }
+        break;
+    }
+    Ok((found.len() <= limit).then(|| found.into_iter().collect()))
+}
+
+fn field<const N: usize>(message: &[u8], offset: usize) -> io::Result<[u8; N]> {
+    let bytes = message.get(offset..).and_then(<[u8]>::first_chunk);
+    bytes.copied().ok_or(io::ErrorKind::UnexpectedEof.into())
 }
 
 #[cfg(test)]
@@ -85,10 +118,9 @@ mod tests {
     fn listeners_are_found_and_connections_are_not() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        let found = of_process(std::process::id()).unwrap();
+        let found = list(usize::MAX).unwrap().unwrap();
         assert!(found.contains(&server.local_addr().unwrap()));
         assert!(!found.contains(&client.local_addr().unwrap()));
-        let flood = "0: 00000000:0050 00000000:0000 0A\n".repeat(MAX_SOCKETS + 2);
-        assert_eq!(parse(flood.as_bytes()), None);
+        assert_eq!(list(0).unwrap(), None);
     }
 }

@@ -290,7 +290,9 @@ impl Node for Streams {
     }
 
     async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError> {
-        listeners::report(&self.pods, ns).await.map_err(internal_error)
+        listeners::report(&self.pods, &self.traffic, ns)
+            .await
+            .map_err(internal_error)
     }
 
     async fn metrics(&self) -> String {
