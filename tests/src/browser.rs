@@ -83,6 +83,23 @@ impl Browser {
         .map(drop)
     }
 
+    /// Waits until a link has opened a second tab, and closes it.
+    pub fn close_new_tab(&self) -> Result<()> {
+        let window = |method, path| call(method, &format!("{}/window{path}", self.session), &json!({}));
+        let own = window("GET", "")?;
+        let new = eventually("a second tab", || {
+            let all: Vec<Value> = serde_json::from_value(window("GET", "/handles")?)?;
+            all.into_iter()
+                .find(|handle| *handle != own)
+                .context("there is one")
+        })?;
+        self.post(
+            "goog/cdp/execute",
+            &json!({"cmd": "Target.closeTarget", "params": {"targetId": new}}),
+        )?;
+        self.post("window", &json!({"handle": own})).map(drop)
+    }
+
     /// Loads a URL.
     pub fn open(&self, url: &str) -> Result<()> {
         self.post("url", &json!({"url": url})).map(drop)

@@ -142,7 +142,7 @@ document.addEventListener("click", (event) => {
   const target = event.target instanceof Element ? event.target.closest("a[href], button") : null;
   if (!(target instanceof HTMLElement)) return;
   if (target instanceof HTMLAnchorElement) {
-    if (event.ctrlKey || event.metaKey || event.shiftKey || event.altKey || target.hash) return;
+    if (event.ctrlKey || event.metaKey || event.shiftKey || event.altKey || target.hash || target.target) return;
     event.preventDefault();
     if (!target.hasAttribute("data-stay")) scrollTo(0, 0);
     navigate(target.href);

@@ -17,7 +17,9 @@ use crate::{
 pub const RECORDS: &str = "type=helm.sh/release.v1";
 pub const MAX_OBJECTS: usize = 500;
 const MAX_RECORD_BYTES: u64 = 32 << 20;
-const MAX_VALUES_BYTES: usize = 1 << 20;
+/// Larger values stay JSON, because indentation can multiply their size.
+const MAX_YAML_BYTES: usize = 64 << 10;
+const MAX_REVEALED_BYTES: usize = 1 << 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -116,18 +118,18 @@ impl Release {
         let text = match (part, self.config) {
             ("Notes", _) => self.info.notes,
             ("Description", _) => self.info.description,
-            ("Values", Some(values)) if values.get().len() > MAX_VALUES_BYTES => {
-                "(too large; use helm get values)".into()
-            }
             ("Values", Some(values)) => {
-                let parsed = serde_json::from_str::<Value>(values.get()).ok();
-                parsed
-                    .and_then(|parsed| serde_saphyr::to_string(&parsed).ok())
-                    .unwrap_or_else(|| values.get().into())
+                let json = Some(values.get()).filter(|json| json.len() <= MAX_YAML_BYTES);
+                let yaml = json.and_then(|json| serde_saphyr::to_string(&json.parse::<Value>().ok()?).ok());
+                yaml.unwrap_or_else(|| values.get().into())
             }
             _ => String::new(),
         };
-        if text.is_empty() { "(none)".into() } else { text }
+        match text.len() {
+            0 => "(none)".into(),
+            1..MAX_REVEALED_BYTES => text,
+            _ => "(too large; use helm get)".into(),
+        }
     }
 }
 

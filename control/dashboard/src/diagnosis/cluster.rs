@@ -1,4 +1,4 @@
-//! Nodes, volume claims and the backups of the control plane.
+//! Nodes, volume claims, stuck deletions and the backups of the control plane.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use skiff_volume_summary::{Summary, claim_status};
 
-use super::{Case, Report, Subject};
+use super::{Case, Report, Subject, is_recent};
 use crate::{
     api::{CLAIMS, NODES, Resource},
     format,
-    object::{Object as _, Tone},
+    object::{Object as _, Tone, plain},
 };
 
 const METRICS_POLL: Duration = Duration::from_secs(60);
@@ -47,6 +47,30 @@ pub fn claims(case: &Case, report: &mut Report) {
             report.add(claim, Tone::Warn, problem.reason, problem.message);
         }
     }
+}
+
+pub fn deletions(case: &Case, report: &mut Report) {
+    case.subjects.iter().for_each(|subject| deletion(subject, report));
+}
+
+pub fn deletion(subject: &Subject, report: &mut Report) {
+    let (object, due) = (&subject.object, subject.object.time("metadata.deletionTimestamp"));
+    if due.is_none() || is_recent(due) {
+        return;
+    }
+    let finalizers = Vec::from_iter(object.items("metadata.finalizers").iter().map(plain)).join(", ");
+    let cause = match object.condition("NamespaceContentRemaining", "True") {
+        Some(condition) => condition.text("message").into(),
+        None if !finalizers.is_empty() => format!("Its finalizers: {finalizers}."),
+        None if subject.kind == "Pod" => "Its node has not confirmed that it stopped.".into(),
+        None => String::new(),
+    };
+    report.add(
+        subject,
+        Tone::Warn,
+        "Terminating",
+        format!("Its deletion was due {} ago. {cause}", format::age(due)),
+    );
 }
 
 /// Checks the scheduled backups of the server that answers. It has no such metrics if they are off.

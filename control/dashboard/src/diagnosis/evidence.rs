@@ -129,6 +129,10 @@ impl<'a> Evidence<'a> {
 
     /// Returns an object's latest warning event.
     pub fn warning(&self, object: &Value) -> Option<Arc<Value>> {
+        self.warning_that(object, |_| true)
+    }
+
+    pub fn warning_that(&self, object: &Value, wanted: impl Fn(&Value) -> bool) -> Option<Arc<Value>> {
         // With the namespace, so that no tenant's event explains another's object.
         let key_of = |event: &Value| [event.namespace(), event.text("involvedObject.uid")].join("/");
         let events = self.group(
@@ -137,7 +141,10 @@ impl<'a> Evidence<'a> {
             key_of,
             &[object.namespace(), object.uid()].join("/"),
         )?;
-        events.into_iter().max_by_key(|event| event_time(event))
+        events
+            .into_iter()
+            .filter(|event| wanted(event))
+            .max_by_key(|event| event_time(event))
     }
 
     /// Returns the JSON documents of these pairs of node and path.

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod evidence;
+mod history;
 pub mod once;
 mod pods;
 mod ports;
@@ -22,7 +23,7 @@ use self::evidence::Evidence;
 use crate::{
     api::{NAMESPACES, NODES, PODS, Resource},
     cache::Cache,
-    object::{Object as _, Tone},
+    object::{Object as _, Tone, containers},
 };
 
 /// An object may take this long to become ready before that alone is a problem.
@@ -90,8 +91,14 @@ impl Case<'_> {
             .filter(move |subject| subject.resource == *resource)
     }
 
+    /// Whether a pod is too new to be a problem. A user who asks about an object wants to know all the same.
+    fn excuses(&self, pod: &Value) -> bool {
+        self.root.is_none() && is_starting(pod, pod.time("metadata.creationTimestamp"))
+    }
+
     /// Runs the checks in the order in which a request passes the objects.
-    fn check(self) -> Report {
+    fn check(mut self) -> Report {
+        history::forget(&mut self);
         let mut report = Report::default();
         for check in [
             workloads::custom,
@@ -100,6 +107,7 @@ impl Case<'_> {
             workloads::check,
             pods::check,
             cluster::claims,
+            cluster::deletions,
             cluster::nodes,
             cluster::backups,
         ] {
@@ -112,6 +120,19 @@ impl Case<'_> {
 
 fn is_recent(time: Option<Timestamp>) -> bool {
     time.is_some_and(|time| Timestamp::now().duration_since(time).as_secs() < STARTUP_SECONDS)
+}
+
+/// Whether a start at `since` is within the time that the pod's probes allow.
+fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
+    let allowed = containers(pod).map(|container| {
+        let probe = &container["startupProbe"];
+        let startup =
+            probe.int("initialDelaySeconds") + probe.int("periodSeconds") * probe.int("failureThreshold");
+        startup.max(container.int("readinessProbe.initialDelaySeconds") + STARTUP_SECONDS)
+    });
+    since.is_some_and(|time| {
+        Timestamp::now().duration_since(time).as_secs() < allowed.max().unwrap_or(STARTUP_SECONDS)
+    })
 }
 
 /// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes before symptoms.
@@ -133,7 +154,9 @@ pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
 /// Diagnoses an object and those that it depends on, from symptom to cause.
 pub fn of_object(cache: &Cache, root: &Subject) -> Report {
     if root.resource == NAMESPACES {
-        return of_namespace(cache, root.object.name());
+        let mut report = of_namespace(cache, root.object.name());
+        cluster::deletion(root, &mut report);
+        return report;
     }
     let evidence = Evidence::new(cache, false);
     let subjects = scope::follow(&evidence, root);

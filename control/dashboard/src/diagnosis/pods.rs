@@ -18,22 +18,23 @@ const MAX_LINE_CHARS: usize = 300;
 const LOG_POLL: Duration = Duration::from_secs(30);
 
 pub fn check(case: &Case, report: &mut Report) {
-    let ports = Ports::read(case);
+    let (ports, mut unused) = (Ports::read(case), None);
     let (mut groups, mut logs, mut starting) = (HashMap::<_, usize>::new(), 0, 0);
     for subject in case.of(&PODS) {
         let pod = &*subject.object;
         let (fault, crash) = (
-            ports.fault(pod),
+            ports.fault(pod, &mut unused),
             container_statuses(pod).find_map(|status| Some((status, crash(status)?))),
         );
+        // By an eviction or a deadline, of which the exit code says nothing.
+        let was_ended = pod.at("status.phase") == "Failed" && !pod.text("status.reason").is_empty();
         let (tone, reason) = match (pod_state(pod), &fault) {
             ((Tone::Idle, _), _) => continue,
+            _ if was_ended => (Tone::Bad, pod.text("status.reason")),
             (_, Some((reason, _))) => (Tone::Bad, *reason),
             ((Tone::Good | Tone::Warn, _), _) if crash.is_some() => (Tone::Warn, "Restarting"),
             ((Tone::Good, _), _) => continue,
-            ((_, "Pending" | "NotReady"), _)
-                if case.root.is_none() && is_recent(pod.time("metadata.creationTimestamp")) =>
-            {
+            ((_, "Pending" | "NotReady"), _) if case.excuses(pod) => {
                 starting += 1;
                 continue;
             }
@@ -51,10 +52,11 @@ pub fn check(case: &Case, report: &mut Report) {
         }
         groups.insert(group, report.problems.len());
         match (fault, crash) {
+            _ if was_ended => _ = report.add(subject, tone, reason, pod.text("status.message")),
             (Some((_, why)), _) => _ = report.add(subject, tone, reason, why),
             (None, None) => _ = report.add(subject, tone, reason, explain_wait(case, pod)),
             (None, Some((status, exit))) => {
-                let problem = report.add(subject, tone, reason, explain_exit(status, exit));
+                let problem = report.add(subject, tone, reason, explain_exit(case, pod, status, exit));
                 logs += 1;
                 if logs <= MAX_LOGS {
                     problem.last_log_line = last_log_line(case, pod, status);
@@ -64,6 +66,7 @@ pub fn check(case: &Case, report: &mut Report) {
             }
         }
     }
+    report.notes.extend(unused.filter(|_| case.root.is_some()));
     if starting > 0 {
         report
             .notes
@@ -85,7 +88,13 @@ fn crash(status: &Value) -> Option<&Value> {
     }
 }
 
-fn explain_exit(status: &Value, exit: &Value) -> String {
+fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> String {
+    // Repeated events are throttled, so that of a killed container may be from an earlier run.
+    let was_stopped = matches!(exit.int("exitCode"), 0 | 137 | 143) && exit["reason"] != "OOMKilled";
+    let is_fatal = |event: &Value| {
+        was_stopped && event["reason"] == "Unhealthy" && !event.text("message").starts_with("Readiness")
+    };
+    let probe = case.evidence.warning_that(pod, is_fatal);
     let how = match exit.text("reason") {
         "OOMKilled" => "ran out of memory".to_owned(),
         _ => format!("exited with code {}", exit.int("exitCode")),
@@ -94,7 +103,7 @@ fn explain_exit(status: &Value, exit: &Value) -> String {
     format!(
         "Container {} {how} ({restarts}). {}",
         status.text("name"),
-        exit.text("message")
+        probe.as_deref().unwrap_or(exit).text("message")
     )
 }
 

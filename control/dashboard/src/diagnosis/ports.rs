@@ -3,29 +3,32 @@
 use std::{
     collections::{BTreeSet, HashMap},
     net::SocketAddr,
+    rc::Rc,
     sync::Arc,
 };
 
 use serde_json::Value;
 
-use super::{Case, is_recent, scope};
+use super::{Case, is_starting, scope};
 use crate::{
     api::{PODS, SERVICES, escape},
     object::{Object as _, container_statuses, containers, pod_state},
 };
 
+const MAX_CLIENTS: usize = 32;
+const MAX_PORTS: usize = 64;
 const MAX_NAMED_SOCKETS: usize = 5;
 
 struct Client {
     name: String,
-    port: i64,
+    ports: Vec<i64>,
     /// The port of a headless Service is often a placeholder.
     is_optional: bool,
 }
 
 pub struct Ports {
-    /// By pod UID.
-    clients: HashMap<String, Vec<Client>>,
+    /// By `namespace/name` of the pod.
+    clients: HashMap<String, Vec<Rc<Client>>>,
     answers: Vec<Arc<Value>>,
 }
 
@@ -34,10 +37,7 @@ impl Ports {
         let is_running =
             |pod: &&Value| matches!(pod_state(pod).1, "Running" | "NotReady") && !pod.is("spec.hostNetwork");
         let pods = Vec::from_iter(case.of(&PODS).map(|pod| &*pod.object).filter(is_running));
-        let mut clients: HashMap<_, _> = pods
-            .iter()
-            .map(|pod| (pod.uid().to_owned(), probes(pod)))
-            .collect();
+        let mut clients: HashMap<_, _> = pods.iter().map(|pod| (pod.key(), probes(pod))).collect();
         let mut services = Vec::from_iter(case.of(&SERVICES).cloned());
         if let ([], Some(pod)) = (&*services, pods.first()) {
             services = case.evidence.find(scope::SERVICE, pod.namespace(), |_| true);
@@ -48,19 +48,32 @@ impl Ports {
                     .items("ports")
                     .iter()
                     .filter(|port| port["protocol"] == "TCP");
+                let client = Rc::new(Client {
+                    name: format!("Service {}", service.name()),
+                    ports: ports.take(MAX_PORTS).map(|port| port.int("port")).collect(),
+                    is_optional: service.at("spec.clusterIP") == "None",
+                });
+                let mut is_cut = slice.items("ports").len() > MAX_PORTS;
                 for endpoint in slice.items("endpoints") {
-                    if let Some(clients) = clients.get_mut(endpoint.text("targetRef.uid")) {
-                        clients.extend(ports.clone().map(|port| Client {
-                            name: format!("Service {}", service.name()),
-                            port: port.int("port"),
-                            is_optional: service.at("spec.clusterIP") == "None",
-                        }));
+                    match clients.get_mut(&format!(
+                        "{}/{}",
+                        service.namespace(),
+                        endpoint.text("targetRef.name")
+                    )) {
+                        Some(clients) if clients.len() < MAX_CLIENTS => clients.push(client.clone()),
+                        full => is_cut |= full.is_some(),
                     }
+                }
+                if is_cut {
+                    case.evidence.skip(
+                        "listening ports",
+                        &format!("beyond {MAX_CLIENTS} Services of a pod, or {MAX_PORTS} ports"),
+                    );
                 }
             }
         }
         let mut questions = BTreeSet::new();
-        for pod in pods.iter().filter(|pod| !clients[pod.uid()].is_empty()) {
+        for pod in pods.iter().filter(|pod| !clients[&pod.key()].is_empty()) {
             let namespace = escape(case.evidence.widen(pod.namespace()));
             questions.insert((pod.text("spec.nodeName"), format!("listeners/{namespace}")));
         }
@@ -71,7 +84,8 @@ impl Ports {
     }
 
     /// Returns the reason and explanation for the first port that clients cannot reach.
-    pub fn fault(&self, pod: &Value) -> Option<(&'static str, String)> {
+    /// Charts often list a port that is switched off, so one beside a served port only sets the remark `unused`.
+    pub fn fault(&self, pod: &Value, unused: &mut Option<String>) -> Option<(&'static str, String)> {
         let sockets = self
             .answers
             .iter()
@@ -80,28 +94,33 @@ impl Ports {
             .iter()
             .filter_map(|socket| socket.as_str()?.parse().ok())
             .collect();
-        let is_starting =
-            container_statuses(pod).any(|status| is_recent(status.time("state.running.startedAt")));
-        self.clients.get(pod.uid())?.iter().find_map(
-            |Client {
-                 name,
-                 port,
-                 is_optional,
-             }| {
-                let mut on_port = sockets.iter().filter(|socket| i64::from(socket.port()) == *port);
-                if on_port.clone().any(|socket| !socket.ip().is_loopback()) {
-                    return None;
-                }
-                let (reason, found) = match on_port.next() {
+        let is_ready = pod.condition("Ready", "True").is_some();
+        let may_follow = container_statuses(pod)
+            .any(|status| is_starting(pod, status.time("state.running.startedAt")))
+            && (sockets.is_empty() || !is_ready);
+        let on = |port: i64| {
+            sockets
+                .iter()
+                .filter(move |socket| i64::from(socket.port()) == port)
+        };
+        let is_served = |port: &i64| on(*port).any(|socket| !socket.ip().is_loopback());
+        for client in self.clients.get(&pod.key())? {
+            let (name, is_partly_served) = (&client.name, client.ports.iter().any(is_served));
+            for port in client.ports.iter().filter(|port| !is_served(port)) {
+                let (reason, found) = match on(*port).next() {
                     Some(socket) => (
                         "LoopbackOnly",
                         format!("only on {socket}. Make the server listen on 0.0.0.0"),
                     ),
-                    None if *is_optional => return None,
-                    None if is_starting
-                        && (sockets.is_empty() || pod.condition("Ready", "True").is_none()) =>
-                    {
-                        return None;
+                    None if client.is_optional || may_follow => continue,
+                    None if is_partly_served => {
+                        unused.get_or_insert_with(|| {
+                            format!(
+                                "{name} also leads to port {port}, on which pod {} does not listen.",
+                                pod.name()
+                            )
+                        });
+                        continue;
                     }
                     None if sockets.is_empty() => ("NotListening", "on no TCP port".into()),
                     None => {
@@ -110,20 +129,23 @@ impl Ports {
                         ("WrongPort", format!("on {}", named.join(", ")))
                     }
                 };
-                Some((
+                return Some((
                     reason,
                     format!("{name} connects to port {port}, but the pod listens {found}."),
-                ))
-            },
-        )
+                ));
+            }
+        }
+        None
     }
 }
 
-/// Returns the probes that may keep a pod from being ready.
-fn probes(pod: &Value) -> Vec<Client> {
+/// Returns the probes that may keep a pod from being ready, or have restarted it.
+fn probes(pod: &Value) -> Vec<Rc<Client>> {
+    let is_suspect = pod.condition("Ready", "True").is_none()
+        || container_statuses(pod).any(|status| status.int("restartCount") > 0);
     let mut clients = Vec::new();
-    for container in containers(pod).filter(|_| pod.condition("Ready", "True").is_none()) {
-        for kind in ["startupProbe", "readinessProbe"] {
+    for container in containers(pod).filter(|_| is_suspect) {
+        for kind in ["startupProbe", "readinessProbe", "livenessProbe"] {
             for (_, action) in container
                 .entries(kind)
                 .filter(|(_, action)| action.text("host").is_empty())
@@ -134,10 +156,12 @@ fn probes(pod: &Value) -> Vec<Client> {
                     .iter()
                     .find(|named| named["name"] == *port);
                 let port = named.map_or(port, |named| &named["containerPort"]).as_i64();
-                clients.extend(port.map(|port| Client {
-                    name: format!("The {kind}"),
-                    port,
-                    is_optional: false,
+                clients.extend(port.map(|port| {
+                    Rc::new(Client {
+                        name: format!("The {kind}"),
+                        ports: vec![port],
+                        is_optional: false,
+                    })
                 }));
             }
         }

@@ -24,6 +24,10 @@ pub fn check(case: &Case, report: &mut Report) {
             Some((Reason::Asleep | Reason::Draining | Reason::Waking, _)) => {}
             Some((Reason::WakeFailed, why)) => _ = report.add(subject, Tone::Bad, "CannotWake", why),
             Some((Reason::Stopped, why)) => _ = report.add(subject, Tone::Warn, "CannotWake", why),
+            // That ends by itself, or is the problem of a pod.
+            Some((Reason::Blocked, _)) if is_rolling_out(case, &subject.object) => {
+                endpoints(case, subject, report)
+            }
             Some((Reason::Blocked | Reason::Unsupported, why)) => {
                 report.add(subject, Tone::Warn, "CannotSleep", why);
                 endpoints(case, subject, report);
@@ -31,6 +35,20 @@ pub fn check(case: &Case, report: &mut Report) {
             Some((Reason::Awake, _)) | None => endpoints(case, subject, report),
         }
     }
+}
+
+fn is_rolling_out(case: &Case, service: &Value) -> bool {
+    scope::workloads_of(&case.evidence, service)
+        .iter()
+        .any(|workload| {
+            let counts = [
+                "status.replicas",
+                "status.updatedReplicas",
+                "status.availableReplicas",
+            ]
+            .map(|field| workload.object.int(field));
+            workload.kind != "DaemonSet" && counts != [workload.object.int("spec.replicas"); 3]
+        })
 }
 
 fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
@@ -44,13 +62,8 @@ fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
         port["targetPort"].is_string() && resolved.all(|other| other.text("name") != port.text("name"))
     };
     if serving.is_empty() {
-        // The headless Service of a StatefulSet that sleeps behind another.
-        let is_companion = service.at("spec.clusterIP") == "None"
-            && scope::workloads_of(&case.evidence, service)
-                .iter()
-                .any(|workload| is_asleep(&workload.object));
-        if !is_companion {
-            report.add(subject, Tone::Warn, "NoEndpoints", explain(case, service));
+        if let Some(why) = explain(case, service) {
+            report.add(subject, Tone::Warn, "NoEndpoints", why);
         }
     } else if let Some(port) = service.items("spec.ports").iter().find(is_unresolved) {
         let why = format!(
@@ -61,25 +74,39 @@ fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
     }
 }
 
-fn explain(case: &Case, service: &Value) -> String {
+/// Explains the lack of endpoints, unless it is expected.
+fn explain(case: &Case, service: &Value) -> Option<String> {
     let terms = Vec::from_iter(
         service
             .entries("spec.selector")
             .map(|(key, value)| format!("{key}={}", plain(value))),
     )
     .join(",");
-    let pods = case.evidence.list(&PODS, service.namespace());
-    match pods.map(|pods| {
-        pods.within(service.namespace())
-            .filter(|pod| service_selects(service, pod))
-            .count()
-    }) {
-        _ if terms.is_empty() => "It has no selector, and no EndpointSlice with a ready address.".into(),
-        None => format!("No ready pod matches its selector {terms}."),
-        Some(0) => format!("No pod matches its selector {terms}."),
-        Some(count) => format!(
-            "Its selector {terms} matches {}, but none is ready.",
-            format::count(count, "pod")
-        ),
+    if terms.is_empty() {
+        return Some("It has no selector, and no EndpointSlice with a ready address.".into());
     }
+    let Some(pods) = case.evidence.list(&PODS, service.namespace()) else {
+        return Some(format!("No ready pod matches its selector {terms}."));
+    };
+    let pods = Vec::from_iter(
+        pods.within(service.namespace())
+            .filter(|pod| service_selects(service, pod)),
+    );
+    let workloads = scope::workloads_of(&case.evidence, service);
+    let is_stopped = workloads
+        .iter()
+        .all(|workload| workload.object.at("spec.replicas") == 0);
+    Some(match workloads.first().filter(|_| is_stopped) {
+        // The headless Service of a StatefulSet that sleeps behind another.
+        Some(workload) if is_asleep(&workload.object) && service.at("spec.clusterIP") == "None" => {
+            return None;
+        }
+        Some(workload) => format!("{} {} is scaled to 0.", workload.kind, workload.object.name()),
+        None if pods.is_empty() => format!("No pod matches its selector {terms}."),
+        None if pods.iter().all(|pod| case.excuses(pod)) => return None,
+        None => format!(
+            "Its selector {terms} matches {}, but none is ready.",
+            format::count(pods.len(), "pod")
+        ),
+    })
 }

@@ -12,6 +12,7 @@ async fn diagnose(mut answers: Value) -> Vec<String> {
     };
     answers["api"] = json!([group("", "v1", &["Pod", "Service"])]);
     answers["apis"] = json!([
+        group("batch", "v1", &["Job"]),
         group("apps", "v1", &["Deployment"]),
         group("autoscaling", "v2", &["HorizontalPodAutoscaler"])
     ]);
@@ -126,4 +127,63 @@ async fn a_port_is_blamed_only_on_evidence() {
             format!("Pod a: {reason}")
         );
     }
+}
+
+fn ago(seconds: i64) -> Value {
+    json!(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(seconds))
+}
+
+#[tokio::test]
+async fn a_failure_counts_until_a_success_replaces_it() {
+    let job = |(name, outcome, age)| {
+        let owners = json!([{"controller": true, "kind": "CronJob", "name": "cron"}]);
+        json!({"metadata": {"name": name, "uid": name, "creationTimestamp": ago(age), "ownerReferences": owners},
+            "status": {"conditions": [{"type": outcome, "status": "True", "reason": outcome}]}})
+    };
+    let runs = [
+        ("old", "Failed", 300),
+        ("retried", "Complete", 200),
+        ("new", "Failed", 100),
+    ];
+    let status = json!({"phase": "Failed", "reason": "Evicted", "message": "no disk", "containerStatuses": [{"state": {"terminated": {"exitCode": 137}}}]});
+    let cron = json!({"metadata": {"name": "cron"}, "status": {"lastSuccessfulTime": ago(190)}});
+    let lines = diagnose(json!({"cronjobs": [cron], "jobs": runs.map(job), "pods": runs.map(|run| pod(run.0, run.0, &status))})).await;
+    assert_eq!(lines, ["Pod new: Evicted", "  no disk", "Job new: Failed", "  "]);
+}
+
+#[tokio::test]
+async fn a_slow_start_is_no_problem_and_a_stuck_deletion_is() {
+    let mut slow = pod(
+        "a",
+        "a",
+        &json!({"phase": "Running", "containerStatuses": [{"state": {"running": {"startedAt": ago(60)}}}]}),
+    );
+    slow["metadata"]["creationTimestamp"] = ago(60);
+    slow["spec"] = json!({"containers": [{"startupProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 10, "failureThreshold": 30}}]});
+    let stuck =
+        json!({"metadata": {"name": "b", "deletionTimestamp": ago(7200), "finalizers": ["a.test/hold"]}});
+    assert_eq!(
+        diagnose(json!({"pods": [slow, stuck], "services": [service("a")], "listeners": {"a": []}})).await,
+        [
+            "Pod b: Terminating",
+            "  Its deletion was due 2h ago. Its finalizers: a.test/hold.",
+            "Still starting: 1 pod."
+        ]
+    );
+}
+
+#[tokio::test]
+async fn unused_ports_are_tolerated_and_bounded() {
+    let pod = pod(
+        "a",
+        "a",
+        &json!({"conditions": [{"type": "Ready", "status": "True"}]}),
+    );
+    let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "a"}}, "endpoints": vec![json!({"targetRef": {"name": "a"}}); 1000],
+        "ports": Value::from_iter((80..3000).map(|port| json!({"port": port, "protocol": "TCP"})))});
+    let lines = diagnose(json!({"pods": [pod], "services": [service("a")], "endpointslices": [slice], "listeners": {"a": ["0.0.0.0:80"]}})).await;
+    assert!(
+        lines[0].starts_with("No problems") && lines[1].contains("beyond 32 Services"),
+        "{lines:?}"
+    );
 }

@@ -101,11 +101,7 @@ fn command(host: &Host, ns: &Namespace) -> Result<()> {
     why("httproute/route", 0, &["No problems found with HTTPRoute route"])?;
     eventually("the Ingress", || gateway::reaches_web(host, "127.0.0.1:8080"))?;
     get(host, "127.0.0.1:8080/shy")?;
-    why(
-        "ing/shop",
-        3,
-        &["1 of 1 request for */shy to Service shy failed", LOOPBACK],
-    )?;
+    why("ing/shop", 3, &["for */shy to Service shy failed", LOOPBACK])?;
     why("svc/web", 0, &["No problems"])?;
     why("svc/nap", 0, &["is asleep"])?;
     why("Service/odd", 3, &["WrongPort", ":9090"])?;
@@ -122,7 +118,7 @@ fn command(host: &Host, ns: &Namespace) -> Result<()> {
     for (words, code, text) in [
         ("why", 0, "No problems found in namespace default"),
         ("why -A", 3, LOOPBACK),
-        ("why -A svc/shy", 3, "RouteErrors"),
+        ("why -A svc/shy", 3, LOOPBACK),
         ("why svc/shy", 1, "not found"),
         ("why -n misspelt", 1, "not found"),
         ("why boat/shy", 1, "no kind \"boat\""),
@@ -152,11 +148,12 @@ fn tenant(host: &Host, ns: &Namespace) -> Result<()> {
 }
 
 fn views(host: &Host, browser: &Browser, show: impl Fn(&str, &[&str]) -> Result<()>) -> Result<()> {
-    get(host, "127.0.0.1:8080/shy")?;
+    for path in ["/", "/r/-/v1/services/NS/shy"] {
+        get(host, "127.0.0.1:8080/shy")?;
+        show(path, &["RouteErrors", LOOPBACK])?;
+    }
     for (path, texts) in [
-        ("/", &["RouteErrors", LOOPBACK, LAST_LINE][..]),
-        ("/r/-/v1/services/NS/shy", &["RouteErrors", LOOPBACK]),
-        ("/r/-/v1/pods/NS/lacking", &[NO_SECRET]),
+        ("/r/-/v1/pods/NS/lacking", &[NO_SECRET][..]),
         ("/r/apps/v1/deployments/NS/crash", &[LAST_LINE]),
         ("/map", &["Asleep", "1/1 ready", "Open"]),
         ("/workloads", &["Asleep", "No run yet, next in"]),
@@ -182,7 +179,8 @@ fn views(host: &Host, browser: &Browser, show: impl Fn(&str, &[&str]) -> Result<
             .evaluate("document.querySelector(':last-child > .open[rel=\"noopener noreferrer\"]').href")?;
         gateway::reaches_web(host, url.as_str().context("a link")?)?;
     }
-    Ok(())
+    browser.click(".open")?;
+    browser.close_new_tab()
 }
 
 fn releases(

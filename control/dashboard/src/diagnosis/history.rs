@@ -1,0 +1,60 @@
+//! Leaves out the failures that a later success has replaced.
+
+use std::collections::{HashMap, HashSet};
+
+use serde_json::Value;
+
+use super::Case;
+use crate::{
+    api::{CRON_JOBS, DEPLOYMENTS, JOBS, PODS},
+    object::{Object as _, selects},
+};
+
+fn owner(object: &Value) -> &str {
+    object.controller().map_or("", |owner| owner.text("uid"))
+}
+
+/// The object that the user asked about always stays.
+pub fn forget(case: &mut Case) {
+    let is_root = |object: &Value| case.root.is_some_and(|root| root.object.uid() == object.uid());
+    let last_success = |job: &Value| {
+        let owner = job.controller().filter(|owner| owner["kind"] == "CronJob")?;
+        let all = case.evidence.list(&CRON_JOBS, job.namespace())?;
+        all.get(job.namespace(), owner.text("name"))?
+            .time("status.lastSuccessfulTime")
+    };
+    let (mut past, mut settled) = (HashSet::new(), HashSet::new());
+    for job in case.of(&JOBS).map(|job| &*job.object) {
+        let is_replaced = job.condition("Failed", "True").is_some()
+            && !is_root(job)
+            && last_success(job) > job.time("metadata.creationTimestamp");
+        past.extend(is_replaced.then(|| job.uid().to_owned()));
+        settled.extend((is_replaced || job.condition("Complete", "True").is_some()).then(|| job.uid()));
+    }
+    let mut available = HashMap::<_, Vec<_>>::new();
+    for object in case.of(&DEPLOYMENTS).map(|deployment| &*deployment.object) {
+        if object.int("status.availableReplicas") >= object.int("spec.replicas") {
+            available
+                .entry(object.namespace())
+                .or_default()
+                .push(object.at("spec.selector"));
+        }
+    }
+    for pod in case
+        .of(&PODS)
+        .map(|pod| &*pod.object)
+        .filter(|pod| pod.at("status.phase") == "Failed" && !is_root(pod))
+    {
+        let mut selectors = available.get(pod.namespace()).into_iter().flatten();
+        let is_replica = pod
+            .controller()
+            .is_some_and(|owner| owner["kind"] == "ReplicaSet");
+        if settled.contains(owner(pod))
+            || (is_replica && selectors.any(|selector| selects(selector, pod.at("metadata.labels"))))
+        {
+            past.insert(pod.uid().to_owned());
+        }
+    }
+    case.subjects
+        .retain(|subject| subject.object.is_deleting() || !past.contains(subject.object.uid()));
+}
