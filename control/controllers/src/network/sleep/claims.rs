@@ -1,6 +1,6 @@
 //! The claims of pods that sleep. Sleep must not get one deleted, or hide its pod from a move.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
 use crate::{
     machinery::{Caches, Object},
@@ -26,31 +26,15 @@ pub fn is_owned_by(caches: &Caches, claim: &str, pod: &Pod) -> bool {
     })
 }
 
-/// Whether the claim's volume is changing its node, or is to follow its pod off a cordoned one. Placement finds the other volumes that
-/// must move, and a node that fits, through the pod.
+/// Whether the volume is moving, or follows its pod. A drain waits only for pods, and would leave it behind.
+pub fn is_mobile(volume: &PersistentVolume) -> bool {
+    record::placement(volume)
+        .is_some_and(|placement| placement.handover.is_some() || placement.settings.follows_pod)
+}
+
+/// Whether the claim's volume [`is_mobile`].
 pub fn needs_pod(caches: &Caches, namespace: &str, claim: &str) -> bool {
-    let check = || {
-        let volume = caches.volumes.get(
-            "",
-            caches
-                .claims
-                .get(namespace, claim)?
-                .spec
-                .as_ref()?
-                .volume_name
-                .as_ref()?,
-        )?;
-        let placement = record::placement(&volume)?;
-        Some(
-            placement.handover.is_some()
-                || (placement.settings.follows_pod
-                    && caches
-                        .nodes
-                        .get("", record::owner(&volume))?
-                        .spec
-                        .as_ref()?
-                        .unschedulable?),
-        )
-    };
-    check() == Some(true)
+    let claim = caches.claims.get(namespace, claim);
+    let volume = claim.and_then(|claim| caches.volumes.get("", claim.spec.as_ref()?.volume_name.as_ref()?));
+    volume.is_some_and(|volume| is_mobile(&volume))
 }

@@ -43,7 +43,7 @@ pub enum Blocker {
     Operated(WorkloadRef),
     #[error("claim {0} is owned by its pod, and would be deleted with it")]
     OwnedClaim(String),
-    #[error("the volume of claim {0} is moving, or is to leave a cordoned node")]
+    #[error("claim {0} is moving or has skiff.dev/follow-pod, and a drain moves only the volumes of pods")]
     Moving(String),
     #[error("EndpointSlice {0} has another manager, so its endpoints cannot be withdrawn")]
     ForeignSlice(String),

@@ -64,7 +64,7 @@ impl<'a> Observed<'a> {
         let is_stopped = || match record {
             Some(_) if has_replicas => false,
             _ => workload::are_stopped(&self.client.caches, service)
-                .unwrap_or(record.is_some() || reason == Some(Reason::Stopped)),
+                .unwrap_or(record.is_some() || matches!(reason, Some(Reason::Stopped | Reason::WakeFailed))),
         };
         let has_saved = self.workloads.iter().any(|workload| workload.saved.is_some());
         Facts {

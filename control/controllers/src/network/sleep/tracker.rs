@@ -4,14 +4,14 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
-    core::v1::{Node, Pod, ReplicationController, Service},
+    core::v1::{Node, PersistentVolume, Pod, ReplicationController, Service},
 };
 use parking_lot::Mutex;
 use skiff_sleep_plan::RECORD;
 use skiff_sleep_protocol::{Reason, SAVED_REPLICAS};
 use tokio::time::Instant;
 
-use super::{service, workload::Scalable};
+use super::{claims, service, workload::Scalable};
 use crate::machinery::{Cached, Caches, Key, Object, Queue, pods, selector::Labels};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -94,6 +94,7 @@ impl Tracker {
         tracker.listen(caches, Self::service_changed);
         tracker.listen(caches, Self::pod_changed);
         tracker.listen(caches, Self::node_changed);
+        tracker.listen(caches, Self::volume_changed);
         tracker.listen::<Deployment>(caches, Self::workload_changed);
         tracker.listen::<StatefulSet>(caches, Self::workload_changed);
         tracker.listen::<ReplicaSet>(caches, Self::workload_changed);
@@ -243,13 +244,21 @@ impl Tracker {
         }
     }
 
-    fn node_changed(&self, _: &Caches, old: Option<&Node>, new: Option<&Node>) {
-        let is_cordoned = |node: Option<&Node>| node?.spec.as_ref()?.unschedulable;
-        if is_cordoned(new) > is_cordoned(old) {
-            self.keys()
+    fn volume_changed(&self, _: &Caches, old: Option<&PersistentVolume>, new: Option<&PersistentVolume>) {
+        if !self.is_empty() && new.is_some_and(claims::is_mobile) && !old.is_some_and(claims::is_mobile) {
+            let namespace =
+                new.and_then(|volume| volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.as_ref());
+            for key in self
+                .keys()
                 .into_iter()
-                .for_each(|key| self.queue.add(Work::Service(key)));
+                .filter(|key| Some(&key.namespace) == namespace)
+            {
+                self.queue.add(Work::Service(key));
+            }
         }
+    }
+
+    fn node_changed(&self, _: &Caches, old: Option<&Node>, new: Option<&Node>) {
         if let Some(node) = new.filter(|new| ready_version(new) != old.and_then(ready_version)) {
             self.queue.add(Work::Node(node.name().into()));
         }
