@@ -56,9 +56,6 @@ impl Counters {
     pub fn record_response(&mut self, status: StatusCode, started: Instant, now: Instant) {
         let class = usize::from(status.as_u16() / 100).min(5);
         self.responses[class - 1] += 1;
-        if status.is_server_error() {
-            self.record_error(now);
-        }
         let latency = now - started;
         let bucket = BOUNDS.partition_point(|bound| u128::from(*bound) < latency.as_micros());
         self.latency[bucket] += 1;
@@ -126,6 +123,7 @@ mod tests {
     fn an_error_is_recent_for_two_windows() {
         let (stats, start) = (RouteStats::default(), Instant::now());
         stats.update(|counters| counters.record_response(StatusCode::BAD_GATEWAY, start, start));
+stats.update(|counters| counters.record_error(start));
         let errors = [0, 1, 2].map(|windows| stats.snapshot(start + windows * WINDOW).recent_errors());
         assert_eq!(errors, [1, 1, 0]);
     }

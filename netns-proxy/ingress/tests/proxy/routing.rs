@@ -155,6 +155,7 @@ async fn reports_and_metrics_count_each_route() {
     let expected = serde_json::json!({
         "ingress": "shop/front", "host": "*.test", "path": "/", "pathType": "Prefix", "service": "shop/web",
         "requests": 2, "errors": 0, "inFlight": 0, "latencyP50": median, "latencyP99": slowest,
+        "recentErrors": 0, "recentResponses": 2,
     });
     assert_eq!(report[0], expected);
     assert_eq!(
