@@ -123,7 +123,7 @@ mod tests {
     fn an_error_is_recent_for_two_windows() {
         let (stats, start) = (RouteStats::default(), Instant::now());
         stats.update(|counters| counters.record_response(StatusCode::BAD_GATEWAY, start, start));
-stats.update(|counters| counters.record_error(start));
+        stats.update(|counters| counters.record_error(start));
         let errors = [0, 1, 2].map(|windows| stats.snapshot(start + windows * WINDOW).recent_errors());
         assert_eq!(errors, [1, 1, 0]);
     }

@@ -25,8 +25,8 @@ pub(crate) struct Exchange {
     status: Option<StatusCode>,
     pub(super) held: Option<Held>,
     pub(super) caller: Caller,
-/// Whether it is a monitor that found its Service asleep, which is no error of the route.
-pub(super) is_turned_away: bool,
+    /// Whether it is a monitor that found its Service asleep, which is no error of the route.
+    pub(super) is_turned_away: bool,
     pub(super) slot: Option<Slot>,
     pub(super) timer: Option<BodyTimer>,
     /// The CORS headers for the response.
@@ -53,7 +53,7 @@ impl Exchange {
             held: None,
             caller: Caller::default(),
             is_turned_away: false,
-slot: None,
+            slot: None,
             timer: None,
             cors: Vec::new(),
             cookies: Vec::new(),
@@ -103,9 +103,12 @@ slot: None,
     pub(super) fn responded(&mut self, status: StatusCode) {
         self.status = Some(status);
         let now = Instant::now();
-        self.stats()
-            .update(|counters| { counters.record_response(status, self.started, now);
-if status.is_server_error() && !self.is_turned_away { counters.record_error(now); } });
+        self.stats().update(|counters| {
+            counters.record_response(status, self.started, now);
+            if status.is_server_error() && !self.is_turned_away {
+                counters.record_error(now);
+            }
+        });
     }
 
     pub(super) fn sent(&mut self, bytes: u64) {

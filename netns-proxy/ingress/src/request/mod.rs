@@ -86,8 +86,8 @@ pub(crate) async fn handle(
     let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {
         Ok(()) => send::send(&mut exchange, &facts, head, body)
             .await
-.inspect_err(|refusal| exchange.is_turned_away = *refusal == Refusal::Asleep)
-.map_err(Answer::from),
+            .inspect_err(|refusal| exchange.is_turned_away = *refusal == Refusal::Asleep)
+            .map_err(Answer::from),
         Err(answer) => Err(answer),
     };
     let (mut response, rest) = match outcome.and_then(|response| accept(response, upgrade)) {

@@ -76,7 +76,7 @@ pub(crate) async fn forward(
         opened
     };
     let opened = opening.await;
-exchange.is_turned_away = matches!(opened, Err(Refusal::Asleep));
+    exchange.is_turned_away = matches!(opened, Err(Refusal::Asleep));
     exchange.responded(
         opened
             .as_ref()

@@ -196,7 +196,7 @@ async fn monitors_and_refused_clients_neither_wake_nor_count() {
         excluded: vec![LOOPBACK.ip().into()],
     }));
     assert_has(&fixture.ask("GET /").await, &["503", "does not wake it"]);
-assert_eq!(fixture.report().errors, 0);
+    assert_eq!(fixture.report().errors, 0);
     assert!(Some(began.elapsed()) <= web.idle_time());
     assert!(web.proxy.next_demand().now_or_never().is_none());
 }

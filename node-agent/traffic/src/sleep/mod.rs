@@ -48,7 +48,16 @@ pub(crate) fn has_slept(service: &Service, slices: &[&EndpointSlice]) -> bool {
 pub(crate) fn settings(service: &Service) -> Option<Settings> {
     // The server reports invalid values.
     let (settings, _) = Settings::parse(|key| service.annotations().get(key).map(String::as_str));
-    (settings.sleep_after.is_some() || state(service).is_some()).then_some(settings)
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let may_sleep = match state(service) {
+        Some(state) => state != Reason::Unsupported.as_str(),
+        // An older server never writes the condition.
+        None => {
+            settings.sleep_after.is_some()
+                && ports.all(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"))
+        }
+    };
+    may_sleep.then_some(settings)
 }
 
 /// The Services that may sleep.

@@ -107,6 +107,26 @@ fn slice(id: &str, pods: &[&str]) -> EndpointSlice {
     from_value(slice).unwrap()
 }
 
+#[test]
+fn the_condition_outranks_the_annotation() {
+    for (after, protocol, reason, expected) in [
+        ("1m", "TCP", None, true),
+        ("1m", "UDP", None, false),
+        ("soon", "TCP", None, false),
+        ("1m", "TCP", Some("Unsupported"), false),
+        ("", "TCP", Some("Waking"), true),
+    ] {
+        let conditions = reason.map(|reason| json!([{"type": CONDITION, "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z"}]));
+        let service = json!({"metadata": {"annotations": {SLEEP_AFTER: after}},
+            "spec": {"ports": [{"protocol": protocol}]}, "status": {"conditions": conditions}});
+        assert_eq!(
+            settings(&from_value(service.clone()).unwrap()).is_some(),
+            expected,
+            "{service}"
+        );
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_withdrawal_is_reported_once_every_slice_and_path_has_it() {
     let (node, withdrawn) = (Node::new(), slice("b", &[]));
