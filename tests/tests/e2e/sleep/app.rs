@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use skiff_tests::{Namespace, eventually, web_deployment};
+use skiff_tests::{Namespace, web_deployment};
 
 use super::site::{Route, Site};
 use crate::same;
@@ -103,23 +103,26 @@ impl<'a> App<'a> {
     pub fn wait_asleep(&self) -> Result<()> {
         self.wait_state("Asleep")?;
         self.wait_replicas(0)?;
-        eventually("the pods to end", || {
-            same(
-                self.ns
-                    .cluster()
-                    .block_on(self.ns.api::<Pod>().list(&ListParams::default()))?
-                    .items
-                    .len(),
-                0,
-            )
-        })
+        let pods = self
+            .ns
+            .cluster()
+            .block_on(self.ns.api::<Pod>().list(&ListParams::default()))?;
+        pods.into_iter()
+            .filter_map(|pod| pod.metadata.name)
+            .try_for_each(|name| self.ns.wait_gone::<Pod>(&name))
     }
 
-    /// Fails if `work` changes the state of the Service, even for a moment.
+    /// Fails if the app wakes or goes to sleep during `work`, even for a moment.
     pub fn is_unmoved_by(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
-        let before: Service = self.ns.get("web")?;
+        let state = || {
+            anyhow::Ok((
+                reason(&self.ns.get("web")?) == "Asleep",
+                self.ns.get::<Deployment>("web")?.metadata.generation,
+            ))
+        };
+        let before = state()?;
         work()?;
-        same(self.ns.get("web")?, before)
+        same(state()?, before)
     }
 
     /// The route from the client pod on a node.

@@ -34,6 +34,7 @@ const TOGETHER: &[(&str, Scenario)] = named![
     idle::an_open_connection_prevents_sleep,
     idle::probes_and_monitors_do_not_count,
     owners::an_autoscaler_pauses_and_resumes,
+    owners::a_custom_resource_is_scaled_instead_of_its_deployment,
     owners::helm_upgrades_a_sleeping_release,
     owners::server_side_apply_has_no_conflict_and_can_remove_the_annotation,
 ];

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 use serde_json::json;
-use skiff_tests::run;
+use skiff_tests::{eventually, run};
 
 use super::{app::App, site::Site};
 use crate::{has, same};
@@ -32,6 +32,42 @@ pub fn an_autoscaler_pauses_and_resumes(site: &Site) -> Result<()> {
         app.ns.kubectl(paused).ok().map(drop)
     })?;
     wakes_as(&app, "Hello", 3)
+}
+
+/// The test acts as the operator, which copies the replicas to the Deployment.
+pub fn a_custom_resource_is_scaled_instead_of_its_deployment(site: &Site) -> Result<()> {
+    let mut app = App::new(site)?;
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
+    app.ns.apply(&[json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "shops.sleep.test"},
+        "spec": {"group": "sleep.test", "scope": "Namespaced", "names": {"kind": "Shop", "plural": "shops"}, "versions": [version]}})])?;
+    let shop = json!({"apiVersion": "sleep.test/v1", "kind": "Shop", "metadata": {"name": "web"}, "spec": {"size": 1}});
+    let uid = eventually("the kind", || {
+        app.ns
+            .kubectl_with_input("create -f - -o jsonpath={.metadata.uid}", shop.to_string())
+            .ok()
+    })?;
+    app.deployment["metadata"]["ownerReferences"] = json!([{"apiVersion": "sleep.test/v1", "kind": "Shop", "name": "web", "uid": uid, "controller": true}]);
+    app.ns.apply(&[app.deployment.clone(), app.service.clone()])?;
+    let operate = |from: u8, to: u8| {
+        app.ns
+            .kubectl(format!(
+                "wait shop/web --timeout=60s --for=jsonpath={{.spec.size}}={to}"
+            ))
+            .ok()?;
+        app.ns
+            .kubectl(format!(
+                "scale deployment web --current-replicas={from} --replicas={to}"
+            ))
+            .ok()
+    };
+    operate(1, 0)?;
+    app.wait_asleep()?;
+    let route = app.by_node_port(0)?;
+    let visit = route.connect()?;
+    operate(0, 1)?;
+    route.get_on(visit).map(drop)
 }
 
 pub fn helm_upgrades_a_sleeping_release(site: &Site) -> Result<()> {

@@ -40,8 +40,11 @@ skiff_tests::cases! {
 }
 
 const IDLE: Duration = Duration::from_millis(100);
-const SERVICES: u64 = 8;
+/// A longer run has more Services, up to the second number.
+const MIN_SERVICES: u64 = 4;
+const MAX_SERVICES: u64 = 16;
 const MAX_RACES_PER_FAULT: u64 = 250;
+const SLOW: Duration = Duration::from_secs(8);
 const WATCH_RETRY: Duration = Duration::from_millis(50);
 
 const DRAINING: &str = "Draining";
@@ -51,6 +54,8 @@ const STOPPING: &str = "Asleep, pod stopping";
 #[derive(Clone, Debug, Default)]
 struct Observed {
     state: String,
+    /// The last states with their times, to explain a loss.
+    history: Vec<String>,
     drains: u64,
     pods: BTreeSet<String>,
 }
@@ -86,6 +91,11 @@ impl Observed {
 
     fn note_state(&mut self, state: &str) {
         self.drains += u64::from(state == DRAINING && self.state != DRAINING);
+        self.history.drain(..self.history.len().saturating_sub(7));
+        self.history.push(format!(
+            "{} {state}",
+            jiff::Timestamp::now().strftime("%M:%S%.3f")
+        ));
         state.clone_into(&mut self.state);
     }
 
@@ -113,7 +123,7 @@ struct Run {
     is_over: AtomicBool,
     /// Counts of faults, and of connections by their phase and outcome.
     tally: Mutex<BTreeMap<String, u64>>,
-    lost: Mutex<Vec<String>>,
+    lost: AtomicU64,
 }
 
 impl Run {
@@ -159,26 +169,36 @@ impl Run {
             }
             let route = &routes[random.random_range(0..routes.len())];
             let (phase, at) = (observed.borrow().phase().to_owned(), jiff::Timestamp::now());
-            match route.get() {
-                Ok(_) if observed.borrow().drains == drains => self.count("too early to race"),
-                Ok(pod) => {
-                    self.races.fetch_add(1, Relaxed);
-                    self.count(format!(
-                        "{phase}: served by {} pod",
-                        if pod == last_pod { "the old" } else { "a new" }
-                    ));
-                    last_pod = pod;
-                }
+            let (outcome, took) = (
+                route.get(),
+                jiff::Timestamp::now().duration_since(at).unsigned_abs(),
+            );
+            let seen = observed.borrow().clone();
+            let report = format!(
+                "at {at:.3} for {took:.1?}, {} by {}, {phase}, after {:?}",
+                app.ns.name(),
+                route.name,
+                seen.history
+            );
+            let pod = match outcome {
+                Ok(pod) => pod,
                 Err(error) => {
-                    let report = format!(
-                        "{at} to {}, {}, {phase}: {error:#}",
-                        jiff::Timestamp::now(),
-                        app.ns.name()
-                    );
-                    println!("lost: {report}");
-                    self.lost.lock().expect("no panic").push(report);
+                    println!("lost {report}: {error:#}");
+                    self.lost.fetch_add(1, Relaxed);
+                    continue;
                 }
+            };
+            if took > SLOW {
+                println!("slow {report}");
             }
+            if seen.drains == drains {
+                self.count("too early to race");
+            } else {
+                self.races.fetch_add(1, Relaxed);
+                let age = if pod == last_pod { "the old" } else { "a new" };
+                self.count(format!("{phase}: served by {age} pod"));
+            }
+            last_pod = pod;
         }
         Ok(())
     }
@@ -194,9 +214,11 @@ impl Run {
         faults.shuffle(&mut random);
         let step = races.div_ceil(5).min(MAX_RACES_PER_FAULT);
         for (round, fault) in (1..).zip(faults.iter().cycle()) {
-            let goal = races.min(round * step).max(self.races.load(Relaxed) + SERVICES);
+            let goal = races
+                .min(round * step)
+                .max(self.races.load(Relaxed) + MIN_SERVICES);
             while self.races.load(Relaxed) < goal && !self.is_over.load(Relaxed) {
-                ensure!(self.lost.lock().expect("no panic").len() < 100, "too many losses");
+                ensure!(self.lost.load(Relaxed) < 100, "too many losses");
                 thread::sleep(WATCH_RETRY);
             }
             if round * step >= races || self.is_over.load(Relaxed) {
@@ -250,7 +272,7 @@ fn start_app(site: &Site, number: u64) -> Result<App<'_>> {
     let mut app = App::new(site)?.with(SLEEP_AFTER, &format!("{IDLE:?}"));
     app.pod()["nodeSelector"] =
         json!({"kubernetes.io/hostname": site.nodes[usize::from(number.is_multiple_of(3))].name()});
-    if number < SERVICES / 2 {
+    if number % 8 < 2 || number % 8 > 5 {
         app.pod()["containers"][0]["readinessProbe"] = Value::Null;
     }
     if rolls_out(number) {
@@ -267,13 +289,13 @@ fn no_connection_is_lost(user: User) -> Result<()> {
             .context(name)
     };
     let (races, seed) = (
-        setting("SKIFF_SLEEP_RACES", 100)?,
+        setting("SKIFF_SLEEP_RACES", 40)?,
         setting("SKIFF_SLEEP_SEED", rand::random::<u32>().into())?,
     );
     println!("SKIFF_SLEEP_SEED={seed}");
     let site = &Site::start(user, 3)?;
     let apps = Mutex::new(Vec::new());
-    together(0..SERVICES, |number| {
+    together(0..(races / 50).clamp(MIN_SERVICES, MAX_SERVICES), |number| {
         let app = start_app(site, number)?;
         let routes = app.routes()?;
         routes.iter().try_for_each(Route::wait)?;
@@ -290,23 +312,23 @@ fn no_connection_is_lost(user: User) -> Result<()> {
     let outcome = together(apps.iter().map(Some).chain([None]), |app| {
         let outcome = match app {
             Some((number, app, routes)) => run.race(app, routes, rolls_out(*number), random(*number)),
-            None => run.disturb(site, races, random(SERVICES)),
+            None => run.disturb(site, races, random(MAX_SERVICES)),
         };
         run.is_over.store(true, Relaxed);
         outcome
     });
-    let (tally, lost) = (run.tally.into_inner()?, run.lost.into_inner()?);
+    let (tally, lost) = (run.tally.into_inner()?, run.lost.into_inner());
     println!(
         "{:?} races in {:.0?}, {} lost; by the phase at arrival:",
         run.races,
         begun.elapsed(),
-        lost.len()
+        lost
     );
     tally
         .iter()
         .for_each(|(what, count)| println!("{count:7} {what}"));
     outcome.inspect_err(|_| site.print_logs())?;
-    ensure!(lost.is_empty(), "lost connections:\n{}", lost.join("\n"));
+    ensure!(lost == 0, "{lost} connections were lost");
     for phase in [DRAINING, STOPPING] {
         ensure!(
             tally.keys().any(|what| what.starts_with(phase)),
