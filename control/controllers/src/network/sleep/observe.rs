@@ -111,7 +111,10 @@ impl<'a> Observed<'a> {
             Reason::Blocked => self.memory.blocker.clone()?,
             Reason::Unsupported => service::why_unsupported(self.service)?,
             Reason::WakeFailed => {
-                let known = service::condition(self.service).filter(|known| known.reason == reason.as_str());
+                // The cause of a crash loop stays during its short runs. That of a slow start ends with it.
+                let is_lasting = self.pods.iter().all(|pod| has_restarted(pod));
+                let known = service::condition(self.service)
+                    .filter(|known| is_lasting && known.reason == reason.as_str());
                 (self
                     .pods
                     .iter()
@@ -134,6 +137,16 @@ impl<'a> Observed<'a> {
         detail.truncate(detail.floor_char_boundary(MAX_MESSAGE_BYTES));
         Some(detail)
     }
+}
+
+fn has_restarted(pod: &Pod) -> bool {
+    let statuses = pod.status.iter().flat_map(|status| {
+        status
+            .init_container_statuses
+            .iter()
+            .chain(&status.container_statuses)
+    });
+    statuses.flatten().any(|container| container.restart_count > 0)
 }
 
 /// Returns whether waiting for a pod that does not run is futile, and the cause.
