@@ -35,10 +35,7 @@ pub(crate) fn state(service: &Service) -> Option<&str> {
 /// Whether a Service's endpoints are or were withdrawn for sleep.
 pub(crate) fn has_slept(service: &Service, slices: &[&EndpointSlice]) -> bool {
     service.annotations().contains_key(FOOTPRINT)
-        || matches!(
-            state(service).and_then(Reason::parse),
-            Some(Reason::Draining | Reason::Asleep | Reason::Waking)
-        )
+        || expects_endpoints(service)
         || slices
             .iter()
             .any(|slice| slice.annotations().contains_key(WITHDRAWAL))
@@ -80,6 +77,10 @@ struct Sleeper {
     targets: Vec<(String, i32)>,
     /// The withdrawal that the Service proxy has applied, and the HTTP proxy's controllers have been sent.
     withdrawal: Option<String>,
+    /// It was draining, asleep or waking.
+    expects_endpoints: bool,
+    /// It has opted out since then, and holds clients until it has an endpoint: the slices may lag behind the Service.
+    is_leaving: bool,
 }
 
 impl Sleepers {
@@ -87,6 +88,13 @@ impl Sleepers {
     pub fn prepare(&self, proxy: &Proxy, name: &str, service: Option<&Service>, slices: &[&EndpointSlice]) {
         let wanted = service.and_then(|service| settings(service).zip(service.uid()));
         self.services.send_modify(|services| {
+            if let (Some(old), Some(service), None) = (services.get_mut(name), service, &wanted)
+                && old.expects_endpoints
+                && service.metadata.uid.as_ref() == Some(&old.uid)
+            {
+                old.is_leaving = true;
+                return;
+            }
             let mut old = services.remove(name);
             if let Some(gone) = old.take_if(|old| wanted.as_ref().is_none_or(|(_, uid)| *uid != old.uid)) {
                 gone.gate.configure(None);
@@ -126,6 +134,8 @@ impl Sleepers {
                     monitor_namespaces,
                     targets,
                     withdrawal,
+                    expects_endpoints: service.is_some_and(expects_endpoints),
+                    is_leaving: false,
                 },
             );
         });
@@ -136,6 +146,10 @@ impl Sleepers {
         self.services.send_modify(|services| {
             if let Some(sleeper) = services.get_mut(name) {
                 sleeper.withdrawal = withdrawal(slices).cloned();
+                if sleeper.is_leaving && has_ready_endpoint(slices) {
+                    sleeper.gate.configure(None);
+                    services.remove(name);
+                }
             }
         });
     }
@@ -196,6 +210,24 @@ fn withdrawal<'a>(slices: &[&'a EndpointSlice]) -> Option<&'a String> {
         slice.annotations().get(WITHDRAWAL) == Some(id) && slice.endpoints.as_ref().is_none_or(Vec::is_empty)
     };
     slices.iter().all(is_withdrawn).then_some(id)
+}
+
+fn expects_endpoints(service: &Service) -> bool {
+    matches!(
+        state(service).and_then(Reason::parse),
+        Some(Reason::Draining | Reason::Asleep | Reason::Waking)
+    )
+}
+
+fn has_ready_endpoint(slices: &[&EndpointSlice]) -> bool {
+    let mut endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    endpoints.any(|endpoint| {
+        endpoint
+            .conditions
+            .as_ref()
+            .and_then(|conditions| conditions.ready)
+            != Some(false)
+    })
 }
 
 fn targets(slice: &EndpointSlice) -> impl Iterator<Item = (String, i32)> {

@@ -127,6 +127,31 @@ fn the_condition_outranks_the_annotation() {
     }
 }
 
+#[tokio::test]
+async fn a_service_that_opts_out_while_it_wakes_holds_clients_until_it_has_an_endpoint() {
+    for (reason, holds) in [("Waking", true), ("Stopped", false)] {
+        let node = Node::new();
+        let is_held_after = async |conditions: Value, pods: &[&str]| {
+            let service =
+                from_value(json!({"metadata": {"uid": "u"}, "status": {"conditions": conditions}})).unwrap();
+            let slices = [&slice("", pods)];
+            node.sleepers
+                .prepare(&node.proxy, "n/web", Some(&service), &slices);
+            node.sleepers.note_applied("n/web", &slices);
+            let mut visit = node
+                .proxy
+                .gate("n/web")
+                .enter(80, address(1), Via::ClusterAddress);
+            visit.wait(false).await.is_ok()
+        };
+        let conditions =
+            json!([{"type": CONDITION, "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
+        assert!(is_held_after(conditions, &[]).await);
+        assert_eq!(is_held_after(Value::Null, &[]).await, holds);
+        assert!(!is_held_after(Value::Null, &["web-0"]).await);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_withdrawal_is_reported_once_every_slice_and_path_has_it() {
     let (node, withdrawn) = (Node::new(), slice("b", &[]));
