@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Gates, demand::Askers};
+use super::{Gates, demand::Askers, pace::Pacer};
 
 /// How long the attempts of a denied client are not counted, and for how many clients. A stream of attempts, each of which waits for
 /// another node's denial, would otherwise look like an open connection.
@@ -36,6 +36,7 @@ pub struct Gate {
     pub(super) state: Mutex<State>,
     /// Tells held clients to try again. Each has one receiver.
     pub(super) retry: watch::Sender<()>,
+    pub(super) pacer: Pacer,
 }
 
 pub(super) struct State {
@@ -84,6 +85,7 @@ impl Gate {
                 denials: HashMap::new(),
             }),
             retry: watch::Sender::default(),
+            pacer: Pacer::new(),
         }
     }
 

@@ -11,6 +11,7 @@
 mod demand;
 mod gate;
 mod locks;
+mod pace;
 mod succession;
 mod visit;
 

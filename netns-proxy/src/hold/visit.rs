@@ -7,13 +7,14 @@ use std::{
 };
 
 use tokio::{
-    sync::watch,
+    sync::{OwnedSemaphorePermit, watch},
     time::{Instant, sleep, sleep_until},
 };
 
 use super::{
     Gate, MAX_PER_SERVICE,
     demand::{Key, Refusal},
+    pace::WINDOW,
 };
 use crate::{
     budget::Holder,
@@ -92,6 +93,7 @@ struct Hold {
     begun: Instant,
     deadline: Instant,
     retry: watch::Receiver<()>,
+    turn: Option<OwnedSemaphorePermit>,
     refusal: Refusal,
     slot: Slot,
 }
@@ -149,13 +151,24 @@ impl Visit {
             // A crowd dials no more often than one client, and the first success releases the others.
             backoff.max(MIN_PAUSE * self.gate.retry.receiver_count() as u32)
         };
+        hold.turn = None;
+        let released = async {
+            tokio::select! {
+                // It stays unseen until the turn has come, in case the wait is cancelled.
+                _ = hold.retry.changed() => hold.retry.mark_changed(),
+                () = sleep(pause), if has_backends => {}
+            }
+            if self.gate.retry.receiver_count() > WINDOW {
+                hold.turn = self.gate.pacer.turn().await;
+            }
+            hold.retry.mark_unchanged();
+        };
         let error = tokio::select! {
             biased;
             Ok(refusal) = hold.refusal.wait_for(Option::is_some) => refusal.unwrap_or(HoldError::Unavailable),
             () = sleep_until(hold.deadline) => HoldError::TimedOut,
             () = succession::reached(Phase::Draining) => return Ok(()),
-            _ = hold.retry.changed() => return Ok(()),
-            () = sleep(pause), if has_backends => return Ok(()),
+            () = released => return Ok(()),
         };
         match error {
             HoldError::Denied => self.deny(),
@@ -171,6 +184,7 @@ impl Visit {
             gates,
             state,
             retry,
+            ..
         } = &*self.gate;
         let mut state = state.lock();
         let settings = state.settings.as_ref().filter(|_| !self.is_excluded);
@@ -189,6 +203,7 @@ impl Visit {
             begun: Instant::now(),
             deadline,
             retry: retry.subscribe(),
+            turn: None,
             refusal: state.askers.join(&self.gate, self.demand(), !self.is_counted),
             slot: Slot::Open {
                 _shares: shares.into(),

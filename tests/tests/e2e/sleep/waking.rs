@@ -121,7 +121,7 @@ pub fn held_connections_are_bounded_in_number(site: &Site) -> Result<()> {
         },
     )?;
     let app = App::new(site)?.start()?;
-    app.patch_container(json!({"command": ["sh", "-c", "trap exit TERM; /bin/sleep 4321 & wait"]}))?;
+    app.patch_container(json!({"command": ["sh", "-c", "trap exit TERM; /bin/sleep 4321; serve & wait"]}))?;
     let route = app.by_node_port(0)?;
     // The reset of a refused one may come before `connect` has returned.
     let mut streams: Vec<_> = (0..MAX_HELD + EXCESS)
@@ -132,40 +132,15 @@ pub fn held_connections_are_bounded_in_number(site: &Site) -> Result<()> {
             .retain(|stream| recv(stream, &mut [0; 1], RecvFlags::DONTWAIT) == Err(rustix::io::Errno::AGAIN));
         same(streams.len(), MAX_HELD)
     })?;
-    let pod = eventually("the pod", || {
+    let delay = eventually("the pod", || {
         site.nodes[1]
             .processes_with(Role::Container)
             .into_iter()
             .find(|one| one.command == "/bin/sleep 4321")
             .context("no process")
     })?;
-    // They are released at once, and BusyBox's httpd has a listen backlog of 9.
-    let listener = crate::nodes::Place::of_process(pod.pid)?
-        .run(|| std::net::TcpListener::bind("0.0.0.0:8080").context("bind"))?;
-    rustix::net::listen(&listener, 2 * MAX_HELD as i32)?;
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for stream in listener.incoming().map_while(Result::ok) {
-                scope.spawn(move || answer(&stream));
-            }
-        });
-        let outcome = together(streams, |stream| route.get_on(stream).map(drop));
-        rustix::net::shutdown(&listener, rustix::net::Shutdown::Both)?;
-        outcome
-    })
-}
-
-/// Answers one request as the test image does.
-fn answer(mut stream: &std::net::TcpStream) -> std::io::Result<()> {
-    use std::io::{BufRead as _, BufReader, Write as _};
-
-    stream.set_read_timeout(Some(skiff_tests::DEADLINE))?;
-    for line in BufReader::new(stream).lines() {
-        if line?.is_empty() {
-            break;
-        }
-    }
-    stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nhello from the test\n")
+    delay.kill();
+    together(streams, |stream| route.get_on(stream).map(drop))
 }
 
 pub fn a_failed_wake_ends_in_time_and_names_its_cause(site: &Site) -> Result<()> {
