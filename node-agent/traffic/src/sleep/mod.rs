@@ -14,6 +14,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
+    time::Duration,
 };
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
@@ -25,6 +26,9 @@ use skiff_netns_proxy::{
 };
 use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
 use tokio::sync::{Notify, watch};
+
+/// How long the EndpointSlices may lag behind their Service.
+const SLICE_LAG: Duration = Duration::from_secs(10);
 
 /// Returns the reason of a Service's condition, such as `Asleep`.
 pub(crate) fn state(service: &Service) -> Option<&str> {
@@ -79,7 +83,7 @@ struct Sleeper {
     withdrawal: Option<String>,
     /// It was draining, asleep or waking.
     expects_endpoints: bool,
-    /// It has opted out since then, and holds clients until it has an endpoint: the slices may lag behind the Service.
+    /// It has opted out since then, and holds clients until it has an endpoint, for at most [`SLICE_LAG`].
     is_leaving: bool,
 }
 
@@ -92,7 +96,13 @@ impl Sleepers {
                 && old.expects_endpoints
                 && service.metadata.uid.as_ref() == Some(&old.uid)
             {
-                old.is_leaving = true;
+                if !std::mem::replace(&mut old.is_leaving, true) {
+                    let (services, name) = (self.services.clone(), name.to_owned());
+                    tokio::spawn(async move {
+                        tokio::time::sleep(SLICE_LAG).await;
+                        services.send_modify(|services| remove_if_leaving(services, &name));
+                    });
+                }
                 return;
             }
             let mut old = services.remove(name);
@@ -146,9 +156,8 @@ impl Sleepers {
         self.services.send_modify(|services| {
             if let Some(sleeper) = services.get_mut(name) {
                 sleeper.withdrawal = withdrawal(slices).cloned();
-                if sleeper.is_leaving && has_ready_endpoint(slices) {
-                    sleeper.gate.configure(None);
-                    services.remove(name);
+                if has_ready_endpoint(slices) {
+                    remove_if_leaving(services, name);
                 }
             }
         });
@@ -200,6 +209,13 @@ impl Sleepers {
                     .enter(port, Ipv4Addr::UNSPECIFIED.into(), Via::OwnRoute)
             })
             .collect()
+    }
+}
+
+fn remove_if_leaving(services: &mut BTreeMap<String, Sleeper>, name: &str) {
+    if let Some(sleeper) = services.get(name).filter(|sleeper| sleeper.is_leaving) {
+        sleeper.gate.configure(None);
+        services.remove(name);
     }
 }
 

@@ -127,7 +127,7 @@ fn the_condition_outranks_the_annotation() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_that_opts_out_while_it_wakes_holds_clients_until_it_has_an_endpoint() {
     for (reason, holds) in [("Waking", true), ("Stopped", false)] {
         let node = Node::new();
@@ -146,9 +146,14 @@ async fn a_service_that_opts_out_while_it_wakes_holds_clients_until_it_has_an_en
         };
         let conditions =
             json!([{"type": CONDITION, "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
-        assert!(is_held_after(conditions, &[]).await);
+        assert!(is_held_after(conditions.clone(), &[]).await);
         assert_eq!(is_held_after(Value::Null, &[]).await, holds);
         assert!(!is_held_after(Value::Null, &["web-0"]).await);
+
+        assert!(is_held_after(conditions, &[]).await);
+        assert_eq!(is_held_after(Value::Null, &[]).await, holds);
+        tokio::time::sleep(super::SLICE_LAG * 2).await;
+        assert!(!is_held_after(Value::Null, &[]).await, "no pod became ready");
     }
 }
 
