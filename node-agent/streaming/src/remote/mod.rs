@@ -5,7 +5,11 @@
 mod spdy;
 pub mod websocket;
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,6 +34,8 @@ const CHUNK: usize = 16 * 1024;
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long a process may take to read the input of a client that has left.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A client's close queues behind input that the process does not read. Writes at this interval then find out that it has left.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Input from a client.
 pub(crate) enum Input {
@@ -55,6 +61,10 @@ pub(crate) trait Output: Send {
     async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
     /// Sends the exit `Status` and closes.
     async fn finish(&mut self, status: &Value) -> io::Result<()>;
+    /// Sends a frame that clients neither show nor answer.
+    async fn probe(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The output of a session whose client has left.
@@ -150,18 +160,21 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
         mut stderr,
         control,
     } = session;
+    let is_writing = AtomicBool::new(false);
     let from_client = async {
         let (mut stdin, mut has_sent) = (stdin, false);
         while let Some(input) = inputs.recv().await {
             match input {
                 Input::Stdin(bytes) => {
                     has_sent = true;
+                    is_writing.store(true, Relaxed);
                     // A process that stops reading may still write, so the session continues.
                     if let Some(pipe) = &mut stdin
                         && (pipe.write_all(&bytes).await.is_err() || pipe.flush().await.is_err())
                     {
                         stdin = None;
                     }
+                    is_writing.store(false, Relaxed);
                 }
                 Input::StdinEnd => close(stdin.take()).await,
                 Input::Resize(columns, rows) => control.resize(columns, rows),
@@ -172,7 +185,15 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
         has_sent
     };
     let to_client = async {
-        let Ok(exit) = copy_out(&mut stdout, &mut stderr, control.wait(), &mut output).await else {
+        let Ok(exit) = copy_out(
+            &mut stdout,
+            &mut stderr,
+            control.wait(),
+            || is_writing.load(Relaxed),
+            &mut output,
+        )
+        .await
+        else {
             // The client is gone, but its input may still be queued. The process must not block on its output meanwhile.
             discard(&mut stdout, &mut stderr, &*control).await;
             return;
@@ -197,7 +218,7 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
 async fn discard(stdout: &mut Source, stderr: &mut Source, control: &dyn SessionControl) {
     let _ = tokio::time::timeout(
         INPUT_TIMEOUT,
-        copy_out(stdout, stderr, control.wait(), &mut Discard),
+        copy_out(stdout, stderr, control.wait(), || false, &mut Discard),
     )
     .await;
 }
@@ -216,6 +237,7 @@ async fn copy_out<T>(
     stdout: &mut Source,
     stderr: &mut Source,
     exit: impl Future<Output = T>,
+    is_input_blocked: impl Fn() -> bool,
     output: &mut impl Output,
 ) -> io::Result<T> {
     let (mut out, mut err) = (vec![0; CHUNK], vec![0; CHUNK]);
@@ -232,6 +254,12 @@ async fn copy_out<T>(
             read = read(stderr, &mut err) => (Channel::Stderr, read),
             read = read(stdout, &mut out) => (Channel::Stdout, read),
             () = tokio::time::sleep(DRAIN), if ended.is_some() => break,
+            () = tokio::time::sleep(PROBE_INTERVAL) => {
+                if is_input_blocked() {
+                    output.probe().await?;
+                }
+                continue;
+            }
         };
         // A terminal reports its end as an error (EIO).
         match (channel, read.unwrap_or(0)) {

@@ -145,6 +145,13 @@ impl Output for Streams {
         }
     }
 
+    async fn probe(&mut self) -> io::Result<()> {
+        match &self.error {
+            Some(writer) => writer.send(&[], false).await,
+            None => Ok(()),
+        }
+    }
+
     async fn finish(&mut self, status: &Value) -> io::Result<()> {
         for writer in [&self.stdout, &self.stderr].into_iter().flatten() {
             writer.send(&[], true).await?;

@@ -129,7 +129,7 @@ async fn errors_overtake_output_that_is_there_as_well() {
         let mut order = Order(Vec::new());
         let [mut stdout, mut stderr]: [Source; 2] =
             [b"out", b"err"].map(|text| Some(Box::new(&text[..]) as _));
-        copy_out(&mut stdout, &mut stderr, async {}, &mut order)
+        copy_out(&mut stdout, &mut stderr, async {}, || false, &mut order)
             .await
             .unwrap();
         assert_eq!(order.0, [Channel::Stderr, Channel::Stdout]);
@@ -169,21 +169,43 @@ fn the_query_of_the_kubelet_and_of_the_api_ask_for_the_same() {
     assert!(size(br#"{"$serde_json::private::RawValue":"{\"Width\":80,\"Height\":24}"}"#).is_none());
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_input_of_a_client_that_has_left_is_delivered_within_the_timeout() {
-    struct Closed;
+struct Closed;
 
-    #[async_trait]
-    impl Output for Closed {
-        async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
-            Err(io::ErrorKind::BrokenPipe.into())
-        }
-
-        async fn finish(&mut self, _: &Value) -> io::Result<()> {
-            Err(io::ErrorKind::BrokenPipe.into())
-        }
+#[async_trait]
+impl Output for Closed {
+    async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::BrokenPipe.into())
     }
 
+    async fn probe(&mut self) -> io::Result<()> {
+        Err(io::ErrorKind::BrokenPipe.into())
+    }
+
+    async fn finish(&mut self, _: &Value) -> io::Result<()> {
+        Err(io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_process_that_reads_no_input_is_hung_up_when_its_client_has_left() {
+    let process = Arc::new(Process::default());
+    let ((_stdout, their_stdout), (their_stdin, _stdin)) = (duplex(64), duplex(64));
+    let session = Session {
+        stdin: Some(Box::new(their_stdin)),
+        stdout: Some(Box::new(their_stdout)),
+        stderr: None,
+        control: Box::new(process.clone()),
+    };
+    let (sender, inputs) = mpsc::channel(4);
+    sender.send(Input::Stdin(vec![0; 1000].into())).await.unwrap();
+    tokio::time::timeout(INPUT_TIMEOUT * 2, run(session, inputs, Closed))
+        .await
+        .unwrap();
+    assert!(process.closed.load(Relaxed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_input_of_a_client_that_has_left_is_delivered_within_the_timeout() {
     for (pause, delivered) in [(INPUT_TIMEOUT / 2, 1000), (INPUT_TIMEOUT * 2, 64)] {
         let (mut stdout, their_stdout) = duplex(64);
         let (their_stdin, mut stdin) = duplex(64);

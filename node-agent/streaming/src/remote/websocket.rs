@@ -224,6 +224,13 @@ impl Output for Sender {
         self.send(number, bytes).await
     }
 
+    async fn probe(&mut self) -> io::Result<()> {
+        self.sink
+            .send(Message::Pong(Bytes::new()))
+            .await
+            .map_err(io::Error::other)
+    }
+
     async fn finish(&mut self, status: &Value) -> io::Result<()> {
         if self.protocol.has_status {
             self.send(3, status.to_string().as_bytes()).await?;

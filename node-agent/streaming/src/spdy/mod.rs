@@ -131,8 +131,8 @@ impl Writer {
     pub async fn send(&self, bytes: &[u8], fin: bool) -> io::Result<()> {
         let mut out = self.shared.lock().await;
         let mut chunks = bytes.chunks(MAX_DATA).peekable();
-        if chunks.peek().is_none() && fin {
-            return out.write(&frame::data(self.id, &[], true)).await;
+        if chunks.peek().is_none() {
+            return out.write(&frame::data(self.id, &[], fin)).await;
         }
         while let Some(chunk) = chunks.next() {
             let is_last = chunks.peek().is_none();
