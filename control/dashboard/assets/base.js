@@ -1,4 +1,4 @@
-// What all scripts share: elements of the shell, requests and the toast.
+// Shared by all scripts: elements of the shell, requests and the toast.
 
 export const RETRY_MS = 2000;
 const TOAST_MS = 4000;

@@ -17,7 +17,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What an eviction loses for good. The user consents to it for the pods that were shown.
+/// A permanent loss from an eviction. The user consents to it for the pods that were shown.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Loss {
     EmptyDir,
@@ -41,7 +41,7 @@ pub struct Pod {
     pub object: Value,
     pub state: State,
     pub losses: Vec<Loss>,
-    /// What happens to its volumes that are bound to the node.
+    /// Warnings about its volumes that are bound to the node.
     pub volumes: Vec<String>,
 }
 

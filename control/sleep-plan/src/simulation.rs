@@ -310,7 +310,7 @@ impl World {
             // A leader change.
             12..16 => (self.attempt, self.busy_until, self.cached) = (None, 0, self.service),
             16..18 => self.nodes[index].silent_until = self.now + rng.random_range(1..400),
-            // An agent restart: its connections stay, and it counts anew.
+            // An agent restart: its connections stay, and its idle time restarts.
             18..20 => {
                 (self.nodes[index].last_used, self.nodes[index].slice) = (self.now, self.slices.len() - 1)
             }

@@ -10,6 +10,7 @@ use crate::{
     format,
     object::{Object as _, Tone, container_failure, container_statuses, pod_state},
     route::url,
+    styled::LogStyler,
 };
 
 /// The logs that one diagnosis reads.
@@ -160,10 +161,6 @@ fn last_log_line(case: &Case, pod: &Value, status: &Value) -> Option<String> {
 }
 
 fn without_colours(line: &str) -> String {
-    let mut parts = line.split("\x1b[");
-    let first = parts.next();
-    first
-        .into_iter()
-        .chain(parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1)))
-        .collect()
+    let spans = LogStyler::default().line(line.as_bytes());
+    spans.into_iter().map(|span| span.text).collect()
 }

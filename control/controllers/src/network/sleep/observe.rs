@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
 use skiff_sleep_plan::{Facts, Record, Workload};
 use skiff_sleep_protocol::Reason;
 
@@ -139,14 +139,18 @@ impl<'a> Observed<'a> {
     }
 }
 
-fn has_restarted(pod: &Pod) -> bool {
+fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let statuses = pod.status.iter().flat_map(|status| {
         status
             .init_container_statuses
             .iter()
             .chain(&status.container_statuses)
     });
-    statuses.flatten().any(|container| container.restart_count > 0)
+    statuses.flatten()
+}
+
+fn has_restarted(pod: &Pod) -> bool {
+    container_statuses(pod).any(|container| container.restart_count > 0)
 }
 
 /// Returns whether waiting for a pod that does not run is futile, and the cause.
@@ -162,13 +166,7 @@ fn obstacle(pod: &Pod) -> Option<(bool, String)> {
     {
         return Some((false, describe(&unscheduled.reason, &unscheduled.message)));
     }
-    let status = pod.status.as_ref()?;
-    let containers = status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-        .flatten();
-    let obstacles = containers.filter_map(|container| {
+    let obstacles = container_statuses(pod).filter_map(|container| {
         let waiting = container.state.as_ref()?.waiting.as_ref()?;
         let is_fatal = match waiting.reason.as_deref()? {
             "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" | "CreateContainerConfigError" => {
