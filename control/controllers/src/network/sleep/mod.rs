@@ -101,6 +101,7 @@ impl Controller {
             let committed = attempt::commit(client, &key.namespace, &transition).await;
             let failure = match &committed {
                 Ok(_) if step.reason == Some(Reason::WakeFailed) => change.detail.clone(),
+                Err(_) if client.caches.services.get_key(&key).is_none() => return Ok(None),
                 Err(error) if step.restores && !matches!(error.code, 404 | 409) => {
                     Some(format!("cannot restore the replicas: {}", error.message))
                 }
