@@ -204,6 +204,9 @@ async fn logs_and_the_node_proxy_go_through_the_tunnel() -> anyhow::Result<()> {
     );
     let proxied = admin.get("/api/v1/nodes/n1/proxy/metrics/cadvisor?a=b").await?;
     assert_eq!(&proxied.body[..], b"/metrics/cadvisor?a=b");
+    // Only the leader asks for activity.
+    let activity = format!("/api/v1/nodes/n1/proxy{}", skiff_sleep_protocol::ACTIVITY_PATH);
+    assert_eq!(admin.post(&activity, &json!({})).await?.code, 404);
     // A followed log arrives in chunks, and ends for the client when the node ends it.
     let followed = admin
         .open("GET", &format!("{DEFAULT}/pods/p/log?follow=true"), &[], "")
@@ -298,6 +301,9 @@ async fn an_upgrade_is_passed_through_and_bytes_go_both_ways() -> anyhow::Result
     let proxy = "/api/v1/nodes/n1/proxy";
     while viewer.get(&format!("{proxy}/metrics")).await?.code == 403 {
         tokio::task::yield_now().await;
+    }
+    for path in ["configz", "listeners/default"] {
+        assert_eq!(viewer.get(&format!("{proxy}/{path}")).await?.code, 200, "{path}");
     }
     let exec = format!("{proxy}/exec/default/p/c?command=sh");
     assert_eq!(viewer.open("GET", &exec, &headers, "").await?.status(), 403);

@@ -91,7 +91,15 @@ pub(crate) async fn answer(
         // Read access to metrics and logs must not give access to every pod.
         let only_reads = matches!(
             to.as_str(),
-            "healthz" | "metrics" | "stats" | "ingress" | "services" | "pods" | "containerLogs"
+            "healthz"
+                | "configz"
+                | "metrics"
+                | "stats"
+                | "ingress"
+                | "services"
+                | "listeners"
+                | "pods"
+                | "containerLogs"
         );
         if !only_reads || call.request.headers().contains_key(http::header::UPGRADE) {
             check_may_create(app, &call)?;
