@@ -13,6 +13,7 @@ pub mod pki;
 mod restored;
 mod role;
 mod snapshots;
+mod threads;
 pub mod versioned;
 
 pub use role::{FindLocalNode, LocalNode};

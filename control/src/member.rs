@@ -19,10 +19,14 @@ use crate::{
     members::{Membership, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
     pki::{self, MinTls, Pki, Serving, Tls},
+    threads::Threads,
 };
 
 /// How often a member logs that it is still waiting to become a voter.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Each controller is one task, and all write to one log, so more threads gain little.
+const CONTROLLER_THREADS: usize = 2;
 
 /// Takes the advertised address and that of another member, and returns this machine's new address if it has changed. It is called
 /// every few seconds, and must not block.
@@ -80,6 +84,8 @@ pub struct Member {
     membership: Arc<Membership>,
     stop: CancellationToken,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
+    /// They outlast a term, because the API reuses the webhook connections that a controller has opened.
+    _controller_threads: Threads,
 }
 
 /// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it is a voter.
@@ -116,7 +122,10 @@ pub async fn start(config: Config) -> Result<Member> {
     let now = SystemTime::now();
     let id = identity.id;
     let tls_to_members = Arc::new(Tls::start(&pki, id, now)?);
-    let peers = Peers::new(id, advertise, tls_to_members.clone());
+    let peers =
+        Peers::new(id, advertise, tls_to_members.clone()).context("start the thread of Raft's streams")?;
+    let controller_threads =
+        Threads::start("controllers", CONTROLLER_THREADS).context("start the controllers' threads")?;
     peers.learn(&identity.members);
     let store_config = skiff_store::Config {
         member: id,
@@ -239,14 +248,15 @@ pub async fn start(config: Config) -> Result<Member> {
         has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
         metrics: skiff_controllers::Metrics::default(),
     };
-    tasks.spawn(lead(
+    let leading = lead(
         store.clone(),
         server.registry(),
         server.extensions(),
         controllers,
         acme,
         stop.clone(),
-    ));
+    );
+    tasks.spawn_on(leading, controller_threads.handle());
     let member = Member {
         server,
         store,
@@ -254,6 +264,7 @@ pub async fn start(config: Config) -> Result<Member> {
         membership,
         stop,
         tasks: tasks.into(),
+        _controller_threads: controller_threads,
     };
     if identity.joined {
         tokio::select! {
@@ -434,7 +445,12 @@ async fn becomes(leadership: &mut watch::Receiver<Leadership>, leader: bool) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::{path::Path, sync::mpsc, time::Instant};
+
+    use skiff_raft::{
+        Transport as _,
+        eraftpb::{Message, MessageType},
+    };
 
     use super::*;
 
@@ -468,6 +484,64 @@ mod tests {
             pki: Arc::new(Pki::open(&data.join("pki"))?),
         })
         .await
+    }
+
+    #[tokio::test]
+    async fn busy_controllers_delay_no_list_and_a_busy_api_no_raft_message() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = alone(dir.path()).await.unwrap();
+        let pki = Pki::open(&dir.path().join("pki")).unwrap();
+        let record = |id, address| record::Record {
+            id,
+            name: format!("member-{id}"),
+            address,
+            key: pki.member_key_hash().unwrap(),
+            removing: false,
+            version: Version::current(),
+        };
+        let nowhere = ([127, 0, 0, 1], 1).into();
+        record::put(&member.store, &record(2, nowhere), None)
+            .await
+            .unwrap();
+        let tls = Tls::start(&pki, 2, SystemTime::now()).unwrap();
+        let other = Peers::new(2, nowhere, Arc::new(tls)).unwrap();
+        other.learn(&[record(1, member.peers.advertise())]);
+
+        let mut busy = Vec::new();
+        for _ in 0..CONTROLLER_THREADS {
+            let ((begin, begun), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+            let block = async move { begin.send(()).map(|()| released.recv()) };
+            member._controller_threads.handle().spawn(block);
+            begun.recv().unwrap();
+            busy.push(release);
+        }
+        // Any user may read it, and it takes the path of a list.
+        let listed = other.ask(1, http::Method::GET, "/openapi/v3", Default::default());
+        listed.await.unwrap();
+
+        let is_heard = |since: Instant| {
+            assert!(since.elapsed() < Duration::from_secs(30), "no message arrives");
+            let mut message = Message {
+                from: 2,
+                to: 1,
+                ..Message::default()
+            };
+            message.set_msg_type(MessageType::MsgHeartbeatResponse);
+            other.transport().send(message);
+            member.peers.was_heard_since(2, since)
+        };
+        let (connecting, pause) = (Instant::now(), Duration::from_millis(10));
+        while !is_heard(connecting) {
+            tokio::time::sleep(pause).await;
+        }
+        // The test's thread is the API's shared runtime.
+        let blocked = Instant::now();
+        while !is_heard(blocked) {
+            std::thread::sleep(pause);
+        }
+        drop(busy);
+        other.stop();
+        member.stop().await;
     }
 
     #[tokio::test]

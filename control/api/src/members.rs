@@ -176,6 +176,9 @@ pub trait Members: Send + Sync + 'static {
     /// Changes whenever a certificate may have been revoked.
     fn revocations(&self) -> tokio::sync::watch::Receiver<u64>;
 
+    /// Returns the runtime that serves the connections of members.
+    fn runtime(&self) -> &tokio::runtime::Handle;
+
     /// Takes over a stream that a member has opened.
     fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream);
 

@@ -140,6 +140,10 @@ impl Members for Membership {
         self.revocations.subscribe()
     }
 
+    fn runtime(&self) -> &tokio::runtime::Handle {
+        self.peers.runtime()
+    }
+
     fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream) {
         self.peers.accept(member, kind, announced, stream);
     }

@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     members::{record::Record, version::Version},
     pki::Tls,
+    threads::Threads,
 };
 
 pub use dial::DialError;
@@ -53,7 +54,8 @@ pub struct Peers {
     /// The address at which others reach this member.
     advertise: watch::Sender<SocketAddr>,
     tls: Arc<Tls>,
-    runtime: tokio::runtime::Handle,
+    /// Runs the streams, and nothing that could delay a heartbeat.
+    thread: Threads,
     store: OnceLock<Store>,
     by_id: Mutex<BTreeMap<u64, Peer>>,
     partial: snapshot::Partials,
@@ -91,20 +93,28 @@ impl Drop for Peer {
 }
 
 impl Peers {
-    /// Starts without peers: see [`Peers::learn`]. Needs a running tokio runtime.
-    pub fn new(me: u64, advertise: SocketAddr, tls: Arc<Tls>) -> Arc<Self> {
-        Arc::new(Self {
+    /// Starts without peers: see [`Peers::learn`].
+    ///
+    /// # Errors
+    /// When its runtime cannot be created.
+    pub fn new(me: u64, advertise: SocketAddr, tls: Arc<Tls>) -> std::io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
             me,
             advertise: watch::Sender::new(advertise),
             tls,
-            runtime: tokio::runtime::Handle::current(),
+            thread: Threads::start("raft-peers", 1)?,
             store: OnceLock::new(),
             by_id: Mutex::default(),
             partial: snapshot::Partials::default(),
             started: Instant::now(),
             removed: watch::Sender::new(None),
             stop: CancellationToken::new(),
-        })
+        }))
+    }
+
+    /// Returns the runtime of the streams.
+    pub fn runtime(&self) -> &tokio::runtime::Handle {
+        self.thread.handle()
     }
 
     /// Sets the store that receives the messages, once it is open.
@@ -163,7 +173,7 @@ impl Peers {
         let sending = stream::send(self.clone(), id, at.clone(), queue);
         let snapshotting = snapshot::send(self.clone(), id, at, slot);
         let ends = stop.clone();
-        self.runtime.spawn(async move {
+        self.runtime().spawn(async move {
             let both = futures::future::join(sending, snapshotting);
             ends.run_until_cancelled(both).await;
         });
@@ -255,7 +265,7 @@ impl Peers {
         let stop = peer.stop.clone();
         drop(by_id);
         let peers = self.clone();
-        self.runtime.spawn(async move {
+        self.runtime().spawn(async move {
             let ended = match kind {
                 StreamKind::Raft => {
                     stop.run_until_cancelled(stream::receive(&peers, member, io))
@@ -409,7 +419,7 @@ mod tests {
     fn two(dir: &std::path::Path) -> Arc<Peers> {
         let tls = Tls::start(&Pki::open(dir).unwrap(), 1, SystemTime::now()).unwrap();
         let nowhere = ([127, 0, 0, 1], 1).into();
-        let peers = Peers::new(1, nowhere, Arc::new(tls));
+        let peers = Peers::new(1, nowhere, Arc::new(tls)).unwrap();
         peers.learn(&[Record {
             id: OTHER,
             name: "other".into(),

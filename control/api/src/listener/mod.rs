@@ -119,15 +119,15 @@ async fn connection(
         certificate: certificate.map(|der| der.clone().into_owned()),
     });
     let remote = Arc::new(remote);
-    if remote.member(&app).is_none() {
+    let Some(members) = remote.member(&app).and(app.members.as_ref()) else {
         let stream: BoxStream = if remote.is_node() {
             Box::new(NodeSocket::new(tls, remote.clone()))
         } else {
             tls
         };
         return serve(stream, remote, Some(slot), app).await;
-    }
-    // Tasks of the shared runtime read Raft's messages, which must not wait behind clients.
+    };
+    // Raft's messages must not wait behind clients.
     let same = app.clone();
     let moved = async move {
         if let Err(error) = register_here(tls.get_mut().0) {
@@ -135,7 +135,7 @@ async fn connection(
         }
         serve(tls, remote, Some(slot), same).await;
     };
-    app.shards.aside(Box::pin(moved)).await;
+    shards::run_on(members.runtime(), Box::pin(moved)).await;
 }
 
 async fn handshake(

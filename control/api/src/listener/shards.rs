@@ -58,10 +58,18 @@ impl Shards {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        match AbortOnDropHandle::new(self.shared.spawn(work)).await {
-            Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
-            done => done.ok(),
-        }
+        run_on(&self.shared, work).await
+    }
+}
+
+/// Like [`Shards::aside`], on any runtime.
+pub(super) async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    match AbortOnDropHandle::new(runtime.spawn(work)).await {
+        Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+        done => done.ok(),
     }
 }
 
