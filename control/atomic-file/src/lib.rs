@@ -15,6 +15,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 /// A pending replacement of one file. By default it is durable, has the mode that the umask allows, and has one writer at a time.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
@@ -22,6 +24,7 @@ pub struct AtomicFile<'a> {
     path: &'a Path,
     mode: u32,
     is_synced: bool,
+    is_volatile: bool,
     is_shared: bool,
 }
 
@@ -32,6 +35,7 @@ impl<'a> AtomicFile<'a> {
             path,
             mode: 0o666,
             is_synced: true,
+            is_volatile: false,
             is_shared: false,
         }
     }
@@ -46,6 +50,15 @@ impl<'a> AtomicFile<'a> {
         Self {
             is_synced: false,
             ..self
+        }
+    }
+
+    /// Like [`Self::unsynced`], for a file that changes often. It swaps the two files and removes the old one, because ext4 and btrfs
+    /// write a file to disk when it is renamed over another. A power loss is likely to leave it empty.
+    pub fn volatile(self) -> Self {
+        Self {
+            is_volatile: true,
+            ..self.unsynced()
         }
     }
 
@@ -84,6 +97,10 @@ impl<'a> AtomicFile<'a> {
             if self.is_synced {
                 file.sync_all()?;
                 rename_synced(&temporary, self.path)
+            } else if self.is_volatile && self.swap(&temporary) {
+                // The next write removes a leftover.
+                let _ = fs::remove_file(&temporary);
+                Ok(())
             } else {
                 fs::rename(&temporary, self.path)
             }
@@ -93,6 +110,11 @@ impl<'a> AtomicFile<'a> {
             let _ = fs::remove_file(&temporary);
         }
         replaced
+    }
+
+    /// Returns false if there is no old file, or the file system cannot swap.
+    fn swap(&self, temporary: &Path) -> bool {
+        self.path.is_file() && renameat_with(CWD, temporary, CWD, self.path, RenameFlags::EXCHANGE).is_ok()
     }
 
     fn temporary(&self) -> PathBuf {
@@ -140,6 +162,19 @@ mod tests {
             assert_eq!(fs::read(&path).unwrap(), b"old");
             assert_eq!(names(dir.path()), ["state.json"]);
         }
+    }
+
+    #[test]
+    fn a_volatile_file_is_replaced_like_any_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state.json");
+        let file = AtomicFile::new(&path).volatile();
+        file.write("old").unwrap();
+        let reader = File::open(&path).unwrap();
+        file.write("new").unwrap();
+        assert_eq!(io::read_to_string(reader).unwrap(), "old");
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(names(dir.path()), ["state.json"]);
     }
 
     #[test]

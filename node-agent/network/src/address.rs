@@ -237,7 +237,7 @@ impl Addresses {
 
     /// Replaces `file` atomically. Not synced to disk: after a reboot no pod is left to own an address.
     pub fn save(&self, file: &Path) -> io::Result<()> {
-        AtomicFile::new(file).unsynced().write(serde_json::to_vec(self)?)
+        AtomicFile::new(file).volatile().write(serde_json::to_vec(self)?)
     }
 }
 

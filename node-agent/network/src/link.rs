@@ -22,6 +22,7 @@ use netlink_packet_route::{
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rtnetlink::{AddressMessageBuilder, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use skiff_netns_proxy::netns::Namespace;
+use tokio::sync::Semaphore;
 
 use crate::{
     netlink::{Netlink, Refused, Request, attribute},
@@ -160,6 +161,24 @@ pub(crate) fn delete(name: &str) -> Result<(), Refused> {
         source,
     })?;
     netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV))
+}
+
+/// Like [`delete`], without holding up the namespace's thread. The kernel answers after two RCU grace periods, some 25 ms, which
+/// concurrent deletions share.
+pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> Result<(), Refused> {
+    static THREADS: Semaphore = Semaphore::const_new(16);
+    let _thread = THREADS.acquire().await;
+    let what = format!("delete interface {name}");
+    let found = namespace.run(move || Ok((find(&name)?, open()?))).await;
+    let (Some(interface), mut netlink) = found.flatten().map_err(Refused::of(&what))? else {
+        return Ok(());
+    };
+    // By index, because the name may pass to a new interface meanwhile.
+    let message = LinkUnspec::new_with_index(interface.index).build();
+    let request = Request::route(&what, 0, &RouteNetlinkMessage::DelLink(message));
+    let delete = move || netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV));
+    let deleted = tokio::task::spawn_blocking(delete).await;
+    deleted.map_err(|error| Refused::of(&what)(error.into()))?
 }
 
 /// An interface as the kernel reports it.

@@ -200,10 +200,7 @@ pub(crate) async fn set_wire(
 
 /// Removes the pod's veth pair from the node namespace (and so from the pod's). Idempotent.
 pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<(), Refused> {
-    let name = veth_name(address);
-    node.run(move || link::delete(&name))
-        .await
-        .map_err(Refused::of("enter the node namespace"))?
+    link::delete_concurrently(node, veth_name(address)).await
 }
 
 /// Prepares a pod's namespace for its interface, and returns the interface if it already exists.

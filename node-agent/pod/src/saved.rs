@@ -131,7 +131,7 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
 
     let written = in_place(|| {
         fs::create_dir_all(dir)?;
-        AtomicFile::new(&dir.join(FILE)).unsynced().write(&bytes)
+        AtomicFile::new(&dir.join(FILE)).volatile().write(&bytes)
     });
     match written {
         Ok(()) => Some(hash),

@@ -373,6 +373,9 @@ fn is_directory(file: impl AsFd) -> io::Result<bool> {
 
 /// Mounts an overlay of the `lower` directories, lowest first, at `at`. `userxattr` is for a user namespace.
 ///
+/// The overlay is volatile: it is never synced, and `work` cannot be mounted a second time. Otherwise each unmount would sync the whole
+/// file system of `upper`.
+///
 /// # Errors
 /// Those of mount(2).
 pub fn mount_overlay(
@@ -431,7 +434,10 @@ fn overlay_options(
     userxattr: bool,
 ) -> String {
     let lower: Vec<_> = lower.rev().collect();
-    let mut options = format!("lowerdir={},upperdir={upper},workdir={work}", lower.join(":"));
+    let mut options = format!(
+        "lowerdir={},upperdir={upper},workdir={work},volatile",
+        lower.join(":")
+    );
     if userxattr {
         options.push_str(",userxattr");
     }
@@ -459,7 +465,7 @@ mod tests {
         let lower = ["/l/base", "/l/a:b"].map(|p| escape(Path::new(p)));
         assert_eq!(
             overlay_options(lower.into_iter(), "/u", "/w", true),
-            "lowerdir=/l/a\\:b:/l/base,upperdir=/u,workdir=/w,userxattr"
+            "lowerdir=/l/a\\:b:/l/base,upperdir=/u,workdir=/w,volatile,userxattr"
         );
     }
 }

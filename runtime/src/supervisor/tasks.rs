@@ -15,6 +15,7 @@ use rustix::{
     fs::{Mode, OFlags},
     process::{WaitOptions, WaitStatus},
 };
+use skiff_atomic_file::AtomicFile;
 use skiff_sys::process::{Child, Forked, pidfd_signal};
 
 use super::{
@@ -183,7 +184,10 @@ impl<'a> Tasks<'a> {
                 })
                 .collect(),
         };
-        crate::state::replace(&self.sandbox.dir.join(STATE), &serde_json::to_vec(&state)?)?;
+        let path = self.sandbox.dir.join(STATE);
+        let file = AtomicFile::new(&path).private().volatile();
+        file.write(serde_json::to_vec(&state)?)
+            .context(|| format!("write {path:?}"))?;
         self.unsaved = false;
         Ok(())
     }
