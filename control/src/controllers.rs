@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
@@ -205,13 +206,13 @@ impl Api for ControllerApi {
         changes.boxed()
     }
 
-    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError> {
-        let namespace = text(object, "metadata.namespace");
+    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<Bytes, ApiError> {
+        let namespace = text(&object, "metadata.namespace").to_owned();
         let written = self
             .registry
-            .create(&self.ctx, &*self.row(r)?, namespace, object.clone())
+            .create(&self.ctx, &*self.row(r)?, &namespace, object)
             .await;
-        written.map(|w| w.value).map_err(error)
+        written.map(|w| w.bytes).map_err(error)
     }
 
     async fn update(
@@ -241,12 +242,12 @@ impl Api for ControllerApi {
         subresource: &str,
         kind: PatchKind,
         patch: &Value,
-    ) -> Result<Arc<Value>, ApiError> {
+    ) -> Result<Bytes, ApiError> {
         if let (Some(remote), PatchKind::Merge, "") = (self.remote(r), kind, subresource) {
             return self
                 .send(Method::PATCH, &remote, (namespace, name), Some(patch))
                 .await
-                .map(Arc::new);
+                .map(|object| object.to_string().into());
         }
         let format = match kind {
             PatchKind::Merge => PatchFormat::Merge,
@@ -264,7 +265,7 @@ impl Api for ControllerApi {
             .registry
             .patch(&self.ctx, &target, part(subresource), &patch)
             .await;
-        written.map(|w| w.value).map_err(error)
+        written.map(|w| w.bytes).map_err(error)
     }
 
     async fn delete(

@@ -44,7 +44,10 @@ pub async fn write_secret(api: &dyn Api, secret: &Value) -> Result<Arc<Value>, A
     if has(secret, "metadata.resourceVersion") {
         api.update(SECRETS, "", secret).await
     } else {
-        api.create(SECRETS, secret).await
+        let json = api.create(SECRETS, secret.clone()).await?;
+        Ok(Arc::new(
+            serde_json::from_slice(&json).expect("the API returns JSON"),
+        ))
     }
 }
 

@@ -115,8 +115,8 @@ pub trait Api: Send + Sync + 'static {
     /// empty if the filter dropped all of it. An object that stops passing is sent once more; deletions and objects that are encrypted at
     /// rest are always sent. The stream ends only when the server stops, and relists after it has fallen behind.
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
-    /// Creates an object in its `metadata.namespace`.
-    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError>;
+    /// Creates an object in its `metadata.namespace`, and returns its JSON.
+    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<Bytes, ApiError>;
     /// Replaces an object; its resourceVersion is the precondition. `subresource` is empty, `status`, `finalize`, …
     async fn update(
         &self,
@@ -124,7 +124,7 @@ pub trait Api: Send + Sync + 'static {
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError>;
-    /// Patches an object or its subresource.
+    /// Patches an object or its subresource, and returns its JSON.
     async fn patch(
         &self,
         r: ResourceName<'_>,
@@ -133,7 +133,7 @@ pub trait Api: Send + Sync + 'static {
         subresource: &str,
         kind: PatchKind,
         patch: &Value,
-    ) -> Result<Arc<Value>, ApiError>;
+    ) -> Result<Bytes, ApiError>;
     /// Deletes an object.
     async fn delete(
         &self,

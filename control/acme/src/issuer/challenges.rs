@@ -22,7 +22,7 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces the answers of a namespace. When it returns, every node gives them.
 pub async fn publish(api: &dyn Api, namespace: &str, answers: &str) -> Result<(), ApiError> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": CONFIG_MAP}, "data": {namespace: answers}});
-    match api.create(CONFIG_MAPS, &map).await {
+    match api.create(CONFIG_MAPS, map).await {
         Err(error) if error.code == 409 => set(api, namespace, Some(answers)).await,
         created => created.map(drop),
     }

@@ -35,7 +35,7 @@ pub async fn record(api: &dyn Api, subjects: &[Reference], reason: Reason, messa
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"namespace": subject.namespace, "name": name},
             "involvedObject": subject, "type": kind, "reason": reason, "message": message,
             "source": {"component": IDENTITY}, "count": 1, "firstTimestamp": now, "lastTimestamp": now});
-        if let Err(error) = api.create(core("events"), &event).await {
+        if let Err(error) = api.create(core("events"), event).await {
             tracing::debug!(%error, "event not written");
         }
     }

@@ -1,11 +1,12 @@
 //! Writes whose results the cache sees at once.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{Cached, Caches, Clock, EventType, Object, Recorder, resource_of, seconds};
 use crate::{Api, ApiError, DeleteOptions, PatchKind, ResourceKind, ResourceName};
@@ -120,15 +121,15 @@ impl Client {
     /// Creates an object.
     pub async fn create<T: Cached>(&self, object: &T) -> Result<Arc<T>, Error> {
         let resource = resource_of::<T>();
-        let value = encode(resource, object)?;
+        let value = serde_json::to_value(object).map_err(conversion::<T>)?;
         let name = if object.name().is_empty() {
             object.metadata().generate_name.as_deref().unwrap_or_default()
         } else {
             object.name()
         };
-        let created = self.api.create(resource, &value).await;
+        let created = self.api.create(resource, value).await;
         let created = created.map_err(api_error("create", resource, object.namespace(), name))?;
-        self.take::<T>(&created)
+        self.take::<T>(created)
     }
 
     /// Writes the difference between `old`, which must be as the API gave it, and `new`; refused by the API when
@@ -140,7 +141,7 @@ impl Client {
         subresource: &str,
     ) -> Result<Option<Arc<T>>, Error> {
         let resource = resource_of::<T>();
-        let Some(mut patch) = difference(&encode(resource, old)?, &encode(resource, new)?) else {
+        let Some(mut patch) = typed_difference(old, new).map_err(conversion::<T>)? else {
             return Ok(None);
         };
         patch["metadata"]["resourceVersion"] = json!(old.metadata().resource_version);
@@ -151,7 +152,7 @@ impl Client {
             .patch(resource, namespace, name, subresource, PatchKind::Merge, &patch)
             .await;
         match patched {
-            Ok(value) => self.take::<T>(&value).map(Some),
+            Ok(json) => self.take::<T>(json).map(Some),
             Err(error) => {
                 if error.code == 404 {
                     T::cache(&self.caches).forget(&old.key(), old.uid());
@@ -216,7 +217,7 @@ impl Client {
     pub async fn live<T: Cached>(&self, namespace: &str, name: &str) -> Result<Option<Arc<T>>, Error> {
         let resource = resource_of::<T>();
         match self.api.get(resource, namespace, name).await {
-            Ok(value) => self.take::<T>(&value).map(Some),
+            Ok(value) => self.take::<T>(value.to_string().into()).map(Some),
             Err(error) if error.code == 404 => Ok(None),
             Err(error) => Err(api_error("get", resource, namespace, name)(error)),
         }
@@ -227,14 +228,8 @@ impl Client {
         self.recorder.record(self, object, kind, reason, message);
     }
 
-    fn take<T: Cached>(&self, value: &Value) -> Result<Arc<T>, Error> {
-        let resource = resource_of::<T>();
-        T::cache(&self.caches)
-            .written(value)
-            .map_err(|source| Error::Conversion {
-                resource: resource.plural,
-                source,
-            })
+    fn take<T: Cached>(&self, json: Bytes) -> Result<Arc<T>, Error> {
+        T::cache(&self.caches).written_json(json).map_err(conversion::<T>)
     }
 }
 
@@ -255,11 +250,26 @@ pub fn api_error(
     }
 }
 
-fn encode<T: Object>(resource: ResourceName<'static>, object: &T) -> Result<Value, Error> {
-    serde_json::to_value(object).map_err(|source| Error::Conversion {
-        resource: resource.plural,
-        source,
-    })
+fn conversion<T: Object>(source: serde_json::Error) -> Error {
+    let resource = T::URL_PATH_SEGMENT;
+    Error::Conversion { resource, source }
+}
+
+/// [`difference`] of two objects. It builds trees only of the top-level fields that differ, which is mostly the status or none.
+fn typed_difference<T: serde::Serialize + PartialEq>(old: &T, new: &T) -> serde_json::Result<Option<Value>> {
+    type Fields<'a> = BTreeMap<String, &'a RawValue>;
+    if old == new {
+        return Ok(None);
+    }
+    let (old, new) = (serde_json::to_string(old)?, serde_json::to_string(new)?);
+    let (old, new): (Fields<'_>, Fields<'_>) = (serde_json::from_str(&old)?, serde_json::from_str(&new)?);
+    let changed = |own: &Fields<'_>, other: &Fields<'_>| -> serde_json::Result<Value> {
+        own.iter()
+            .filter(|(name, json)| other.get(*name).map(|other| other.get()) != Some(json.get()))
+            .map(|(name, json)| Ok((name, serde_json::from_str::<Value>(json.get())?)))
+            .collect()
+    };
+    Ok(difference(&changed(&old, &new)?, &changed(&new, &old)?))
 }
 
 /// The merge patch (RFC 7386) that makes `new` out of `old`; `None` when they are equal.
@@ -296,5 +306,7 @@ mod tests {
             Some(json!({"b": {"c": [1, 2]}, "e": null}))
         );
         assert_eq!(difference(&old, &old), None);
+        assert_eq!(typed_difference(&old, &new).unwrap(), difference(&old, &new));
+        assert_eq!(typed_difference(&new, &old).unwrap(), difference(&new, &old));
     }
 }

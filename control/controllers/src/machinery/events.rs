@@ -149,11 +149,12 @@ async fn write(event: QueuedEvent) {
         last,
         ..
     } = &event.write;
-    let patch = json!({"count": count, "lastTimestamp": seconds(*last), "message": message});
-    let update = || {
+    let update = || async {
+        let patch = json!({"count": count, "lastTimestamp": seconds(*last), "message": message});
         event
             .api
             .patch(resource, namespace, name, "", PatchKind::Merge, &patch)
+            .await
     };
     if *count > 1 && update().await.is_ok() {
         return;
@@ -161,7 +162,7 @@ async fn write(event: QueuedEvent) {
     let Ok(object) = serde_json::to_value(event_object(&event)) else {
         return;
     };
-    if let Err(error) = event.api.create(resource, &object).await {
+    if let Err(error) = event.api.create(resource, object).await {
         // Writes run in parallel, so an earlier occurrence may have created it just now.
         if *count == 1 || update().await.is_err() {
             tracing::debug!(%error, "event not written");

@@ -1,12 +1,12 @@
 //! Parses an object's metadata without the rest of its JSON.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, fmt, ops::Range};
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{
     Deserialize, Deserializer as _,
     de::{IgnoredAny, MapAccess, Visitor},
 };
+use serde_json::value::RawValue;
 
 /// The metadata fields that matter for objects of any kind.
 #[derive(Deserialize, Default)]
@@ -21,8 +21,26 @@ pub struct Meta<'a> {
     #[serde(borrow)]
     resource_version: Cow<'a, str>,
     deletion_timestamp: Option<IgnoredAny>,
-    pub owner_references: Vec<OwnerReference>,
+    #[serde(borrow)]
+    pub owner_references: Vec<OwnerReference<'a>>,
     pub finalizers: Vec<String>,
+    #[serde(borrow)]
+    managed_fields: Option<&'a RawValue>,
+}
+
+/// An owner reference that borrows its text.
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OwnerReference<'a> {
+    #[serde(borrow)]
+    pub api_version: Cow<'a, str>,
+    #[serde(borrow)]
+    pub kind: Cow<'a, str>,
+    #[serde(borrow)]
+    pub name: Cow<'a, str>,
+    #[serde(borrow)]
+    pub uid: Cow<'a, str>,
+    pub block_owner_deletion: Option<bool>,
 }
 
 impl<'a> Meta<'a> {
@@ -32,6 +50,13 @@ impl<'a> Meta<'a> {
         let whole = serde_json::Deserializer::from_slice(json).deserialize_map(Search(&mut metadata));
         // The parser reports the unread rest as an error.
         metadata.map_or_else(|| whole.map(|()| Self::default()), Ok)
+    }
+
+    /// Returns the place of the value of `managedFields` in `json`, from which this was parsed.
+    pub fn managed_fields_in(&self, json: &[u8]) -> Option<Range<usize>> {
+        let text = self.managed_fields?.get();
+        let start = text.as_ptr().addr() - json.as_ptr().addr();
+        Some(start..start + text.len())
     }
 
     /// resourceVersion as the number it is in this store.

@@ -123,9 +123,13 @@ impl Work {
         footprints.flat_map(|footprint| footprint.nodes).collect()
     }
 
-    fn group<'p>(&self, pod: &'p Pod) -> Group<'p> {
+    fn group(&self, pod: &Pod) -> Group<'_> {
         if let Some(owner) = pod.controller() {
-            return Group::Owner(&owner.uid);
+            return self
+                .snapshot
+                .by_owner
+                .get(&owner.uid)
+                .map_or(Group::Alone, Group::Owner);
         }
         let services = self
             .client

@@ -1,6 +1,6 @@
 //! Scores the nodes that can take a pod. Each rule gives 0 to 100 points, times its weight (Kubernetes' default weights).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -21,10 +21,10 @@ const TAINTS: i64 = 3;
 
 /// The group whose pods are spread over the nodes.
 pub enum Group<'a> {
-    /// The same controller.
-    Owner(&'a str),
+    /// The same controller: its pods by [`NodeState::number`].
+    Owner(&'a BTreeMap<u64, i64>),
     /// The same Services, with all their selectors.
-    Services(Vec<std::collections::BTreeMap<String, String>>),
+    Services(Vec<BTreeMap<String, String>>),
     /// No group.
     Alone,
 }
@@ -32,7 +32,7 @@ pub enum Group<'a> {
 impl Group<'_> {
     fn count(&self, pod: &Pod, state: &NodeState) -> i64 {
         match self {
-            Self::Owner(uid) => state.by_owner.get(*uid).copied().unwrap_or(0),
+            Self::Owner(counts) => counts.get(&state.number).copied().unwrap_or(0),
             Self::Services(selectors) => {
                 let same = |p: &Placed| {
                     p.namespace == pod.namespace()
@@ -53,30 +53,27 @@ pub fn score(
     nodes: &[(&Node, &NodeState)],
 ) -> Vec<i64> {
     let mut totals: Vec<i64> = nodes.iter().map(|(_, state)| resources(wanted, state)).collect();
-    let mut add = |weight: i64, points: Vec<i64>| {
-        totals
-            .iter_mut()
-            .zip(points)
-            .for_each(|(total, p)| *total += weight * p);
+    let mut raw = Vec::with_capacity(nodes.len());
+    // The node with the highest number gets all points, and the lowest none. A negative weight favours the lowest.
+    let mut add = |weight: i64, number: &dyn Fn(&Node, &NodeState) -> i64| {
+        raw.clear();
+        raw.extend(nodes.iter().map(|(node, state)| number(node, state)));
+        if let (Some(min), Some(max)) = (raw.iter().min(), raw.iter().max())
+            && min < max
+        {
+            for (total, number) in totals.iter_mut().zip(&raw) {
+                *total += weight * ((number - min) * FULL / (max - min));
+            }
+        }
     };
-    let raw = |f: &dyn Fn(&Node, &NodeState) -> i64| nodes.iter().map(|(n, s)| f(n, s)).collect::<Vec<_>>();
-
-    let soft = raw(&|node, _| wanted.topology.spread_count(node).unwrap_or(0));
-    add(SPREAD, fewest(&soft));
-    add(SPREAD, fewest(&raw(&|_, state| group.count(wanted.pod, state))));
-    add(
-        POD_AFFINITY,
-        most(&raw(&|node, _| wanted.topology.preference(node))),
-    );
-    add(
-        NODE_AFFINITY,
-        most(&raw(&|node, _| node_preference(wanted, node))),
-    );
-    add(
-        IMAGE_LOCALITY,
-        most(&raw(&|node, _| warm.contains(node.name()).into())),
-    );
-    add(TAINTS, fewest(&raw(&|node, _| discouraging(wanted, node))));
+    add(-SPREAD, &|node, _| {
+        wanted.topology.spread_count(node).unwrap_or(0)
+    });
+    add(-SPREAD, &|_, state| group.count(wanted.pod, state));
+    add(POD_AFFINITY, &|node, _| wanted.topology.preference(node));
+    add(NODE_AFFINITY, &|node, _| node_preference(wanted, node));
+    add(IMAGE_LOCALITY, &|node, _| warm.contains(node.name()).into());
+    add(-TAINTS, &|node, _| discouraging(wanted, node));
     totals
 }
 
@@ -117,30 +114,4 @@ fn discouraging(wanted: &PodContext<'_>, node: &Node) -> i64 {
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
     let soft = taints.filter(|t| t.effect == "PreferNoSchedule" && !is_tolerated(t, tolerations));
     i64::try_from(soft.count()).unwrap_or(i64::MAX)
-}
-
-/// Most points for the lowest number.
-fn fewest(raw: &[i64]) -> Vec<i64> {
-    scaled(raw).into_iter().map(|p| FULL - p).collect()
-}
-
-/// Most points for the highest number.
-fn most(raw: &[i64]) -> Vec<i64> {
-    scaled(raw)
-}
-
-fn scaled(raw: &[i64]) -> Vec<i64> {
-    let (min, max) = (
-        raw.iter().min().copied().unwrap_or(0),
-        raw.iter().max().copied().unwrap_or(0),
-    );
-    raw.iter()
-        .map(|n| {
-            if max == min {
-                0
-            } else {
-                (n - min) * FULL / (max - min)
-            }
-        })
-        .collect()
 }

@@ -32,8 +32,8 @@ pub struct NodeState {
     /// By uid. (Boxed: half of a large table is empty.)
     pub pods: HashMap<String, Box<Placed>>,
     pub ports: Vec<HostPort>,
-    /// Pods by uid of their controller.
-    pub by_owner: HashMap<String, i64>,
+    /// Identifies it while it has pods, more cheaply than its name. 0 before the first.
+    pub number: u64,
 }
 
 /// The fields of a placed pod that affect scheduling. Whole pods would take ten times the memory.
@@ -94,6 +94,9 @@ pub struct Snapshot {
     pub affine: HashSet<String>,
     /// Interned label sets: the pods of one controller share theirs.
     labels: HashSet<Arc<Labels>>,
+    /// Number of pods by the uid of their controller, and by [`NodeState::number`].
+    pub by_owner: HashMap<String, BTreeMap<u64, i64>>,
+    last_node_number: u64,
     /// Number of pods by priority.
     priorities: BTreeMap<i32, i64>,
     /// Number of pods by the claim they use.
@@ -157,8 +160,12 @@ impl Snapshot {
         let (cpu, memory) = placed.requests.for_score();
         state.score_used = (state.score_used.0 + cpu, state.score_used.1 + memory);
         state.ports.extend_from_slice(&placed.ports);
+        if state.number == 0 {
+            self.last_node_number += 1;
+            state.number = self.last_node_number;
+        }
         if let Some(owner) = &placed.owner {
-            *state.by_owner.entry(owner.clone()).or_default() += 1;
+            count(self.by_owner.entry(owner.clone()).or_default(), state.number, 1);
         }
         self.labels.insert(placed.labels.clone());
         state.pods.insert(uid.to_owned(), placed);
@@ -185,11 +192,11 @@ impl Snapshot {
             }
         }
         if let Some(owner) = &placed.owner
-            && let Some(count) = state.by_owner.get_mut(owner)
+            && let Some(counts) = self.by_owner.get_mut(owner)
         {
-            *count -= 1;
-            if *count == 0 {
-                state.by_owner.remove(owner);
+            count(counts, state.number, -1);
+            if counts.is_empty() {
+                self.by_owner.remove(owner);
             }
         }
         if state.node.is_none() && state.pods.is_empty() {

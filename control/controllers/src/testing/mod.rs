@@ -393,10 +393,10 @@ impl Api for MemoryApi {
         batches.boxed()
     }
 
-    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError> {
+    async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<bytes::Bytes, ApiError> {
         let r = leak(r);
         self.spend()?;
-        self.insert(r, object.clone())
+        Ok(self.insert(r, object)?.to_string().into())
     }
 
     async fn update(&self, r: ResourceName<'_>, _: &str, object: &Value) -> Result<Arc<Value>, ApiError> {
@@ -421,7 +421,7 @@ impl Api for MemoryApi {
         subresource: &str,
         kind: PatchKind,
         patch: &Value,
-    ) -> Result<Arc<Value>, ApiError> {
+    ) -> Result<bytes::Bytes, ApiError> {
         let r = leak(r);
         self.spend()?;
         assert_eq!(kind, PatchKind::Merge);
@@ -457,7 +457,7 @@ impl Api for MemoryApi {
                 }
             }
         }
-        Ok(state.store(r, &old, new))
+        Ok(state.store(r, &old, new).to_string().into())
     }
 
     async fn delete(

@@ -313,6 +313,10 @@ impl Graph {
                 || (old.deleting, old.foreground, old.orphan)
                     != (entry.deleting, entry.foreground, entry.orphan)
         });
+        if !changed {
+            state.entries.insert(entry.uid.clone(), entry);
+            return;
+        }
         let mut concerned = Vec::new();
         let blocked: HashSet<&Uid> = entry.owners.iter().filter(|o| o.blocks).map(|o| &o.uid).collect();
         for owner in old.iter().flat_map(|old| &*old.owners) {
@@ -327,9 +331,9 @@ impl Graph {
             let dependents = state.dependents.entry(owner.uid.clone()).or_default();
             dependents.insert(entry.uid.clone());
         }
-        let needs_decision = changed && (!entry.owners.is_empty() || entry.deleting);
+        let needs_decision = entry.deleting || !entry.owners.iter().all(|owner| state.keeps(owner, &entry));
         // An owner has entered foreground deletion, so its dependents are due.
-        if changed && entry.deleting && entry.foreground {
+        if entry.deleting && entry.foreground {
             concerned.extend(state.dependents.get(&entry.uid).into_iter().flatten().cloned());
         }
         state.entries.insert(entry.uid.clone(), entry.clone());
@@ -401,6 +405,12 @@ impl State {
         waiting
     }
 
+    /// Whether an owner is known to exist, and to stay. Its deletion would queue the dependent.
+    fn keeps(&self, owner: &Owner, dependent: &Entry) -> bool {
+        let owner = self.entries.get(&owner.uid);
+        owner.is_some_and(|owner| !owner.deleting && owner.namespace == dependent.namespace)
+    }
+
     fn unlink(&mut self, owner: &Uid, dependent: &Uid) {
         if let Some(dependents) = self.dependents.get_mut(owner) {
             dependents.remove(dependent);
@@ -415,14 +425,14 @@ impl State {
     fn owners(&self, meta: &Meta<'_>) -> Arc<[Owner]> {
         let owners = meta.owner_references.iter().map(|owner| Owner {
             uid: Uid::new(&owner.uid),
-            api_version: owner.api_version.clone(),
+            api_version: owner.api_version.to_string(),
             group: owner
                 .api_version
                 .rsplit_once('/')
                 .map_or("", |(group, _)| group)
                 .to_owned(),
-            kind: owner.kind.clone(),
-            name: owner.name.clone(),
+            kind: owner.kind.to_string(),
+            name: owner.name.to_string(),
             blocks: owner.block_owner_deletion == Some(true),
         });
         let owners: Vec<Owner> = owners.collect();

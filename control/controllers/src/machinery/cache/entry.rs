@@ -5,10 +5,12 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::machinery::{Object, pods::Summary, selector::Labels};
+use crate::machinery::{Meta, Object, pods::Summary, selector::Labels};
 
-/// The bytes of JSON whose objects stay decoded: about 1 500 pods. Decoded, they take five times as much.
-const RECENT_BYTES: usize = 4 << 20;
+/// The bytes of JSON whose objects stay decoded after a change. Most are read by the reconcile that follows, and then no more.
+const CHANGED_BYTES: usize = 512 << 10;
+/// The same for objects that a reader had to decode again: about 1 500 pods. Decoded, they take three times as much.
+const READ_BYTES: usize = 4 << 20;
 
 /// Holds an object while it is decoded. A weak reference would keep its allocation, which is 1.4 KB for a pod.
 type Slot<T> = Arc<Mutex<Option<Arc<T>>>>;
@@ -47,7 +49,7 @@ impl<T: Object> Entry<T> {
             summary,
             decoded: Arc::new(Mutex::new(Some(object.clone()))),
         };
-        recent.push(entry.json.len(), entry.decoded.clone());
+        recent.push(&recent.changed, &entry);
         entry
     }
 
@@ -58,10 +60,20 @@ impl<T: Object> Entry<T> {
             if let Some(object) = &*decoded {
                 return Some(object.clone());
             }
-            decoded.insert(decode(&self.json).ok()?).clone()
+            decoded.insert(self.decode()?).clone()
         };
-        recent.push(self.json.len(), self.decoded.clone());
+        recent.push(&recent.read, self);
         Some(object)
+    }
+
+    /// Like [`Self::decoded`], for an entry that is about to be dropped.
+    pub fn take_decoded(&self) -> Option<Arc<T>> {
+        let decoded = self.decoded.lock().take();
+        decoded.or_else(|| self.decode())
+    }
+
+    fn decode(&self) -> Option<Arc<T>> {
+        decode(&self.json, &Meta::of(&self.json).ok()?).ok()
     }
 }
 
@@ -73,50 +85,66 @@ impl<T> Drop for Entry<T> {
 }
 
 /// The most recently decoded objects.
-pub struct DecodedObjects<T>(Mutex<Inner<T>>);
+pub struct DecodedObjects<T> {
+    changed: Mutex<Window<T>>,
+    read: Mutex<Window<T>>,
+    keeps_all: bool,
+}
 
-struct Inner<T> {
+struct Window<T> {
     /// With their length as JSON, oldest first.
     objects: VecDeque<(usize, Slot<T>)>,
     bytes: usize,
-    keeps_all: bool,
+    limit: usize,
 }
 
 impl<T> Default for DecodedObjects<T> {
     fn default() -> Self {
-        Self(Mutex::new(Inner {
-            objects: VecDeque::new(),
-            bytes: 0,
+        let window = |limit| {
+            Mutex::new(Window {
+                objects: VecDeque::new(),
+                bytes: 0,
+                limit,
+            })
+        };
+        Self {
+            changed: window(CHANGED_BYTES),
+            read: window(READ_BYTES),
             keeps_all: false,
-        }))
+        }
     }
 }
 
 impl<T> DecodedObjects<T> {
     /// Lets every object stay decoded from now on.
     pub fn keep_all(&mut self) {
-        self.0.get_mut().keeps_all = true;
+        self.keeps_all = true;
     }
 
-    fn push(&self, length: usize, slot: Slot<T>) {
-        let mut inner = self.0.lock();
-        if inner.keeps_all {
+    fn push(&self, window: &Mutex<Window<T>>, entry: &Entry<T>) {
+        if self.keeps_all {
             return;
         }
-        inner.objects.push_back((length, slot));
-        inner.bytes += length;
-        while inner.bytes > RECENT_BYTES
-            && let Some((length, slot)) = inner.objects.pop_front()
+        let mut window = window.lock();
+        window
+            .objects
+            .push_back((entry.json.len(), entry.decoded.clone()));
+        window.bytes += entry.json.len();
+        while window.bytes > window.limit
+            && let Some((length, slot)) = window.objects.pop_front()
         {
-            inner.bytes -= length;
+            window.bytes -= length;
             *slot.lock() = None;
         }
     }
 }
 
-pub fn decode<T: Object>(json: &[u8]) -> Result<Arc<T>, serde_json::Error> {
-    let mut object: T = serde_json::from_slice(json)?;
-    // Half of an object's size, and no controller reads it.
-    object.metadata_mut().managed_fields = None;
-    Ok(Arc::new(object))
+/// Decodes the object that `meta` was parsed from, without `managedFields`: they would take most of the time, and no controller reads them.
+pub fn decode<T: Object>(json: &[u8], meta: &Meta<'_>) -> Result<Arc<T>, serde_json::Error> {
+    let cut = meta
+        .managed_fields_in(json)
+        .map(|at| [&json[..at.start], b"null", &json[at.end..]].concat());
+    // Checked at once, not string by string.
+    let text = str::from_utf8(cut.as_deref().unwrap_or(json)).map_err(serde::de::Error::custom)?;
+    serde_json::from_str(text).map(Arc::new)
 }

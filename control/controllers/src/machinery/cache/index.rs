@@ -1,6 +1,7 @@
 //! The indexes of a cache: by controller, by node and by label.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
@@ -73,7 +74,8 @@ impl<T: Object> Indexes<T> {
     pub fn update(&mut self, key: &Arc<Key>, old: Option<&T>, new: Option<&T>) {
         let (before, after) = (old.map(owner_term), new.map(owner_term));
         if before != after {
-            self.by_owner.replace(key, before, after);
+            self.by_owner
+                .replace(key, before.map(String::from), after.map(String::from));
         }
         let (before, after) = (old.and_then(self.node), new.and_then(self.node));
         if before != after {
@@ -93,10 +95,10 @@ impl<T: Object> Indexes<T> {
 }
 
 /// Returns the UID of an object's controller, or `/namespace` if it has none.
-pub fn owner_term<T: Object>(object: &T) -> String {
+pub fn owner_term<T: Object>(object: &T) -> Cow<'_, str> {
     match object.controller() {
-        Some(owner) => owner.uid.clone(),
-        None => format!("/{}", object.namespace()),
+        Some(owner) => owner.uid.as_str().into(),
+        None => format!("/{}", object.namespace()).into(),
     }
 }
 

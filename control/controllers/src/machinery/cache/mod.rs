@@ -10,8 +10,8 @@
 //!
 //! A delete returns no object, so it is remembered by uid ([`Cache::mark_deleting`]) until the watch shows it.
 //!
-//! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so ([`entry`]). A cluster of 1 000 pods
-//! thus has them all decoded, and one of 100 000 is not held three times in memory.
+//! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so ([`entry`]). A cluster of 100 000 pods
+//! is thus not held three times in memory.
 
 mod entry;
 mod index;
@@ -277,13 +277,23 @@ impl<T: Object> Cache<T> {
 
     /// Stores the result of a controller's write, and returns it decoded.
     pub fn written(&self, value: &Value) -> Result<Arc<T>, serde_json::Error> {
-        let json = value.to_string();
-        let is_wanted = (self.wanted)(&json);
-        let json = Bytes::from(json);
-        let object = decode::<T>(&json)?;
-        if is_wanted {
-            let key = object.key();
-            let revision = object.revision();
+        self.written_json(value.to_string().into())
+    }
+
+    /// [`Self::written`] for compact JSON.
+    pub fn written_json(&self, json: Bytes) -> Result<Arc<T>, serde_json::Error> {
+        let meta = Meta::of(&json)?;
+        let (key, revision) = (Key::new(&*meta.namespace, &*meta.name), meta.revision());
+        let watched = {
+            let state = self.state.read();
+            let same = state.objects.get(&key).filter(|entry| entry.revision == revision);
+            same.and_then(|entry| state.decoded(entry))
+        };
+        if let Some(object) = watched {
+            return Ok(object);
+        }
+        let object = decode::<T>(&json, &meta)?;
+        if str::from_utf8(&json).is_ok_and(self.wanted) {
             let old = {
                 let mut state = self.state.write();
                 let current = state.objects.get(&key);
@@ -325,7 +335,7 @@ impl<T: Object> Cache<T> {
                 }
                 return;
             }
-            match decode::<T>(&json) {
+            match decode::<T>(&json, &meta) {
                 Ok(object) => (state.insert(json, &object), object),
                 Err(error) => {
                     tracing::warn!(kind = T::KIND, %key, %error, "object can't be decoded");
@@ -384,7 +394,10 @@ impl<T: Object> Cache<T> {
                 };
                 let Some(batch) = batch else { break };
                 batch.into_iter().for_each(|event| self.take(event));
-                if !self.coalesce_delay.is_zero() {
+                if !*self.synced.borrow() {
+                    // The batches of a list are always ready.
+                    tokio::task::yield_now().await;
+                } else if !self.coalesce_delay.is_zero() {
                     tokio::time::sleep(self.coalesce_delay).await;
                 }
             }
@@ -462,7 +475,7 @@ impl<T: Object> State<T> {
     fn insert(&mut self, json: Bytes, object: &Arc<T>) -> Option<Arc<T>> {
         let key = object.key();
         let (key, old) = match self.objects.get_key_value(&key) {
-            Some((key, entry)) => (key.clone(), self.decoded(entry)),
+            Some((key, entry)) => (key.clone(), entry.take_decoded()),
             None => (Arc::new(key), None),
         };
         // The objects of one controller mostly have the same labels.
@@ -479,7 +492,7 @@ impl<T: Object> State<T> {
 
     fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
         let (key, entry) = self.objects.remove_entry(key)?;
-        let old = self.decoded(&entry)?;
+        let old = entry.take_decoded()?;
         self.indexes.update(&key, Some(&old), None);
         Some(old)
     }

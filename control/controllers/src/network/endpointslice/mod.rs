@@ -155,6 +155,9 @@ fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
         {
             return;
         }
+        if !old.into_iter().chain(new).any(|pod| backends::has_address(pod)) {
+            return;
+        }
         let relabelled = old.filter(|old| old.labels() != pod.labels());
         for labels in relabelled.into_iter().chain([pod]).map(|pod| pod.labels()) {
             for service in caches.services.with_any(pod.namespace(), labels) {

@@ -152,7 +152,7 @@ impl Controller {
             Err(error) if error.code == 404 && self.is_enabled => {
                 let class = json!({"apiVersion": format!("{GROUP}/{}", kind.version), "kind": kind.kind,
                     "metadata": {"name": BUILT_IN_CLASS}, "spec": {"controllerName": CONTROLLER}});
-                ("create", api.create(classes, &class).await.map(drop))
+                ("create", api.create(classes, class).await.map(drop))
             }
             Err(error) if error.code != 404 => ("get", Err(error)),
             _ => return Ok(true),

@@ -136,7 +136,7 @@ impl Controller {
         match patched.await {
             Ok(written) => self
                 .autoscalers
-                .written(&written)
+                .written_json(written)
                 .map(drop)
                 .map_err(|source| Error::Conversion {
                     resource: resource.plural,
