@@ -1,0 +1,188 @@
+//! Selects the endpoints that a node's clients may use, by family, conditions, traffic policy and hints.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
+
+use k8s_openapi::api::{
+    core::v1::ServicePort,
+    discovery::v1::{Endpoint, EndpointSlice},
+};
+use skiff_netns_proxy::{Backend, Protocol};
+
+use super::spec::protocol;
+
+/// The node's location, as traffic policies and hints see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeLocation {
+    /// Name of the node.
+    pub node: String,
+    /// Its zone, if it has one.
+    pub zone: Option<String>,
+    /// Addresses of the host that node ports listen on; empty: all.
+    pub node_port_addresses: Vec<IpAddr>,
+    /// Whether it is excluded from load balancers.
+    pub is_excluded: bool,
+    /// Its current address.
+    pub address: Option<IpAddr>,
+    /// All current addresses of its machine.
+    pub addresses: Vec<IpAddr>,
+    /// The API server that it joined, at loopback, if that runs on the same machine.
+    pub server: Option<SocketAddr>,
+}
+
+/// Returns the slices of the family of `address`, or all if there is none: the proxy handles both families, and the cluster's servers
+/// may have addresses of the other one only.
+pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
+    let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+    let own: Vec<_> = slices
+        .iter()
+        .copied()
+        .filter(|slice| slice.address_type == family)
+        .collect();
+    if own.is_empty() { slices.to_vec() } else { own }
+}
+
+/// The endpoints to consider.
+#[derive(Clone, Copy)]
+pub(crate) enum Reach<'a> {
+    /// All, preferring those hinted for this node or its zone.
+    Cluster(&'a NodeLocation),
+    /// Those on this node: traffic policy `Local`.
+    Node(&'a NodeLocation),
+    /// The same, but all for a TCP port that has no ready one here.
+    NodeFirst(&'a NodeLocation),
+}
+
+/// An endpoint address that may get connections.
+struct Candidate<'a> {
+    backend: Backend,
+    endpoint: &'a Endpoint,
+}
+
+/// Returns the backends of a Service port. A slice has the target port under the port's name.
+pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
+    let wanted = port.name.as_deref().unwrap_or_default();
+    let mut found: Vec<Candidate<'_>> = Vec::new();
+    for slice in slices {
+        let number = slice.ports.iter().flatten().find(|candidate| {
+            candidate.name.as_deref().unwrap_or_default() == wanted
+                && candidate.protocol.as_deref().unwrap_or("TCP") == port.protocol.as_deref().unwrap_or("TCP")
+        });
+        let Some(number) = number
+            .and_then(|port| port.port)
+            .and_then(|port| u16::try_from(port).ok())
+        else {
+            continue;
+        };
+        for endpoint in slice.endpoints.iter().flatten() {
+            let Some(terminating) = usable(endpoint) else {
+                continue;
+            };
+            let addresses = endpoint
+                .addresses
+                .iter()
+                .filter_map(|address| address.parse::<IpAddr>().ok())
+                .filter(|ip| !is_own_host(*ip));
+            found.extend(addresses.map(|ip| Candidate {
+                backend: Backend {
+                    address: SocketAddr::new(ip, number),
+                    terminating,
+                },
+                endpoint,
+            }));
+        }
+    }
+    match reach {
+        Reach::NodeFirst(location)
+            if protocol(port.protocol.as_deref()) == Some(Protocol::Tcp)
+                && !found
+                    .iter()
+                    .any(|one| !one.backend.terminating && is_on(one.endpoint, location)) => {}
+        Reach::Node(location) | Reach::NodeFirst(location) => {
+            found.retain(|candidate| is_on(candidate.endpoint, location))
+        }
+        Reach::Cluster(location) => prefer_hinted(&mut found, location),
+    }
+    let backends: BTreeSet<Backend> = found.into_iter().map(|candidate| candidate.backend).collect();
+    backends.into_iter().collect()
+}
+
+/// Whether an endpoint is hinted for this node; `None` if it has no such hint.
+type Hint<'a> = &'a dyn Fn(&Endpoint) -> Option<bool>;
+
+/// Keeps only the endpoints that the EndpointSlice controller wants used from here, if every ready one has such a hint and
+/// one of them is ours; node hints go before zone hints. Source: Kubernetes, "Topology aware routing", safeguards.
+fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, location: &NodeLocation) {
+    fn ready<'a, 'b>(candidates: &'b [Candidate<'a>]) -> impl Iterator<Item = &'a Endpoint> + 'b {
+        let ready = candidates
+            .iter()
+            .filter(|candidate| !candidate.backend.terminating);
+        ready.map(|candidate| candidate.endpoint)
+    }
+    let on_node = |endpoint: &Endpoint| -> Option<bool> {
+        let nodes = endpoint
+            .hints
+            .as_ref()?
+            .for_nodes
+            .as_ref()
+            .filter(|nodes| !nodes.is_empty())?;
+        Some(nodes.iter().any(|node| node.name == location.node))
+    };
+    let in_zone = |endpoint: &Endpoint| -> Option<bool> {
+        let zones = endpoint
+            .hints
+            .as_ref()?
+            .for_zones
+            .as_ref()
+            .filter(|zones| !zones.is_empty())?;
+        Some(
+            zones
+                .iter()
+                .any(|zone| Some(&zone.name) == location.zone.as_ref()),
+        )
+    };
+    for hint in [&on_node as Hint<'_>, &in_zone] {
+        let all_hinted = ready(candidates).all(|endpoint| hint(endpoint).is_some());
+        if all_hinted && ready(candidates).any(|endpoint| hint(endpoint) == Some(true)) {
+            candidates.retain(|candidate| hint(candidate.endpoint) == Some(true));
+            return;
+        }
+    }
+}
+
+/// Whether an address refers to the connecting host itself. Connections to backends other than pods are made from the host, so a slice,
+/// which any user may write, must not expose its loopback to pods.
+fn is_own_host(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
+}
+
+fn is_on(endpoint: &Endpoint, location: &NodeLocation) -> bool {
+    endpoint.node_name.as_deref() == Some(&location.node)
+}
+
+/// Counts the ready endpoints on this node.
+pub(super) fn local_endpoints(slices: &[&EndpointSlice], location: &NodeLocation) -> usize {
+    let all = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let local: BTreeSet<&String> = all
+        .filter(|endpoint| is_on(endpoint, location) && usable(endpoint) == Some(false))
+        .flat_map(|endpoint| endpoint.addresses.first())
+        .collect();
+    local.len()
+}
+
+/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready; an endpoint published while not
+/// ready counts as ready, whatever its other conditions. Source: Kubernetes, "EndpointSlices", conditions.
+pub(super) fn usable(endpoint: &Endpoint) -> Option<bool> {
+    let conditions = endpoint.conditions.clone().unwrap_or_default();
+    let ready = conditions.ready.unwrap_or(true);
+    let serving = conditions.serving.unwrap_or(ready);
+    let terminating = conditions.terminating.unwrap_or(false);
+    match (ready, serving && terminating) {
+        (true, _) => Some(false),
+        (false, true) => Some(true),
+        (false, false) => None,
+    }
+}

@@ -1,0 +1,247 @@
+//! Converts a Service and its EndpointSlices to the values that the proxy and DNS use. No I/O.
+//!
+//! One Service becomes several proxy services if:
+//! - internal and external clients may use different endpoints (a traffic policy `Local` on one side);
+//! - it has addresses of two families, each with its own endpoints. External addresses and node ports use those of the first family,
+//!   except UDP node ports, which exist per family;
+//! - only some clients may use its load balancer addresses.
+
+mod endpoints;
+mod record;
+mod spec;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
+
+use self::{
+    endpoints::local_endpoints,
+    spec::{cluster_ips, source_ranges},
+};
+pub(super) use self::{
+    endpoints::{NodeLocation, Reach, backends, of_family},
+    record::record,
+    spec::{balancer_addresses, external_addresses, has_unserved_ports, is_from_pool, protocol},
+};
+use crate::sleep;
+
+/// A Service in the proxy's terms.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Proxied {
+    /// Empty for headless and ExternalName Services, which exist only in DNS.
+    pub services: Vec<proxy::Service>,
+    /// The health-check node port, and the number of local endpoints.
+    pub health: Option<(u16, usize)>,
+}
+
+/// The name suffix of the proxy service for external clients, if that is a separate one.
+const EXTERNAL_SUFFIX: &str = ":external";
+
+/// The name suffix of the proxy service for the second IP family.
+const SECOND_FAMILY_SUFFIX: &str = ":second-family";
+
+/// The name suffix of the proxy service for load balancer addresses with source ranges.
+const LOAD_BALANCER_SUFFIX: &str = ":load-balancer";
+
+/// Returns all names that a Service may have in the proxy.
+pub(super) fn names(name: &str) -> [String; 4] {
+    [
+        name.to_owned(),
+        format!("{name}{EXTERNAL_SUFFIX}"),
+        format!("{name}{SECOND_FAMILY_SUFFIX}"),
+        format!("{name}{LOAD_BALANCER_SUFFIX}"),
+    ]
+}
+
+/// Converts a Service for the node at `location`.
+pub(super) fn service(
+    name: &str,
+    service: &Service,
+    slices: &[&EndpointSlice],
+    location: &NodeLocation,
+) -> Proxied {
+    let Some(spec) = &service.spec else {
+        return Proxied::default();
+    };
+    let addresses = cluster_ips(service);
+    let Some(first) = addresses
+        .first()
+        .filter(|_| spec.type_.as_deref() != Some("ExternalName"))
+    else {
+        return Proxied::default();
+    };
+    let (addresses, second): (Vec<IpAddr>, Vec<IpAddr>) = addresses
+        .iter()
+        .partition(|address| address.is_ipv4() == first.is_ipv4());
+    let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+        let seconds = spec
+            .session_affinity_config
+            .as_ref()
+            .and_then(|config| config.client_ip.as_ref()?.timeout_seconds)
+            .and_then(|seconds| u64::try_from(seconds).ok())
+            .unwrap_or(10_800);
+        Duration::from_secs(seconds)
+    });
+    let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+    let reach = |local: bool| {
+        if local {
+            Reach::Node(location)
+        } else {
+            Reach::Cluster(location)
+        }
+    };
+    let own_server = own_server(name, slices, location);
+    let ports = |family: IpAddr, reach: Reach<'_>, outside: bool| -> Vec<Port> {
+        let slices = of_family(slices, family);
+        let ports = spec.ports.iter().flatten();
+        ports
+            .filter_map(|port| {
+                Some(Port {
+                    name: port.name.clone().unwrap_or_default(),
+                    protocol: protocol(port.protocol.as_deref())?,
+                    port: u16::try_from(port.port).ok()?,
+                    node_port: port
+                        .node_port
+                        .and_then(|port| u16::try_from(port).ok())
+                        .filter(|port| outside && *port != 0),
+                    backends: match own_server {
+                        Some(address) => vec![Backend {
+                            address,
+                            terminating: false,
+                        }],
+                        None => backends(port, &slices, reach),
+                    },
+                })
+            })
+            .collect()
+    };
+    let inside_local = local(&spec.internal_traffic_policy);
+    let outside_local = local(&spec.external_traffic_policy);
+    let mut external = external_addresses(service);
+    let clients = source_ranges(service);
+    let balanced = match clients {
+        Some(_) => balancer_addresses(service).collect(),
+        None => Vec::new(),
+    };
+    external.retain(|address| !balanced.contains(address));
+    // Its pod may wake on any node, and a held client cannot move there.
+    let prefers_local = outside_local && sleep::settings(service).is_some();
+    let outside = if prefers_local {
+        Reach::NodeFirst(location)
+    } else {
+        reach(outside_local)
+    };
+    let together = inside_local == outside_local && !prefers_local;
+    let inside = proxy::Service {
+        name: name.to_owned(),
+        addresses,
+        ports: ports(*first, reach(inside_local), together),
+        affinity,
+        host_addresses: location.node_port_addresses.clone(),
+        external: if together { external.clone() } else { Vec::new() },
+        clients: None,
+    };
+    let mut services = vec![inside];
+    let has_outside =
+        !external.is_empty() || spec.ports.iter().flatten().any(|port| port.node_port.is_some());
+    if !together && has_outside {
+        services.push(proxy::Service {
+            name: format!("{name}{EXTERNAL_SUFFIX}"),
+            addresses: Vec::new(),
+            ports: ports(*first, outside, true),
+            affinity,
+            host_addresses: location.node_port_addresses.clone(),
+            external,
+            clients: None,
+        });
+    }
+    if !balanced.is_empty() {
+        services.push(proxy::Service {
+            name: format!("{name}{LOAD_BALANCER_SUFFIX}"),
+            addresses: Vec::new(),
+            ports: ports(*first, outside, false),
+            affinity,
+            host_addresses: Vec::new(),
+            external: balanced,
+            clients,
+        });
+    }
+    if let Some(one) = second.first() {
+        let mut ports = ports(*one, reach(inside_local), together);
+        // TCP listeners accept both families, and listeners on specific addresses exist already.
+        let everywhere = location.node_port_addresses.is_empty();
+        let served = ports
+            .iter_mut()
+            .filter(|port| port.protocol == Protocol::Tcp || !everywhere);
+        served.for_each(|port| port.node_port = None);
+        services.push(proxy::Service {
+            name: format!("{name}{SECOND_FAMILY_SUFFIX}"),
+            ports,
+            addresses: second,
+            affinity,
+            host_addresses: Vec::new(),
+            external: Vec::new(),
+            clients: None,
+        });
+    }
+    // A host-network pod may be about to bind the same port. Such pods never sleep.
+    if sleep::settings(service).is_some() && !sleep::has_slept(service, slices) {
+        let unserved = services
+            .iter_mut()
+            .filter(|one| one.ports.iter().all(|port| port.backends.is_empty()));
+        unserved.for_each(|one| one.external.clear());
+    }
+    let health = spec
+        .health_check_node_port
+        .and_then(|port| u16::try_from(port).ok())
+        .filter(|port| *port != 0 && outside_local)
+        .map(|port| {
+            (
+                port,
+                local_endpoints(&of_family(slices, *first), location).max(prefers_local.into()),
+            )
+        });
+    Proxied { services, health }
+}
+
+/// Returns where pods reach the cluster's only API server, if it runs on this machine. It published the address that the machine had at
+/// its start, which may have changed since, or be gone without a network.
+fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) -> Option<SocketAddr> {
+    let server = location.server.filter(|_| name == super::API_SERVICE)?;
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let published: Vec<IpAddr> = endpoints
+        .flat_map(|endpoint| &endpoint.addresses)
+        .filter_map(|address| address.parse().ok())
+        .collect();
+    let [published] = published[..] else { return None };
+    let is_current = location.addresses.contains(&published);
+    let address = if is_current {
+        Some(published)
+    } else {
+        location.address
+    };
+    // Policies match the machine by its address. A server that listens only on loopback has published a loopback address.
+    let address = address.filter(|_| !published.is_loopback());
+    Some(address.map_or(server, |ip| SocketAddr::new(ip, server.port())))
+}
+
+/// Returns the Service's pool address if this node is eligible to announce it, which needs endpoints for its clients.
+pub(super) fn announced(
+    service: &Service,
+    slices: &[&EndpointSlice],
+    location: &NodeLocation,
+) -> Option<Ipv4Addr> {
+    let status = service.status.as_ref()?;
+    let spec = service.spec.as_ref()?;
+    let is_local =
+        spec.external_traffic_policy.as_deref() == Some("Local") && sleep::settings(service).is_none();
+    let is_fit = !location.is_excluded && (!is_local || local_endpoints(slices, location) > 0);
+    let ingress = status.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
+    (is_from_pool(service) && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
+}

@@ -1,0 +1,77 @@
+//! Reads the addresses and protocols of a Service.
+
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Service;
+use skiff_names::load_balancer::FROM_POOL;
+use skiff_netns_proxy::Protocol;
+
+/// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
+/// no node port.
+pub(super) fn source_ranges(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
+    let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref()?;
+    let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
+    let clients = parsed.map(|range: IpNet| range.network()..=range.broadcast());
+    (!ranges.is_empty()).then(|| clients.collect())
+}
+
+/// Returns the external IPs and the load balancer addresses.
+pub(crate) fn external_addresses(service: &Service) -> Vec<IpAddr> {
+    let spec = service.spec.iter();
+    let declared = spec.flat_map(|spec| spec.external_ips.iter().flatten());
+    let mut seen = BTreeSet::new();
+    declared
+        .filter_map(|ip| ip.parse().ok())
+        .chain(balancer_addresses(service))
+        .filter(|ip| seen.insert(*ip))
+        .collect()
+}
+
+/// Returns the load balancer addresses that are not handled elsewhere.
+pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+    service
+        .status
+        .iter()
+        .filter_map(|status| status.load_balancer.as_ref())
+        .flat_map(|balancer| balancer.ingress.iter().flatten())
+        // "Proxy": the load balancer sends to node ports, and answers for its address itself.
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+        .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
+}
+
+/// Whether its address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
+pub(crate) fn is_from_pool(service: &Service) -> bool {
+    let mut conditions = service
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|known| known.type_ == FROM_POOL && known.status == "True")
+}
+
+/// Whether it has ports of an unsupported protocol (SCTP).
+pub(crate) fn has_unserved_ports(service: &Service) -> bool {
+    let spec = service.spec.iter();
+    let mut ports = spec.flat_map(|spec| spec.ports.iter().flatten());
+    ports.any(|port| protocol(port.protocol.as_deref()).is_none())
+}
+
+pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
+    match text.unwrap_or("TCP") {
+        "TCP" => Some(Protocol::Tcp),
+        "UDP" => Some(Protocol::Udp),
+        _ => None,
+    }
+}
+
+pub(super) fn cluster_ips(service: &Service) -> Vec<IpAddr> {
+    let Some(spec) = &service.spec else {
+        return Vec::new();
+    };
+    let listed = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
+    let mut seen = BTreeSet::new();
+    listed
+        .filter_map(|ip| ip.parse().ok())
+        .filter(|ip| seen.insert(*ip))
+        .collect()
+}
