@@ -1,12 +1,14 @@
-//! The view that a node has of other nodes and their pods.
+//! The view that a node has of other nodes, their pods, and Services.
 //!
 //! Network policies need the labels, addresses and named ports of every pod, so the Node authorizer lets a node read all
 //! pods. The node gets those fields only, unless it asks for its own pods or RBAC allows it to read pods.
 //!
 //! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
 //! else: otherwise each status report would be sent to every node.
+//!
+//! Its watch of Services leaves out the bookkeeping of their writers, which is about half of each.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -45,6 +47,10 @@ pub(crate) fn applies(
     shape: Shape,
     field_selector: &str,
 ) -> bool {
+    if resource.is("", "services") {
+        // A list is cheaper as the stored bytes.
+        return call.info.verb == "watch" && node_without_role(storage, call).is_some();
+    }
     let own_field = if resource.is("", "pods") {
         "spec.nodeName"
     } else if resource.is("", "nodes") && matches!(shape, Shape::Object) {
@@ -84,10 +90,13 @@ pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]
     }
 }
 
-/// Redacts the JSON of a pod or Node.
+/// Redacts the JSON of a pod, Node or Service.
 pub(crate) fn object(resource: &Resource, json: &[u8]) -> Bytes {
     if resource.is("", "nodes") {
         return Peer::parse(json).to_bytes();
+    }
+    if resource.is("", "services") {
+        return service(json).unwrap_or_else(|_| json.to_vec()).into();
     }
     let pod = pod(&serde_json::from_slice(json).unwrap_or_default());
     pod.to_string().into()
@@ -98,12 +107,28 @@ pub(crate) fn hides_change(resource: &Resource, old: &[u8], new: &[u8]) -> bool 
     if resource.is("", "nodes") {
         return Peer::parse(old).unversioned() == Peer::parse(new).unversioned();
     }
+    if resource.is("", "services") {
+        return false;
+    }
     let unversioned = |json| {
         let mut pod = pod(&serde_json::from_slice(json).unwrap_or_default());
         pod["metadata"]["resourceVersion"].take();
         pod
     };
     unversioned(old) == unversioned(new)
+}
+
+fn service(json: &[u8]) -> serde_json::Result<Vec<u8>> {
+    let mut service: BTreeMap<&str, &RawValue> = serde_json::from_slice(json)?;
+    let mut metadata: Map<_, _> =
+        serde_json::from_str(service.get("metadata").map_or("{}", |raw| raw.get()))?;
+    metadata.remove("managedFields");
+    if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    }
+    let metadata = serde_json::value::to_raw_value(&metadata)?;
+    service.insert("metadata", &metadata);
+    serde_json::to_vec(&service)
 }
 
 /// The fields of a Node that other nodes need. It borrows from the JSON, because every agent lists all Nodes.
@@ -204,6 +229,16 @@ fn pick(object: &Value, fields: &[&str]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_loses_only_the_bookkeeping_of_its_writers() {
+        let expected = json!({"metadata": {"annotations": {"a": "b"}}, "spec": {"type": "NodePort"}});
+        let mut stored = expected.clone();
+        stored["metadata"]["managedFields"] = json!([{}]);
+        stored["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"] = "{}".into();
+        let shown = service(stored.to_string().as_bytes()).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&shown).unwrap(), expected);
+    }
 
     #[test]
     fn a_peer_changes_with_its_addresses_but_not_with_its_heartbeat() {
