@@ -303,6 +303,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         server_ports: Vec::new(),
         egress: node.egress.mode(),
         userspace_proxy: node.proxy_mode == crate::cli::ProxyMode::Userspace,
+        on_demand_endpoints: node.on_demand_endpoints,
         restart: skiff_node_agent::RestartConfig::default(),
         ingress: node.ingress.config(),
         kubelet: node.kubelet.config(),

@@ -14,6 +14,7 @@ mod balance;
 pub mod budget;
 pub mod dns;
 pub mod exposition;
+mod fetch;
 mod guard;
 mod handover;
 pub mod hold;
@@ -44,6 +45,7 @@ use std::{
 };
 
 use exposition::Exposition;
+pub use fetch::Fetch;
 pub use guard::{Claimant, PortGuard, Reserved};
 pub use handover::Handover;
 use handover::Listeners;

@@ -314,7 +314,7 @@ impl RunningPort {
         if let Some(carrier) = &environment.carrier {
             carrier.carry(&self.shared, fronts(service, port)).await;
         }
-        let wanted = wanted_listeners(service, port, self.shared.holds());
+        let wanted = self.wanted_listeners(service, port);
         let unwanted: Vec<_> = self
             .listeners
             .keys()
@@ -324,6 +324,14 @@ impl RunningPort {
         for key in unwanted {
             self.close_listener(environment, key).await;
         }
+    }
+
+    fn wanted_listeners(&self, service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
+        let is_deferred = self.shared.gate.fetch().is_some_and(|fetch| !fetch.has_arrived());
+        let mut wanted = wanted_listeners(service, port, is_deferred || self.shared.holds());
+        // Only the backends tell whether a host-network pod needs that port.
+        wanted.retain(|(place, _)| !is_deferred || *place != ListenerScope::External);
+        wanted
     }
 
     /// Closes the listeners that the guard refuses; returns whether there were any.
@@ -395,7 +403,7 @@ impl RunningPort {
         port: &Port,
     ) -> Result<(), (SocketAddr, io::Error)> {
         let mut outcome = Ok(());
-        for (place, address) in wanted_listeners(service, port, self.shared.holds()) {
+        for (place, address) in self.wanted_listeners(service, port) {
             if self.listeners.contains_key(&(place, address)) {
                 continue;
             }

@@ -106,7 +106,9 @@ async fn predial(environment: &Environment, client: SocketAddr, to: SocketAddr, 
     match environment.workers.predial(&port, client, inside).await {
         Ok(dialled) => Predial::Proceed(Some(port.parked.park(ClientKey::new(client, inside), dialled))),
         // The successor accepts the client, and holds it.
-        Err(_) if port.holds() && succession::phase() == Phase::Draining => Predial::Proceed(None),
+        Err(_) if (port.holds() || port.gate.fetch().is_some()) && succession::phase() == Phase::Draining => {
+            Predial::Proceed(None)
+        }
         Err(_) => Predial::Refused,
     }
 }

@@ -289,10 +289,18 @@ pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<F
     succession::reached(Phase::Serving).await;
     let mut draining = std::pin::pin!(succession::reached(Phase::Draining));
     loop {
+        let readable = async {
+            socket.socket.readable().await?;
+            // The datagrams wait in the socket's buffer, for a successor too.
+            if let Some(fetch) = port.gate.fetch() {
+                Box::pin(fetch.wait()).await;
+            }
+            io::Result::Ok(())
+        };
         let readable = tokio::select! {
             biased;
             () = &mut draining => return,
-            readable = socket.socket.readable() => readable,
+            readable = readable => readable,
         };
         if let Err(error) = readable {
             debug!(service = %port.service, %error, "UDP listener broke");

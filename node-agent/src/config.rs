@@ -57,6 +57,8 @@ pub struct Config {
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
+    /// The number of nodes from which endpoints are followed on demand; `None`: the default.
+    pub on_demand_endpoints: Option<u32>,
     /// How the agent hands over to the next one.
     pub restart: crate::RestartConfig,
     /// Where the built-in Ingress listens.
@@ -120,6 +122,7 @@ impl Config {
             node_port_addresses: self.node_port_addresses.clone(),
             egress: self.egress,
             userspace_proxy: self.userspace_proxy,
+            on_demand_endpoints: self.on_demand_endpoints,
             ingress: self.ingress.clone(),
             router: self
                 .lan

@@ -27,6 +27,7 @@ fn main() {
         server_ports: Vec::new(),
         egress: None,
         userspace_proxy: false,
+        on_demand_endpoints: None,
         restart: Default::default(),
         ingress: Default::default(),
         kubelet: Default::default(),

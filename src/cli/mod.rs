@@ -522,6 +522,9 @@ pub struct NodeArgs {
     /// How Service traffic reaches its backends
     #[arg(long, value_name = "MODE", default_value = "auto")]
     pub proxy_mode: ProxyMode,
+    /// Cluster size from which this node receives the endpoints only of the Services that it uses [default: 50]
+    #[arg(long, value_name = "NODES")]
+    pub on_demand_endpoints: Option<u32>,
     #[command(flatten)]
     pub ingress: ingress::IngressArgs,
     #[command(flatten)]

@@ -523,6 +523,10 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     if node.proxy_mode == crate::cli::ProxyMode::Userspace {
         out.push("--proxy-mode=userspace".to_owned());
     }
+    out.extend(
+        node.on_demand_endpoints
+            .map(|nodes| format!("--on-demand-endpoints={nodes}")),
+    );
     out.extend(node.ingress.arguments());
     out.extend(node.kubelet.arguments());
     out.extend(node.devices.arguments());

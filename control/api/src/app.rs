@@ -42,6 +42,7 @@ pub(crate) struct App {
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
+    pub(crate) endpoints: crate::endpoints::Hub,
     pub(crate) gateway_feed: Arc<OnceLock<GatewayFeed>>,
     pub(crate) join: Option<Arc<dyn Join>>,
     pub(crate) members: Option<Arc<dyn Members>>,

@@ -21,6 +21,7 @@ mod component;
 mod conversion;
 mod dialer;
 mod discovery;
+mod endpoints;
 mod filters;
 mod flow;
 mod front_proxy;

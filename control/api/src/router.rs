@@ -75,6 +75,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if call.info.path == skiff_sleep_protocol::WAKE_PATH {
         return crate::sleep::answer(&app.registry, call).await;
     }
+    if call.info.path == skiff_endpoint_protocol::PATH {
+        return crate::endpoints::answer(app, call).await;
+    }
     if volume_backups::is_ours(&call.info) {
         return volume_backups::answer(app, call).await;
     }

@@ -105,6 +105,7 @@ impl Server {
         };
         let gateway_feed = Arc::default();
         let app = Arc::new(App {
+            endpoints: Default::default(),
             gateway_feed: Arc::clone(&gateway_feed),
             registry: registry.clone(),
             tokens: TokenCache::default(),

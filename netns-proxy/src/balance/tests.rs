@@ -1,4 +1,3 @@
-
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::*;

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
-    Protocol, netns,
+    Fetch, Protocol, netns,
     succession::{Task, in_runtime, sockets},
 };
 
@@ -42,7 +42,12 @@ pub struct ServiceRecord {
     pub endpoints: Vec<Endpoint>,
     /// Ports of the cluster addresses.
     pub ports: Vec<NamedPort>,
+    /// Set while `endpoints` is incomplete. Queries for the service's names wait for it.
+    pub fetch: Option<Arc<Fetch>>,
 }
+
+/// Returns the request for the headless services that have an address, unless they are known. The flag says that it is a node's.
+pub type AddressFetcher = Box<dyn Fn(IpAddr, bool) -> Option<Arc<Fetch>> + Send + Sync>;
 
 /// A port for SRV: name, protocol, port.
 pub type NamedPort = (String, Protocol, u16);
@@ -145,6 +150,11 @@ impl Dns {
     /// Adds, replaces or (`None`) removes the records of a service `namespace/name`.
     pub fn set(&self, service: &str, record: Option<ServiceRecord>) {
         self.zone.write().set(service, record);
+    }
+
+    /// Sets the source of the PTR records that incomplete services lack.
+    pub fn set_address_fetcher(&self, fetcher: AddressFetcher) {
+        *self.server.address_fetcher.write() = Some(fetcher);
     }
 
     /// Replaces the custom configuration.

@@ -20,12 +20,14 @@ use tokio::{
 use tracing::debug;
 
 use super::{
+    AddressFetcher,
     custom::{Custom, restore_name},
     hosts::Hosts,
     upstream::{Stub, Upstream},
-    zone::{Answer, Zone},
+    zone::{Answer, Zone, reverse_address},
 };
 use crate::{
+    Fetch,
     budget::Pool,
     share::SlotLimiter,
     succession::{self, Phase},
@@ -43,10 +45,17 @@ const MAX_CONNECTIONS: usize = 256;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 const IDLE: Duration = Duration::from_secs(10);
 
+/// Limits on the queries that wait for endpoints. The timeout is below the 5 s of resolvers.
+const MAX_DEFERRED: usize = 4096;
+const MAX_DEFERRED_PER_CLIENT: usize = 1024;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+
 pub(crate) struct Server {
     zone: Arc<RwLock<Zone>>,
     pub(super) custom: RwLock<Custom>,
     pub(super) nodes: RwLock<Hosts>,
+    pub(super) address_fetcher: RwLock<Option<AddressFetcher>>,
+    deferred: Arc<SlotLimiter>,
     upstream: Upstream,
 }
 
@@ -56,6 +65,8 @@ enum Lookup {
     Ready(Message),
     /// Needs upstream servers.
     Upstream(Box<Partial>),
+    /// Needs endpoints, after which this question is looked up again.
+    Deferred(Arc<Fetch>, Box<Message>),
 }
 
 /// A partial answer (perhaps an alias) and the query for the rest.
@@ -73,6 +84,8 @@ impl Server {
             zone,
             custom: RwLock::default(),
             nodes: RwLock::default(),
+            address_fetcher: RwLock::default(),
+            deferred: SlotLimiter::new(MAX_DEFERRED, MAX_DEFERRED_PER_CLIENT),
             upstream,
         }
     }
@@ -90,12 +103,12 @@ impl Server {
                 continue;
             };
             let limit = payload(question.as_ref().ok());
-            match self.look_up(question) {
+            match self.look_up(question, true) {
                 Lookup::Ready(answer) => send(&socket, client, &answer, limit).await,
-                Lookup::Upstream(asked) => {
+                lookup => {
                     let (server, socket) = (Arc::clone(&self), Arc::clone(&socket));
                     tokio::spawn(async move {
-                        let answer = server.complete(client.ip(), *asked).await;
+                        let answer = server.finish(client.ip(), lookup).await;
                         send(&socket, client, &answer, limit).await;
                     });
                 }
@@ -138,10 +151,7 @@ impl Server {
             let Some(question) = parse(&buffer) else {
                 return Ok(());
             };
-            let answer = match self.look_up(question) {
-                Lookup::Ready(answer) => answer,
-                Lookup::Upstream(asked) => self.complete(client, *asked).await,
-            };
+            let answer = self.finish(client, self.look_up(question, true)).await;
             let bytes = encode(&answer, u16::MAX);
             let mut framed = Vec::with_capacity(bytes.len() + 2);
             framed.extend(u16::try_from(bytes.len()).unwrap_or(0).to_be_bytes());
@@ -154,8 +164,31 @@ impl Server {
         }
     }
 
+    /// Waits for whatever a lookup lacks.
+    async fn finish(&self, client: IpAddr, mut lookup: Lookup) -> Message {
+        loop {
+            match lookup {
+                Lookup::Ready(answer) => return answer,
+                Lookup::Upstream(asked) => return self.complete(client, *asked).await,
+                Lookup::Deferred(fetch, question) => {
+                    fetch.ask();
+                    if let Some(_share) = self.deferred.take(client) {
+                        fetch.wait_for(FETCH_TIMEOUT).await;
+                    }
+                    lookup = self.look_up(Ok(*question), false);
+                }
+            }
+        }
+    }
+
+    /// Returns the request for the PTR records of `name`, if the node may lack some.
+    fn fetch_address(&self, name: &Name, nodes: &Hosts) -> Option<Arc<Fetch>> {
+        let is_node = nodes.answer(name, RecordType::PTR).is_some();
+        self.address_fetcher.read().as_ref()?(reverse_address(name)?, is_node)
+    }
+
     /// Answers from the zone as far as possible.
-    fn look_up(&self, question: Result<Message, Message>) -> Lookup {
+    fn look_up(&self, question: Result<Message, Message>, may_wait: bool) -> Lookup {
         let question = match question {
             Ok(question) => question,
             Err(refusal) => return Lookup::Ready(refusal),
@@ -183,6 +216,13 @@ impl Server {
             let Some(route) = custom.route(&zone, &nodes, &name, query.query_type()) else {
                 break;
             };
+            if may_wait
+                && query.query_type() == RecordType::PTR
+                && !zone.is_complete()
+                && let Some(fetch) = self.fetch_address(&route.name, &nodes)
+            {
+                return Lookup::Deferred(fetch, Box::new(question));
+            }
             let code = match route.answer {
                 Answer::Elsewhere => {
                     let mut rest = Query::query(route.name, query.query_type());
@@ -214,7 +254,8 @@ impl Server {
                     answer.add_additionals(additionals);
                     ResponseCode::NoError
                 }
-                Answer::NotYet => ResponseCode::ServFail,
+                Answer::Deferred(fetch) if may_wait => return Lookup::Deferred(fetch, Box::new(question)),
+                Answer::NotYet | Answer::Deferred(_) => ResponseCode::ServFail,
                 negative => {
                     answer.metadata.authoritative = true;
                     answer.add_authority(zone.start_of_authority());

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use super::{Gates, demand::Askers, pace::Pacer};
+use crate::Fetch;
 
 /// How long the attempts of a denied client are not counted, and for how many clients. A stream of attempts, each of which waits for
 /// another node's denial, would otherwise look like an open connection.
@@ -41,6 +42,7 @@ pub struct Gate {
 
 pub(super) struct State {
     pub settings: Option<Settings>,
+    fetch: Option<Arc<Fetch>>,
     /// The counted visits.
     pub open: usize,
     /// The held visits that have not half-closed.
@@ -54,6 +56,11 @@ pub(super) struct State {
 }
 
 impl State {
+    pub fn fetch(&mut self) -> Option<Arc<Fetch>> {
+        self.fetch.take_if(|fetch| fetch.is_released());
+        self.fetch.clone()
+    }
+
     pub fn was_denied(&self, port: u16, client: IpAddr) -> bool {
         self.denials
             .get(&(port, client))
@@ -76,6 +83,7 @@ impl Gate {
             gates: Arc::clone(gates),
             state: Mutex::new(State {
                 settings: None,
+                fetch: None,
                 open: 0,
                 held: 0,
                 last_used: Instant::now(),
@@ -97,6 +105,17 @@ impl Gate {
         if std::mem::replace(&mut state.settings, settings).is_none() {
             state.last_used = Instant::now();
         }
+    }
+
+    /// Makes clients wait for the Service's endpoints. From the next [`Proxy::set`](crate::Proxy::set) on, its cluster addresses and node
+    /// ports listen without backends.
+    pub fn defer(&self, fetch: Arc<Fetch>) {
+        self.state.lock().fetch = Some(fetch);
+    }
+
+    /// Returns the request that clients must wait for, if any.
+    pub fn fetch(&self) -> Option<Arc<Fetch>> {
+        self.state.lock().fetch()
     }
 
     /// Lets held clients try again. Call it after a balancer of the Service has new backends.

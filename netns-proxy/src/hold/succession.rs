@@ -73,7 +73,7 @@ impl Proxy {
             && gates
                 .all()
                 .iter()
-                .any(|gate| gate.holds() || gate.has_held_clients())
+                .any(|gate| gate.holds() || gate.fetch().is_some() || gate.has_held_clients())
         {
             self.open_channel(net::UnixDatagram::pair()?.into())?;
         }

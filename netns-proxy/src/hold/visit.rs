@@ -17,6 +17,7 @@ use super::{
     pace::WINDOW,
 };
 use crate::{
+    Fetch,
     budget::Holder,
     share::Share,
     succession::{self, Phase},
@@ -59,7 +60,7 @@ pub enum Next {
 /// The reason why a client gets no backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HoldError {
-    /// The Service has no settings, or they exclude the client.
+    /// The Service has no settings, they exclude the client, or its endpoints did not arrive.
     #[error("the Service does not hold this client")]
     NotHeld,
     /// See [`Verdict::Denied`](super::Verdict::Denied).
@@ -86,6 +87,8 @@ pub struct Visit {
     is_counted: bool,
     /// The Service had settings when the client arrived.
     may_sleep: bool,
+    /// Set until the node has the endpoints.
+    fetch: Option<Arc<Fetch>>,
     hold: Option<Box<Hold>>,
 }
 
@@ -120,6 +123,7 @@ impl Gate {
             is_excluded,
             is_counted,
             may_sleep: state.settings.is_some(),
+            fetch: state.fetch(),
             hold: None,
         }
     }
@@ -141,6 +145,14 @@ impl Visit {
 
     /// Like [`Self::wait`], but leaves a [superseded](Self::is_superseded) client to the caller.
     pub(crate) async fn pause(&mut self, has_backends: bool) -> Result<(), HoldError> {
+        if let Some(fetch) = &self.fetch {
+            if fetch.wait().await {
+                self.fetch = None;
+            } else if !self.is_superseded() {
+                return Err(HoldError::NotHeld);
+            }
+            return Ok(());
+        }
         let Some(hold) = &mut self.hold else {
             // The caller dials once more, because the backends may have changed before the hold could notice.
             return self.begin_hold();
@@ -275,7 +287,7 @@ impl Visit {
     }
 
     pub(crate) fn may_be_held(&self) -> bool {
-        self.may_sleep && !self.is_excluded
+        self.fetch.is_some() || self.may_sleep && !self.is_excluded
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
@@ -284,8 +296,13 @@ impl Visit {
             .is_some_and(|hold| hold.deadline <= Instant::now())
     }
 
-    /// Whether the client must [wait](Self::wait) without dialling: a successor serves, and may have withdrawn the backends.
-    pub fn is_superseded(&self) -> bool {
+    /// Whether the client must [wait](Self::wait) without dialling.
+    pub fn must_wait(&self) -> bool {
+        self.fetch.is_some() || self.is_superseded()
+    }
+
+    /// Whether a successor serves, and may have withdrawn or received the backends.
+    pub(crate) fn is_superseded(&self) -> bool {
         self.may_be_held() && succession::phase() == Phase::Draining
     }
 

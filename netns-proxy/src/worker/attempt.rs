@@ -169,7 +169,7 @@ impl Attempt {
 
     /// Picks and counts the next backend that policies allow; none when all have been tried.
     pub fn next_backend(&mut self) -> Option<SocketAddr> {
-        if self.visit.as_ref()?.is_superseded() {
+        if self.visit.as_ref()?.must_wait() {
             return None;
         }
         let port = &self.port;

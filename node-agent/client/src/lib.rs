@@ -3,6 +3,7 @@
 //! [`NodeContext::connect`] is the main path. The other parts of the agent share the [`NodeContext`] that it returns.
 
 mod address;
+pub mod endpoints;
 pub mod events;
 pub mod retry;
 mod servers;

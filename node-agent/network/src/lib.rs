@@ -523,7 +523,8 @@ impl PodNetwork {
         outcome.and(kept.map_err(|source| Error::new("remove the node namespace", source)))
     }
 
-    fn is_inside(&self, address: IpAddr) -> bool {
+    /// Whether an address is in a pod or Service range of the cluster.
+    pub fn is_inside(&self, address: IpAddr) -> bool {
         self.config.is_inside(address) || self.added.contains(address)
     }
 

@@ -32,6 +32,8 @@ pub struct Config {
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
+    /// The number of nodes from which endpoints are followed on demand; `None`: the default.
+    pub on_demand_endpoints: Option<u32>,
     /// Where the built-in Ingress listens.
     pub ingress: IngressConfig,
     /// On a node of `skiff up --nodes`, the address that all clients from outside appear with.

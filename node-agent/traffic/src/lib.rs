@@ -300,10 +300,7 @@ impl Traffic {
         let Some(proxy) = self.context.proxy().filter(|_| !is_loading) else {
             return json!({});
         };
-        let routes_applied = async {
-            self.services.subscription.settled().await;
-            self.services.gateway_subscription.settled().await;
-        };
+        let routes_applied = self.services.routes_applied();
         json!(sleep::activity::report(&self.services.sleepers, proxy, asked, routes_applied).await)
     }
 

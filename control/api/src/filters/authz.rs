@@ -67,7 +67,8 @@ pub(super) fn authorize(
     if volume_backups::is_ours(info) {
         return Ok(());
     }
-    if (join::is_renewal(info) || info.path == skiff_sleep_protocol::WAKE_PATH) && user.node().is_some() {
+    let node_paths = [skiff_sleep_protocol::WAKE_PATH, skiff_endpoint_protocol::PATH];
+    if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && user.node().is_some() {
         return Ok(());
     }
     match app.registry.authorize(user, &info.attributes()) {

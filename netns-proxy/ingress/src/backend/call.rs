@@ -226,7 +226,7 @@ impl Call<'_> {
     }
 
     fn pick(&self, tried: &[SocketAddr], now: Instant, caller: &Caller) -> Option<Lease> {
-        if caller.is_superseded() {
+        if caller.must_wait() {
             return None;
         }
         let (balancer, preferred) = (&self.group.balancer, self.preferred.filter(|_| tried.is_empty()));

@@ -55,9 +55,9 @@ impl Caller {
         self.visit.as_ref().is_some_and(Visit::is_held)
     }
 
-    /// Whether this process drains, so that its backends may have been withdrawn since.
-    pub(super) fn is_superseded(&self) -> bool {
-        self.visit.as_ref().is_some_and(Visit::is_superseded)
+    /// Whether the backends are incomplete, or may have been withdrawn while this process drains.
+    pub(super) fn must_wait(&self) -> bool {
+        self.visit.as_ref().is_some_and(Visit::must_wait)
     }
 
     pub(super) fn connected(&mut self) {

@@ -13,7 +13,7 @@ use arc_swap::ArcSwapOption;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use skiff_netns_proxy::SharedBalancer;
+use skiff_netns_proxy::{Fetch, SharedBalancer};
 
 use crate::{BackendGroup, BackendProtocol, GroupService, Reach};
 
@@ -65,6 +65,11 @@ impl Group {
             .load()
             .as_ref()
             .is_some_and(|service| service.monitors.is_some())
+    }
+
+    /// Returns the request for its endpoints, while the node lacks them.
+    pub fn fetch(&self) -> Option<Arc<Fetch>> {
+        self.service.load().as_ref()?.gate.fetch()
     }
 
     pub fn is_h2c(&self) -> bool {

@@ -81,6 +81,7 @@ pub(crate) async fn handle(
         }
     };
 
+    target.fetch_endpoints().await;
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
     let mut exchange = Exchange::new(open, target, &head.headers, started, log);
     let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {

@@ -82,6 +82,19 @@ impl Target {
             .chain(choice.map_or(&[][..], |choice| &rule.backends[choice.index].filters))
     }
 
+    /// Waits for endpoints that the node lacks, if [`Self::choose`] depends on them.
+    pub async fn fetch_endpoints(&self) {
+        let rule = &self.route.rule;
+        if rule.affinity.is_some() || rule.falls_back {
+            for group in &self.groups {
+                if let Some(fetch) = group.fetch() {
+                    // Boxed to keep the future of every request small.
+                    Box::pin(fetch.wait()).await;
+                }
+            }
+        }
+    }
+
     /// Chooses by overrides, then by the affinity cookie, then by weight. `None` if the weights total zero.
     pub fn choose(&self, headers: &HeaderMap) -> Option<Choice> {
         let rule = &self.route.rule;

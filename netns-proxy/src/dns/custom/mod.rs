@@ -115,7 +115,7 @@ impl Custom {
                     .find(|(scope, _)| scope.has(&name))
                     .and_then(|(_, stub)| stub.clone());
             }
-            Answer::NoData | Answer::NoName | Answer::NotYet => {}
+            Answer::NoData | Answer::NoName | Answer::NotYet | Answer::Deferred(_) => {}
         }
         Some(Route { answer, name, stub })
     }

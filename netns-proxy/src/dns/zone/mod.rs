@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
 };
 
 use hickory_proto::{
@@ -17,7 +18,7 @@ use hickory_proto::{
 };
 
 use super::{Endpoint, NamedPort, ServiceRecord};
-use crate::Protocol;
+use crate::{Fetch, Protocol};
 
 /// TTL in seconds; short, because endpoints come and go.
 const TTL: u32 = 5;
@@ -41,6 +42,8 @@ pub(crate) enum Answer {
     NoName,
     /// A name of this zone, before any services are known.
     NotYet,
+    /// A name of a service whose endpoints the node lacks.
+    Deferred(Arc<Fetch>),
     /// Not a name of this zone.
     Elsewhere,
 }
@@ -53,6 +56,8 @@ pub(crate) struct Zone {
     reverse: HashMap<IpAddr, Vec<(String, Name)>>,
     /// Whether services have been set, even to none.
     is_set: bool,
+    /// The number of services whose endpoints are incomplete.
+    deferred: usize,
 }
 
 impl Zone {
@@ -64,12 +69,14 @@ impl Zone {
             services: BTreeMap::new(),
             reverse: HashMap::new(),
             is_set: false,
+            deferred: 0,
         })
     }
 
     pub fn set(&mut self, service: &str, record: Option<ServiceRecord>) {
         self.is_set = true;
         if let Some(old) = self.services.remove(service) {
+            self.deferred -= usize::from(old.fetch.is_some());
             for (address, _) in self.names_of_addresses(service, &old) {
                 if let Some(names) = self.reverse.get_mut(&address) {
                     names.retain(|(owner, _)| owner != service);
@@ -80,6 +87,7 @@ impl Zone {
             }
         }
         if let Some(record) = record {
+            self.deferred += usize::from(record.fetch.is_some());
             for (address, name) in self.names_of_addresses(service, &record) {
                 self.reverse
                     .entry(address)
@@ -94,9 +102,15 @@ impl Zone {
         self.is_set = true;
         self.services.clear();
         self.reverse.clear();
+        self.deferred = 0;
         for (name, record) in services {
             self.set(&name, Some(record));
         }
+    }
+
+    /// Whether it has the names of every endpoint's address.
+    pub fn is_complete(&self) -> bool {
+        self.deferred == 0
     }
 
     fn names_of_addresses(&self, service: &str, record: &ServiceRecord) -> Vec<(IpAddr, Name)> {
@@ -176,6 +190,9 @@ impl Zone {
             },
             ["svc", namespace, service, rest @ ..] => {
                 match self.services.get(&format!("{namespace}/{service}")) {
+                    Some(ServiceRecord {
+                        fetch: Some(fetch), ..
+                    }) => Answer::Deferred(Arc::clone(fetch)),
                     // Section 2.4.1: without ready endpoints a headless service has no name.
                     Some(found) if !found.has_name() => Answer::NoName,
                     Some(found) => {

@@ -92,6 +92,7 @@ pub(crate) async fn follow(
         tokio::select! {
             Some(event) = nodes.next() => {
                 if roster.apply(event) {
+                    context.node.node_count.send_replace(roster.size());
                     names_are_stale = true;
                     due.get_or_insert(cooldown_end);
                 }
@@ -133,7 +134,6 @@ pub(crate) async fn follow(
                 if !roster.is_alone() || open.is_some() {
                     outcome = outcome.and(configure_peers(&context, &network, &dialer, &roster, &mut open).await);
                 }
-                context.node.node_count.send_replace(roster.size());
                 cooldown_end = tokio::time::Instant::now() + COOLDOWN_PER_NODE * roster.size();
                 if let Err(error) = outcome {
                     let message = format!("{error:#}");

@@ -378,7 +378,13 @@ impl Dialer for ClusterDialer {
         if self.peers.read().at(backend.to_canonical()).is_some() {
             origin(&self.network, client)
         } else {
-            self.network.namespace(backend)
+            // As on the kernel path, which the first flow to a Service may precede.
+            let client = client.to_canonical();
+            let is_local = client.is_ipv4() == backend.is_ipv4() && self.network.pod(backend).is_some();
+            self.network
+                .pod(client)
+                .filter(|_| is_local)
+                .unwrap_or_else(|| self.network.namespace(backend))
         }
     }
 

@@ -298,6 +298,11 @@ impl Files {
 }
 
 impl Names {
+    /// Whether a pod has or awaits a hosts file, which cannot ask for endpoints as a query does.
+    pub fn is_used(&self, requests: &Requests) -> bool {
+        !requests.waiting.lock().is_empty() || !self.files.is_unused()
+    }
+
     /// Answers waiting pods, and rewrites all files if the services have `changed`.
     pub async fn update(
         &mut self,

@@ -1,13 +1,15 @@
-//! Services: watches Services and EndpointSlices of all namespaces and hands them to the proxy and to DNS as plain values.
+//! Services: follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as plain values.
 
 mod announce;
 mod balancer;
+mod cache;
 mod convert;
 mod health;
 pub(crate) mod host_network;
 mod links;
 pub(crate) mod reserved;
 mod retry;
+mod selection;
 mod sleepers;
 pub(crate) mod subscription;
 
@@ -19,20 +21,17 @@ use std::{
 };
 
 use futures::StreamExt as _;
-use k8s_openapi::api::{
-    core::v1::{Pod, Service},
-    discovery::v1::EndpointSlice,
-};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::{
     Api, ResourceExt as _,
     runtime::watcher::{self, Event},
 };
 use parking_lot::RwLock;
 use serde_json::json;
-use skiff_names::{endpoint_slice::SERVICE_NAME, load_balancer::EXCLUDED, topology::ZONE};
+use skiff_names::{load_balancer::EXCLUDED, topology::ZONE};
 use skiff_netns_proxy::{
     Claimant, PortGuard as _, PortReport, Protocol, Proxy,
-    dns::{Dns, ServiceRecord},
+    dns::Dns,
     succession::{self, Loading},
 };
 use skiff_pod_network::HostAddresses;
@@ -41,8 +40,8 @@ use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
 use self::{
-    announce::Announcer, balancer::Balancers, convert::NodeLocation, health::HealthPorts,
-    reserved::Reservations, retry::Retries,
+    announce::Announcer, balancer::Balancers, cache::ServiceCache, convert::NodeLocation,
+    health::HealthPorts, reserved::Reservations, retry::Retries, selection::Selection,
 };
 use crate::{
     context::Context,
@@ -80,6 +79,12 @@ impl Default for Table {
 }
 
 impl Table {
+    /// Waits until the HTTP proxy has the endpoints that were published before the first poll.
+    pub async fn routes_applied(&self) {
+        self.subscription.settled().await;
+        self.gateway_subscription.settled().await;
+    }
+
     /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster address of the API server.
     async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
         let mut synced = self.synced.subscribe();
@@ -129,27 +134,17 @@ pub(crate) fn start(
     outputs: watch::Receiver<Option<Outputs>>,
 ) -> oneshot::Receiver<()> {
     let (announcer, announcing) = Announcer::start(Arc::clone(&context));
+    let selection = Selection::new(&context, &table);
     let task = run(
         Arc::clone(&context),
         table,
         outputs,
         announcer,
+        selection,
         succession::loading(crate::SERVICES),
     );
     context.tasks.spawn_essential("services", task);
     announcing
-}
-
-/// The watched Services and EndpointSlices.
-#[derive(Default)]
-struct ServiceCache {
-    services: BTreeMap<String, Arc<Service>>,
-    /// By service, then by slice name.
-    slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
-    services_listed: bool,
-    slices_listed: bool,
-    /// Where this node is.
-    location: NodeLocation,
 }
 
 /// The state that has been applied for Services.
@@ -169,15 +164,12 @@ async fn run(
     table: Arc<Table>,
     mut outputs: watch::Receiver<Option<Outputs>>,
     announcer: Announcer,
+    mut selection: Selection,
     loading: Loading,
 ) {
     let mut loading = Some(loading);
     let services: Api<Service> = Api::all(context.node.client.clone());
-    let slices: Api<EndpointSlice> = Api::all(context.node.client.clone());
-    let config = || watcher::Config::default();
-    let mut services = skiff_node_client::retry::watch(services, config());
-    let slice_config = config().labels(SERVICE_NAME);
-    let mut slices = skiff_node_client::retry::watch(slices, slice_config);
+    let mut services = skiff_node_client::retry::watch(services, watcher::Config::default());
     let mut own = context.node.object.subscribe();
     own.mark_changed();
     let mut cache = ServiceCache::default();
@@ -190,7 +182,6 @@ async fn run(
     cache.location.address = Some(context.node.host_ip());
     cache.location.addresses = own_addresses();
     let mut listing_services: BTreeMap<String, Arc<Service>> = BTreeMap::new();
-    let mut listing_slices: Vec<EndpointSlice> = Vec::new();
     let mut dirty: BTreeSet<String> = BTreeSet::new();
     let mut applied = AppliedState {
         proxied: BTreeSet::new(),
@@ -238,20 +229,7 @@ async fn run(
                     dirty.insert(key);
                 }
             },
-            Some(event) = slices.next() => match event {
-                Event::Init => listing_slices.clear(),
-                Event::InitApply(slice) => listing_slices.push(slice),
-                Event::InitDone => {
-                    dirty.extend(cache.slices.keys().cloned());
-                    cache.slices.clear();
-                    for slice in std::mem::take(&mut listing_slices) {
-                        dirty.extend(cache.add(slice));
-                    }
-                    cache.slices_listed = true;
-                }
-                Event::Apply(slice) => dirty.extend(cache.add(slice)),
-                Event::Delete(slice) => dirty.extend(cache.remove(&slice)),
-            },
+            update = selection.next() => dirty.extend(update.into_iter().flat_map(|update| cache.update(update))),
             Ok(()) = own.changed() => {
                 let Some(node) = own.borrow_and_update().clone() else { continue };
                 applied.reservations.note_node(&node);
@@ -276,11 +254,14 @@ async fn run(
             () = table.gateway_subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
-        let ready = cache.services_listed && cache.slices_listed && applied.reservations.is_ready();
+        let has_hosts_files = names.is_used(&table.host_pods);
+        selection.select(&cache, &mut dirty, has_hosts_files);
+        let ready = cache.covered.is_some() && applied.reservations.is_ready();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
         for name in &dirty {
+            selection.prepare(&mut cache, &outputs.proxy, name);
             let service = cache.services.get(name).map(Arc::as_ref);
             table
                 .sleepers
@@ -296,6 +277,7 @@ async fn run(
         if is_first {
             // Replaced at once, because a name that is briefly missing would be reported as nonexistent.
             outputs.dns.replace(cache.records());
+            outputs.dns.set_address_fetcher(selection.address_fetcher());
         }
         let has_new_claims = std::mem::take(&mut services_changed);
         dirty.extend(
@@ -315,6 +297,7 @@ async fn run(
             table.sleepers.note_applied(&name, &cache.slices_of(&name));
             retries.record(&name, listening, tokio::time::Instant::now());
         }
+        selection.release(&cache);
         if changed {
             applied.balancers.publish(&context);
             let (namespace, name) = skiff_gateway_config::MARKER_SERVICE;
@@ -323,11 +306,13 @@ async fn run(
                 .has_gateways
                 .send_if_modified(|known| known.replace(has_gateways) != *known);
         }
-        names
-            .update(&context, &table.host_pods, &outputs.dns, changed, || {
-                cache.records()
-            })
-            .await;
+        if has_hosts_files && cache.has_all_names() {
+            names
+                .update(&context, &table.host_pods, &outputs.dns, changed, || {
+                    cache.records()
+                })
+                .await;
+        }
         if std::mem::take(&mut is_first) {
             let proxy = Arc::clone(&outputs.proxy);
             context.tasks.spawn(async move { proxy.close_unwanted().await });
@@ -360,8 +345,7 @@ async fn apply_service(
 ) -> bool {
     let service = cache.services.get(name);
     let slices = cache.slices_of(name);
-    let record = service.map(|service| convert::record(service, &slices));
-    outputs.dns.set(name, record);
+    outputs.dns.set(name, cache.record(name));
     let announced = service.and_then(|service| {
         let address = convert::announced(service, &slices, &cache.location)?;
         Some((address, Arc::clone(service)))
@@ -430,63 +414,6 @@ async fn apply_service(
     failures.is_empty()
 }
 
-impl ServiceCache {
-    fn slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
-        self.slices
-            .get(service)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .collect()
-    }
-
-    /// This host's addresses and the external addresses of all services.
-    fn host_addresses(&self) -> BTreeSet<IpAddr> {
-        let external = self
-            .services
-            .values()
-            .flat_map(|service| convert::external_addresses(service));
-        external.chain(self.location.addresses.iter().copied()).collect()
-    }
-
-    /// Returns the DNS records of all Services.
-    fn records(&self) -> BTreeMap<String, ServiceRecord> {
-        let record = |(name, service): (&String, &Arc<Service>)| {
-            (name.clone(), convert::record(service, &self.slices_of(name)))
-        };
-        self.services.iter().map(record).collect()
-    }
-
-    /// Adds or replaces a slice. Returns its previous Service, if any, and then its current one.
-    fn add(&mut self, slice: EndpointSlice) -> impl Iterator<Item = String> + use<> {
-        let before = self.remove(&slice);
-        let owner = owner(&slice);
-        self.slices
-            .entry(owner.clone())
-            .or_default()
-            .insert(slice.name_any(), slice);
-        before.into_iter().chain([owner])
-    }
-
-    /// Removes a slice, and returns the Service that had it, regardless of its current label.
-    fn remove(&mut self, slice: &EndpointSlice) -> Option<String> {
-        let name = slice.name_any();
-        let namespace = format!("{}/", namespace(slice));
-        let of_namespace = self
-            .slices
-            .range_mut(namespace.clone()..)
-            .take_while(|(service, _)| service.starts_with(&namespace));
-        let mut removed = of_namespace.filter_map(|(service, slices)| {
-            slices.remove(&name)?;
-            Some((service.clone(), slices.is_empty()))
-        });
-        let (service, is_last) = removed.next()?;
-        if is_last {
-            self.slices.remove(&service);
-        }
-        Some(service)
-    }
-}
-
 /// Returns a port's traffic as `skiff services` reads it. Times are in microseconds.
 pub(crate) fn report(table: &Table, port: &PortReport) -> serde_json::Value {
     let service = table.services.read().get(&port.service).cloned();
@@ -511,34 +438,4 @@ fn key(service: &Service) -> String {
         service.metadata.namespace.as_deref().unwrap_or("default"),
         service.name_any()
     )
-}
-
-fn namespace(slice: &EndpointSlice) -> &str {
-    slice.metadata.namespace.as_deref().unwrap_or("default")
-}
-
-fn owner(slice: &EndpointSlice) -> String {
-    let name = slice.labels().get(SERVICE_NAME).cloned().unwrap_or_default();
-    format!("{}/{name}", namespace(slice))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slice_that_is_given_to_another_service_leaves_the_one_before() {
-        let slice = |service: &str| -> EndpointSlice {
-            let labels = json!({ SERVICE_NAME: service });
-            let slice =
-                json!({"metadata": {"name": "s", "namespace": "n", "labels": labels}, "addressType": "IPv4"});
-            serde_json::from_value(slice).expect("slice")
-        };
-        let mut cache = ServiceCache::default();
-        assert_eq!(Vec::from_iter(cache.add(slice("a"))), ["n/a"]);
-        assert_eq!(Vec::from_iter(cache.add(slice("b"))), ["n/a", "n/b"]);
-        assert_eq!(Vec::from_iter(cache.slices.keys()), ["n/b"]);
-        assert_eq!(cache.remove(&slice("a")).as_deref(), Some("n/b"));
-        assert!(cache.slices.is_empty());
-    }
 }

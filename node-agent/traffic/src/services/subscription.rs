@@ -34,7 +34,7 @@ pub(crate) type Services = BTreeMap<String, Arc<Resolved>>;
 /// The Services that one subscriber follows.
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
-    wanted: Mutex<BTreeSet<String>>,
+    pub(super) wanted: Mutex<BTreeSet<String>>,
     /// Wakes the Service loop when `wanted` changes.
     pub(super) requested: Notify,
     resolved: watch::Sender<Services>,
@@ -43,7 +43,7 @@ pub(crate) struct Subscription {
     /// The version that the subscriber has given to the HTTP proxy.
     applied: watch::Sender<u64>,
     /// Whether it gets UDP ports besides the TCP ones.
-    has_udp: bool,
+    pub(super) has_udp: bool,
 }
 
 impl Subscription {
@@ -120,7 +120,7 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Re
         Some(family) if family == "IPv6" => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    let slices = convert::of_family(&cache.slices_of(name), family);
+    let slices = convert::of_family(&cache.known_slices_of(name), family);
     let ports = spec.ports.iter().flatten();
     let ports = ports.filter(|port| {
         convert::protocol(port.protocol.as_deref())

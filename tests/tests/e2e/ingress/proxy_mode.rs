@@ -75,12 +75,13 @@ fn services_work_in_both_modes_and_a_switch_leaves_nothing_in_the_kernel(user: U
                 &["Hello from web-"],
             )
         })?;
-        // One UDP flow spans the first switch. Only the kernel path keeps its source address.
+        // One UDP flow spans the first switch. Only the kernel path keeps its source port.
         if round < 2 {
             eventually("the flow to take this path", || {
                 client.send_to(b"ping", (cluster_ip, UDP_PORT))?;
                 let (_, from) = backend.recv_from(&mut [0; 8])?;
-                same(Some(from.ip().to_string()) == client_ip, in_kernel)
+                same(&Some(from.ip().to_string()), &client_ip)?;
+                same(from.port() == client.local_addr()?.port(), in_kernel)
             })?;
         }
     }

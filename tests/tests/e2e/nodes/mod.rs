@@ -5,6 +5,7 @@ mod dual;
 mod host;
 mod host_network;
 mod nat;
+mod on_demand;
 mod pool;
 mod refusal;
 mod restart;

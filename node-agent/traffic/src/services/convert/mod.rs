@@ -27,7 +27,7 @@ use self::{
 pub(super) use self::{
     endpoints::{NodeLocation, Reach, backends, of_family},
     record::record,
-    spec::{balancer_addresses, external_addresses, has_unserved_ports, is_from_pool, protocol},
+    spec::{balancer_addresses, external_addresses, has_unserved_ports, is_from_pool, is_headless, protocol},
 };
 use crate::sleep;
 

@@ -73,5 +73,6 @@ pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRec
         external_name: None,
         endpoints,
         ports,
+        fetch: None,
     }
 }

@@ -64,6 +64,14 @@ pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
     }
 }
 
+/// Whether its name resolves to its endpoints.
+pub(crate) fn is_headless(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
+}
+
 pub(super) fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let Some(spec) = &service.spec else {
         return Vec::new();

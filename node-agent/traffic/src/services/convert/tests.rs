@@ -1,4 +1,3 @@
-
 use k8s_openapi::api::discovery::v1::Endpoint;
 use serde_json::json;
 use skiff_names::load_balancer::FROM_POOL;

@@ -135,6 +135,13 @@ impl Path<'_> {
         Ok(stream)
     }
 
+    /// Checks that it works at the first attempt.
+    pub fn once(&self) -> Result<()> {
+        self.from
+            .run(|| self.ask(&mut Kept::default(), TIMEOUT))
+            .context(self.name)
+    }
+
     /// Waits until it works.
     pub fn wait(&self) -> Result<()> {
         self.from.run(|| {

@@ -23,15 +23,21 @@ const OPTIONS: &str = "--ingress-http-port 8080 --service-cidr 10.43.0.0/16";
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 
 /// A pod with a server, and its NodePort Service.
-struct Site {
-    place: Place,
-    pod: SocketAddr,
+pub(super) struct Site {
+    pub(super) place: Place,
+    pub(super) pod: SocketAddr,
     service: SocketAddr,
     node_port: u16,
 }
 
 impl Site {
-    fn start(ns: &Namespace<'_>, name: &str, host: &Host, node: &str, node_port: u16) -> Result<Self> {
+    pub(super) fn start(
+        ns: &Namespace<'_>,
+        name: &str,
+        host: &Host,
+        node: &str,
+        node_port: u16,
+    ) -> Result<Self> {
         let command = format!("sleep {node_port}");
         let mut pod = shell_pod(name, &host.image("v1")?, &format!("exec {command}"));
         pod["spec"]["nodeName"] = json!(node);
@@ -58,7 +64,12 @@ impl Site {
     }
 }
 
-fn path<'a>(name: &'static str, kind: Kind, from: &'a Place, to: impl Into<SocketAddr>) -> Path<'a> {
+pub(super) fn path<'a>(
+    name: &'static str,
+    kind: Kind,
+    from: &'a Place,
+    to: impl Into<SocketAddr>,
+) -> Path<'a> {
     Path {
         name,
         kind,

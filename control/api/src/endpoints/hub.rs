@@ -1,0 +1,113 @@
+//! The task that owns the index. It starts with the first subscription. If it falls behind the store's history it ends, and so do all
+//! streams, which their nodes open again.
+
+use parking_lot::Mutex;
+use skiff_endpoint_protocol::Subscription;
+use skiff_store::{Entry, Range, key::prefix};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::coop::consume_budget,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::index::{Inbox, Index, StreamId};
+use crate::storage::Storage;
+
+/// The way to that task.
+#[derive(Default)]
+pub(crate) struct Hub(Mutex<Option<Commands>>);
+
+/// Each open request has one command at most.
+type Commands = mpsc::UnboundedSender<Command>;
+
+enum Command {
+    Join(String, Subscription, oneshot::Sender<Subscriber>),
+    Leave(StreamId),
+}
+
+/// One stream's place in the index, until it is dropped.
+pub(super) struct Subscriber {
+    pub inbox: Inbox,
+    hub: Commands,
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        let _ = self.hub.send(Command::Leave(self.inbox.id));
+    }
+}
+
+impl Hub {
+    /// The first batch reflects everything that the store had applied at the call. Returns `None` if the task ends meanwhile.
+    pub(super) async fn subscribe(
+        &self,
+        storage: &Storage,
+        stop: &CancellationToken,
+        node: &str,
+        subscription: Subscription,
+    ) -> Option<Subscriber> {
+        let start = || {
+            let (sender, commands) = mpsc::unbounded_channel();
+            tokio::spawn(stop.clone().run_until_cancelled_owned(run(
+                storage.clone(),
+                sender.clone(),
+                commands,
+            )));
+            sender
+        };
+        let (reply, subscriber) = oneshot::channel();
+        {
+            let mut hub = self.0.lock();
+            hub.take_if(|hub| hub.is_closed());
+            hub.get_or_insert_with(start)
+                .send(Command::Join(node.to_owned(), subscription, reply))
+                .ok()?;
+        }
+        subscriber.await.ok()
+    }
+}
+
+async fn run(
+    storage: Storage,
+    hub: Commands,
+    mut commands: mpsc::UnboundedReceiver<Command>,
+) -> Result<(), skiff_store::Error> {
+    let prefix = prefix("discovery.k8s.io", "endpointslices", None);
+    let page = storage.store().range(&Range {
+        prefix: prefix.clone(),
+        ..Range::default()
+    })?;
+    let mut watch = storage.store().watch(&prefix, page.revision)?;
+    let json = |entry: &Entry| storage.codec().plain(entry, entry.mod_revision).ok();
+    let mut index = Index::default();
+    for entry in page.entries {
+        index.set(&entry.key, json(&entry));
+        consume_budget().await;
+    }
+    loop {
+        let command = tokio::select! {
+            command = commands.recv() => command,
+            changed = watch.changed() => changed.map(|()| None)?,
+        };
+        let now = storage.store().revision();
+        while watch.progress() < now {
+            for event in watch.read(usize::MAX)? {
+                index.set(
+                    &event.entry.key,
+                    Some(&event.entry).filter(|_| !event.deleted).and_then(json),
+                );
+                consume_budget().await;
+            }
+        }
+        match command {
+            Some(Command::Join(node, subscription, reply)) if !reply.is_closed() => {
+                let _ = reply.send(Subscriber {
+                    inbox: index.join(&node, &subscription),
+                    hub: hub.clone(),
+                });
+            }
+            Some(Command::Leave(id)) => index.leave(id),
+            _ => {}
+        }
+    }
+}

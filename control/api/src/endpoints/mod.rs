@@ -1,0 +1,89 @@
+//! Streams to each node the EndpointSlices that it has asked for. `skiff-endpoint-protocol` describes the lines.
+//!
+//! ```text
+//! store ─► hub (one watch) ─► index (key ─► slices, outboxes) ─► outbox ─► response
+//! ```
+
+mod hub;
+mod index;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use http::{Method, Response};
+use skiff_endpoint_protocol::{HEARTBEAT, SliceId};
+use tokio::time::timeout;
+
+pub(crate) use self::hub::Hub;
+use crate::{
+    app::App,
+    request::{Call, body},
+    response::{self, Body},
+    status::Status,
+};
+
+/// A stream ends after one to two of these, as a watch does, and its client is authorized again.
+const LIFETIME: Duration = Duration::from_secs(1800);
+/// The approximate chunk size, so that a slow client pins little memory.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// Starts a stream.
+pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
+    let Some(node) = call.user.node() else {
+        return Err(Status::new(
+            403,
+            "Forbidden",
+            "only nodes may subscribe to endpoints",
+        ));
+    };
+    if call.request.method() != Method::POST {
+        return Err(Status::method_not_allowed());
+    }
+    let subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
+        .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
+    app.registry.fresh(None).await?;
+    let subscriber = app
+        .endpoints
+        .subscribe(&app.registry, &app.stop, node, subscription)
+        .await;
+    let subscriber = subscriber.ok_or_else(|| Status::unavailable("the store cannot be watched"))?;
+    let batches = stream::unfold(subscriber, async |mut subscriber| {
+        let batch = timeout(HEARTBEAT, subscriber.inbox.next())
+            .await
+            .unwrap_or_else(|_| Some(Default::default()))?;
+        Some((stream::iter(chunks(batch.into_iter())), subscriber))
+    });
+    let end = tokio::time::sleep(LIFETIME.mul_f64(1.0 + rand::random::<f64>()));
+    Ok(response::stream(
+        batches.flatten().take_until(end),
+        "application/json",
+        false,
+    ))
+}
+
+/// Encodes a batch and its commit, without parsing the slices.
+fn chunks(changes: impl Iterator<Item = (SliceId, Option<Bytes>)>) -> impl Iterator<Item = Bytes> {
+    let mut rest = Some(changes);
+    std::iter::from_fn(move || {
+        let mut out = Vec::new();
+        for (id, json) in rest.as_mut()? {
+            match json {
+                Some(json) => {
+                    for part in [format!(r#"{{"add":[{id},"#).as_bytes(), &json, b"]}\n"] {
+                        out.extend_from_slice(part);
+                    }
+                }
+                None => out.extend_from_slice(format!("{{\"remove\":{id}}}\n").as_bytes()),
+            }
+            if out.len() >= CHUNK_BYTES {
+                return Some(out.into());
+            }
+        }
+        rest = None;
+        out.extend_from_slice(b"\"commit\"\n");
+        Some(out.into())
+    })
+}

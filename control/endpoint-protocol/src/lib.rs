@@ -1,0 +1,48 @@
+//! The stream of the EndpointSlices that a node has asked for.
+//!
+//! A node posts a [`Subscription`] to [`PATH`], and reads one [`Message`] per line. To change its keys it opens a new stream, on any
+//! server. The first batch is the difference between the slices that it holds and a consistent read.
+
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+/// Only nodes may post here.
+pub const PATH: &str = "/skiff/v1/endpoints";
+
+/// The longest silence of a stream.
+pub const HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// Identifies one revision of one slice. Opaque to nodes.
+pub type SliceId = u64;
+
+/// The request body.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Subscription {
+    /// Each selects slices: the `namespace/name` of a Service, a [`node_key`] or an [`address_key`].
+    pub keys: Arc<BTreeSet<String>>,
+    /// The slices that the node has.
+    pub held: Vec<SliceId>,
+}
+
+/// One line of the response. A changed slice is removed and added in one batch.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Message<Slice> {
+    /// A slice that the keys select.
+    Add(SliceId, Slice),
+    /// A slice that is gone, or no longer selected.
+    Remove(SliceId),
+    /// The end of a batch, which may be empty.
+    Commit,
+}
+
+/// Returns the key of the slices that have an endpoint on a node.
+pub fn node_key(node: &str) -> String {
+    format!("node:{node}")
+}
+
+/// Returns the key of the slices of headless Services that have an address.
+pub fn address_key(address: IpAddr) -> String {
+    format!("address:{address}")
+}

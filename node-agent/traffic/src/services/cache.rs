@@ -1,0 +1,156 @@
+//! The Services and EndpointSlices that this node has. No I/O.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use kube::ResourceExt as _;
+use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_netns_proxy::{Fetch, dns::ServiceRecord, hold::Gate};
+use skiff_node_client::endpoints::{Interest, Update};
+
+use super::convert::{self, NodeLocation};
+
+#[derive(Default)]
+pub(super) struct ServiceCache {
+    pub services: BTreeMap<String, Arc<Service>>,
+    pub services_listed: bool,
+    /// By Service, then by slice name.
+    slices: BTreeMap<String, BTreeMap<String, Arc<EndpointSlice>>>,
+    /// The keys whose slices are complete; `None` before the first update.
+    pub covered: Option<Interest>,
+    /// The Services whose clients wait for endpoints. A gate lasts only while something holds it.
+    pub deferred: HashMap<String, (Arc<Fetch>, Arc<Gate>)>,
+    /// Where this node is.
+    pub location: NodeLocation,
+}
+
+impl ServiceCache {
+    /// Returns the slices of a Service; none while it is deferred.
+    pub fn slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
+        match self.deferred.contains_key(service) {
+            true => Vec::new(),
+            false => self.known_slices_of(service),
+        }
+    }
+
+    /// Like [`Self::slices_of`], but includes those of a deferred Service that came for this node or for an address.
+    pub fn known_slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
+        self.slices
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .map(Arc::as_ref)
+            .collect()
+    }
+
+    pub fn covers(&self, key: &str) -> bool {
+        self.covered.as_ref().is_some_and(|covered| covered.has(key))
+    }
+
+    /// This host's addresses and the external addresses of all services.
+    pub fn host_addresses(&self) -> BTreeSet<IpAddr> {
+        let external = self
+            .services
+            .values()
+            .flat_map(|service| convert::external_addresses(service));
+        external.chain(self.location.addresses.iter().copied()).collect()
+    }
+
+    pub fn record(&self, name: &str) -> Option<ServiceRecord> {
+        let service = self.services.get(name)?;
+        let deferred = self.deferred.get(name).filter(|_| convert::is_headless(service));
+        Some(ServiceRecord {
+            fetch: deferred.map(|(fetch, _)| Arc::clone(fetch)),
+            ..convert::record(service, &self.known_slices_of(name))
+        })
+    }
+
+    /// Whether no headless Service is deferred.
+    pub fn has_all_names(&self) -> bool {
+        !self
+            .deferred
+            .keys()
+            .filter_map(|name| self.services.get(name))
+            .any(|service| convert::is_headless(service))
+    }
+
+    /// Returns the DNS records of all Services.
+    pub fn records(&self) -> BTreeMap<String, ServiceRecord> {
+        self.services
+            .keys()
+            .filter_map(|name| Some((name.clone(), self.record(name)?)))
+            .collect()
+    }
+
+    /// Applies an update, and returns the Services that it affects.
+    pub fn update(&mut self, update: Update) -> Vec<String> {
+        let mut affected: Vec<_> = match (&self.covered, &update.covers) {
+            (Some(old), new) if old == new => Vec::new(),
+            (Some(Interest::Only(old)), Interest::Only(new)) => old
+                .symmetric_difference(new)
+                .filter(|key| self.services.contains_key(*key))
+                .cloned()
+                .collect(),
+            _ => self.services.keys().cloned().collect(),
+        };
+        self.covered = Some(update.covers);
+        for slice in update.removed {
+            let owner = owner(&slice);
+            if let Some(slices) = self.slices.get_mut(&owner) {
+                slices.remove(&slice.name_any());
+                if slices.is_empty() {
+                    self.slices.remove(&owner);
+                }
+            }
+            affected.push(owner);
+        }
+        for slice in update.added {
+            let owner = owner(&slice);
+            self.slices
+                .entry(owner.clone())
+                .or_default()
+                .insert(slice.name_any(), slice);
+            affected.push(owner);
+        }
+        affected
+    }
+}
+
+fn owner(slice: &EndpointSlice) -> String {
+    let name = slice.labels().get(SERVICE_NAME).map_or("", String::as_str);
+    format!(
+        "{}/{name}",
+        slice.metadata.namespace.as_deref().unwrap_or("default")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_slice_that_is_given_to_another_service_leaves_the_one_before() {
+        let slice = |service: &str| {
+            let metadata = json!({"name": "s", "namespace": "n", "labels": {SERVICE_NAME: service}});
+            vec![serde_json::from_value(json!({"metadata": metadata, "addressType": "IPv4"})).expect("slice")]
+        };
+        let update = |removed, added| Update {
+            removed,
+            added,
+            covers: Interest::All,
+            bytes: 0,
+        };
+        let mut cache = ServiceCache::default();
+        assert_eq!(cache.update(update(vec![], slice("a"))), ["n/a"]);
+        assert_eq!(cache.update(update(slice("a"), slice("b"))), ["n/a", "n/b"]);
+        assert_eq!(Vec::from_iter(cache.slices.keys()), ["n/b"]);
+        assert_eq!(cache.update(update(slice("b"), vec![])), ["n/b"]);
+        assert!(cache.slices.is_empty());
+    }
+}

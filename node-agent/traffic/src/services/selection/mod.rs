@@ -1,0 +1,228 @@
+//! Decides whose endpoints this node follows: in a small cluster all, and in a large one those that it uses.
+//!
+//! ```text
+//! deferred ─ a client asks, or a listener needs it ─► selected ─ its slices arrive ─► applied ─► clients released
+//! ```
+//! A Service stays selected until it is deleted, because the kernel's forwarding hides whether it is still used.
+
+mod asks;
+mod saved;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream::BoxStream};
+use k8s_openapi::api::core::v1::Service;
+use skiff_endpoint_protocol::node_key;
+use skiff_netns_proxy::{Fetch, Proxy, dns::AddressFetcher};
+use skiff_node_client::endpoints::{self, Interest, LARGE_CLUSTER, Update};
+use tokio::sync::watch;
+use tracing::info;
+
+use self::asks::Asks;
+use super::{ServiceCache, Table, convert};
+use crate::{context::Context, sleep};
+
+/// How long clients wait for the HTTP proxy to apply new endpoints.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Selection {
+    context: Arc<Context>,
+    table: Arc<Table>,
+    node_count: watch::Receiver<u32>,
+    /// `None` until the Nodes are listed.
+    is_large: Option<bool>,
+    /// The selected Services, and perhaps this node's key.
+    selected: watch::Sender<Interest>,
+    /// The same with the addresses.
+    interest: watch::Sender<Interest>,
+    /// Not polled before the first selection.
+    updates: BoxStream<'static, Update>,
+    has_selected: bool,
+    asks: Arc<Asks>,
+    was_asked: bool,
+    /// The requests whose endpoints are being applied.
+    arrived: Vec<Arc<Fetch>>,
+}
+
+impl Selection {
+    /// Call it before the Nodes are watched.
+    pub fn new(context: &Arc<Context>, table: &Arc<Table>) -> Self {
+        let [selected, interest] = [Interest::All, Interest::All].map(watch::Sender::new);
+        context.tasks.spawn_until_stop(saved::keep(
+            context.config.run_dir.join(saved::FILE),
+            selected.subscribe(),
+        ));
+        Self {
+            context: Arc::clone(context),
+            table: Arc::clone(table),
+            node_count: context.node.node_count.subscribe(),
+            is_large: None,
+            updates: endpoints::follow(context.node.client.clone(), interest.subscribe()),
+            selected,
+            interest,
+            has_selected: false,
+            asks: Arc::default(),
+            was_asked: false,
+            arrived: Vec::new(),
+        }
+    }
+
+    /// Waits for slices, or for a reason to [select](Self::select) again. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Update> {
+        tokio::select! {
+            update = self.updates.next(), if self.has_selected => return update,
+            () = self.asks.arrived.notified() => self.was_asked = true,
+            Ok(()) = self.node_count.changed() => {
+                let large = self.context.config.on_demand_endpoints.unwrap_or(LARGE_CLUSTER);
+                // A cluster that hovers around the limit does not switch back and forth.
+                let limit = if self.is_large == Some(true) { large / 2 } else { large };
+                self.is_large = Some(*self.node_count.borrow() >= limit);
+            }
+        }
+        None
+    }
+
+    /// Updates the selection for the `dirty` Services and for clients' requests, and marks the newly selected ones as dirty.
+    pub fn select(&mut self, cache: &ServiceCache, dirty: &mut BTreeSet<String>, needs_all_names: bool) {
+        let Some(is_large) = self.is_large.filter(|_| cache.services_listed) else {
+            return;
+        };
+        let is_first = !std::mem::replace(&mut self.has_selected, true);
+        let old = self.selected.borrow().clone();
+        let mut keys = match &old {
+            Interest::All if !is_large => return,
+            Interest::Only(_) if !is_large => {
+                info!("following the endpoints of all Services");
+                self.selected.send_replace(Interest::All);
+                self.interest.send_replace(Interest::All);
+                return;
+            }
+            Interest::Only(keys) => Arc::clone(keys),
+            Interest::All => {
+                info!("following endpoints on demand");
+                Arc::new(self.initial_keys(cache, is_first))
+            }
+        };
+        let mut add = |key: &str| !keys.contains(key) && Arc::make_mut(&mut keys).insert(key.to_owned());
+        let mut needed = std::mem::take(&mut *self.asks.services.lock());
+        let is = |name: &str, test: fn(&Service) -> bool| {
+            cache.services.get(name).is_some_and(|service| test(service))
+        };
+        needed.extend(dirty.iter().filter(|name| is(name, is_always_needed)).cloned());
+        if needs_all_names {
+            let candidates = cache.deferred.keys().chain(&*dirty);
+            needed.extend(candidates.filter(|name| is(name, convert::is_headless)).cloned());
+        }
+        for subscription in [&self.table.subscription, &self.table.gateway_subscription] {
+            let routed = subscription.wanted.lock();
+            // The relay admits other nodes' requests only to backends that it knows.
+            if !routed.is_empty() {
+                add(&node_key(&self.context.node.name));
+            }
+            // A UDP route has no gate, and a draining agent passes requests on by the cluster address.
+            let cannot_wait =
+                |name: &&String| subscription.has_udp && is(name, has_udp) || is(name, convert::is_headless);
+            needed.extend(routed.iter().filter(cannot_wait).cloned());
+        }
+        dirty.extend(needed.into_iter().filter(|name| add(name)));
+        for name in dirty.iter().filter(|name| !cache.services.contains_key(*name)) {
+            if keys.contains(name) {
+                Arc::make_mut(&mut keys).remove(name);
+            }
+        }
+        let new = Interest::Only(Arc::clone(&keys));
+        let has_changed = new != old;
+        if has_changed {
+            self.selected.send_replace(new);
+        }
+        if std::mem::take(&mut self.was_asked) || has_changed {
+            for (key, _) in &*self.asks.addresses.lock() {
+                Arc::make_mut(&mut keys).insert(key.clone());
+            }
+            self.interest.send_replace(Interest::Only(keys));
+        }
+    }
+
+    /// Returns the previous agent's keys, or all Services if this one has followed all: any of them may be in use.
+    fn initial_keys(&self, cache: &ServiceCache, is_first: bool) -> BTreeSet<String> {
+        if !is_first {
+            return cache.services.keys().cloned().collect();
+        }
+        let (mut keys, own) = (
+            saved::load(&self.context.config.run_dir.join(saved::FILE)),
+            node_key(&self.context.node.name),
+        );
+        keys.retain(|key| *key == own || cache.services.contains_key(key));
+        keys
+    }
+
+    /// Defers a Service, or ends that. Call it before any proxy gets its slices.
+    pub fn prepare(&mut self, cache: &mut ServiceCache, proxy: &Proxy, name: &str) {
+        if !cache.services.contains_key(name) || cache.covers(name) && self.selected.borrow().has(name) {
+            if let Some((fetch, _)) = cache.deferred.remove(name) {
+                fetch.arrive();
+                self.arrived.push(fetch);
+            }
+        } else if !cache.deferred.contains_key(name) {
+            let (fetch, gate) = (self.asks.service(name.to_owned()), proxy.gate(name));
+            gate.defer(Arc::clone(&fetch));
+            cache.deferred.insert(name.to_owned(), (fetch, gate));
+        }
+    }
+
+    /// Releases waiting clients. Call it once the Service proxy and DNS have the cache's state, and the subscriptions have published it.
+    pub fn release(&mut self, cache: &ServiceCache) {
+        for (key, fetch) in &*self.asks.addresses.lock() {
+            if !fetch.is_released() && cache.covers(key) {
+                fetch.release();
+            }
+        }
+        if !self.arrived.is_empty() {
+            let (arrived, table) = (std::mem::take(&mut self.arrived), Arc::clone(&self.table));
+            // Not awaited here, because the controllers of routes may be waiting for the Service loop.
+            tokio::spawn(async move {
+                let _ = tokio::time::timeout(ROUTES_TIMEOUT, table.routes_applied()).await;
+                arrived.iter().for_each(|fetch| fetch.release());
+            });
+        }
+    }
+
+    /// Returns DNS's way to ask about the addresses of pods and nodes.
+    pub fn address_fetcher(&self) -> AddressFetcher {
+        let (asks, services) = (Arc::clone(&self.asks), self.context.config.service_cidr);
+        let network = self
+            .context
+            .network_now()
+            .as_ref()
+            .map(Arc::downgrade)
+            .unwrap_or_default();
+        Box::new(move |address, is_node| {
+            let may_be_endpoint =
+                is_node || network.upgrade()?.is_inside(address) && !services.contains(address);
+            may_be_endpoint.then(|| asks.address(address))?
+        })
+    }
+}
+
+/// Whether every node needs a Service's endpoints before any client comes.
+fn is_always_needed(service: &Service) -> bool {
+    let Some(spec) = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
+    else {
+        return false;
+    };
+    // They decide which nodes bind, announce and report healthy.
+    spec.type_.as_deref() == Some("LoadBalancer")
+        || !convert::external_addresses(service).is_empty()
+        // Every node acknowledges their withdrawal.
+        || sleep::settings(service).is_some()
+        // Slices of other authors may lack the node names and the label by which a server finds them.
+        || spec.selector.as_ref().is_none_or(|selector| selector.is_empty())
+}
+
+fn has_udp(service: &Service) -> bool {
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    ports.any(|port| port.protocol.as_deref() == Some("UDP"))
+}

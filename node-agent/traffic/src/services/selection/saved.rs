@@ -1,0 +1,50 @@
+//! Keeps the followed keys in the run directory, so that the next agent starts with them.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::Deserialize;
+use serde_json::json;
+use skiff_atomic_file::AtomicFile;
+use skiff_node_client::endpoints::Interest;
+use skiff_pod_network::versioned;
+use tokio::sync::watch;
+use tracing::warn;
+
+pub(super) const FILE: &str = "followed-services.json";
+const VERSION: u64 = 1;
+/// The pause between writes, per key.
+const PACE: Duration = Duration::from_millis(1);
+
+/// Returns no keys if the file is missing or unreadable: clients then ask again.
+pub(super) fn load(path: &Path) -> BTreeSet<String> {
+    #[derive(Deserialize)]
+    struct Saved {
+        keys: BTreeSet<String>,
+    }
+    let read = versioned::read::<Saved>(path, VERSION)
+        .inspect_err(|error| warn!(%error, "ignoring the saved list of Services in use"));
+    read.ok().flatten().map(|saved| saved.keys).unwrap_or_default()
+}
+
+/// Writes each selection. A small cluster has no file.
+pub(super) async fn keep(path: PathBuf, mut selections: watch::Receiver<Interest>) {
+    while selections.changed().await.is_ok() {
+        let Interest::Only(keys) = selections.borrow_and_update().clone() else {
+            continue;
+        };
+        let (file, text) = (
+            path.clone(),
+            json!({"version": VERSION, "keys": keys}).to_string(),
+        );
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || AtomicFile::new(&file).private().write(text)).await
+        {
+            warn!(%error, ?path, "failed to save the list of Services in use");
+        }
+        tokio::time::sleep(PACE * keys.len() as u32).await;
+    }
+}
