@@ -3,6 +3,7 @@
 //! [`NodeContext::connect`] is the main path. The other parts of the agent share the [`NodeContext`] that it returns.
 
 mod address;
+pub mod connection;
 pub mod endpoints;
 pub mod events;
 pub mod retry;
@@ -95,7 +96,8 @@ impl NodeContext {
         let (servers, connector) =
             Servers::start(listener, authority(&server)?, cache, identity.tls(), tasks)
                 .context("listen for connections to the API servers")?;
-        let client = identity.client(&api, &connector)?;
+        let transport = connector.transport(identity.tls(), tasks);
+        let client = transport.client();
         let uplink = connector.tunnel(identity.tls(), config.node_name.clone());
         let context = Arc::new(Self {
             name: config.node_name.clone(),
@@ -104,7 +106,7 @@ impl NodeContext {
             forwarder: connector.address,
             node_count: servers.node_count(),
             renewals: identity.renewals(),
-            unauthorized: identity.unauthorized(),
+            unauthorized: Arc::clone(&transport.unauthorized),
             transfers: Arc::new(Transfers::new(uplink.clone())),
             uplink,
             host_ips: watch::Sender::new(host_ips),
@@ -113,7 +115,7 @@ impl NodeContext {
             config,
             server,
         });
-        tasks.spawn(identity.run(connector, servers.authorities(), tasks.stop_token()));
+        tasks.spawn(identity.run(transport, servers.authorities(), tasks.stop_token()));
         tasks.spawn(servers.follow(context.client.clone(), tasks.stop_token()));
         Ok(context)
     }

@@ -4,22 +4,13 @@
 
 use std::{future::ready, io, net::SocketAddr, sync::Arc};
 
-use anyhow::Context as _;
-use hyper_timeout::TimeoutConnector;
-use hyper_util::{
-    client::legacy,
-    rt::{TokioExecutor, TokioIo},
-};
-use kube::{
-    Client, Config,
-    client::{Body, ConfigExt as _, retry::RetryPolicy},
-};
 use rustls::pki_types::ServerName;
 use skiff_streaming::tunnel;
+use skiff_tasks::Tasks;
 use tokio::net::UnixStream;
-use tower::{BoxError, ServiceBuilder, retry::RetryLayer, service_fn};
 
 use super::{Servers, TlsSource, forward::forward};
+use crate::connection::Transport;
 
 /// Connects to whichever server is healthy.
 #[derive(Clone)]
@@ -37,23 +28,22 @@ impl Connector {
         Ok(ours)
     }
 
-    /// Builds a client with the credentials and timeouts of `config`, and kube's retries.
-    pub(super) fn client(&self, mut config: Config) -> anyhow::Result<Client> {
-        config.cluster_url = format!("https://{}", self.address)
-            .parse()
-            .context("build the forwarder's URL")?;
+    /// Returns the transport of the API client. It returns to the server on this machine when that has recovered.
+    pub(crate) fn transport(&self, tls: TlsSource, tasks: &Tasks) -> Arc<Transport> {
         let connector = self.clone();
-        let plain = service_fn(move |_: http::Uri| ready(connector.connect().map(TokioIo::new)));
-        let tls = config.rustls_https_connector_with_connector(plain);
-        let mut timed = TimeoutConnector::new(tls.context("TLS of the kubeconfig")?);
-        timed.set_connect_timeout(config.connect_timeout);
-        timed.set_write_timeout(config.write_timeout);
-        let service = ServiceBuilder::new()
-            .layer(config.base_uri_layer())
-            .layer(RetryLayer::new(RetryPolicy::server_retry()))
-            .map_err(BoxError::from)
-            .service(legacy::Builder::new(TokioExecutor::new()).build::<_, Body>(timed));
-        Ok(Client::new(service, config.default_namespace))
+        let transport = Transport::new(
+            self.address,
+            move || ready(connector.connect()),
+            move || tls.get(),
+        );
+        let (servers, same) = (Arc::clone(&self.servers), Arc::clone(&transport));
+        tasks.spawn_until_stop(async move {
+            loop {
+                servers.failed_back.notified().await;
+                same.reconnect();
+            }
+        });
+        transport
     }
 
     /// Returns the settings of a node's tunnel.

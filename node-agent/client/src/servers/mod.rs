@@ -9,9 +9,9 @@
 //! When a server stops responding, its connections are closed, and their clients reconnect to another server. A server on
 //! this machine is preferred, and is used again when it recovers.
 
-mod client;
 mod connector;
 mod forward;
+mod identity;
 mod probe;
 mod tls_source;
 
@@ -39,9 +39,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use client::NodeIdentity;
 pub(crate) use connector::Connector;
 pub(crate) use forward::listen;
+pub(crate) use identity::NodeIdentity;
 pub(crate) use tls_source::TlsSource;
 
 /// The name that every API server's certificate has.
@@ -65,6 +65,8 @@ pub(crate) struct Servers {
     probe_now: Notify,
     /// Notified when the server list changes.
     list_changed: Notify,
+    /// Notified when the server on this machine is used again.
+    failed_back: Notify,
     cache: PathBuf,
     node_count: watch::Sender<u32>,
 }
@@ -97,6 +99,7 @@ impl Servers {
             authorities: watch::Sender::new(None),
             probe_now: Notify::new(),
             list_changed: Notify::new(),
+            failed_back: Notify::new(),
             node_count: watch::Sender::new(1),
             cache,
         });

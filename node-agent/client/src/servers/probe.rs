@@ -51,6 +51,7 @@ pub(super) async fn run(servers: Arc<Servers>) {
             () = wait_for_failure(&servers, &current, &servers.probe_now) => {}
             local = wait_for_local(&servers, &current) => {
                 servers.use_server(local);
+                servers.failed_back.notify_one();
                 continue;
             }
         }

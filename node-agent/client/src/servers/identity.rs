@@ -1,4 +1,4 @@
-//! The API client, whose certificate is renewed in process. Each request uses the client of the current certificate.
+//! The node's certificate, which is renewed in process.
 
 use std::{
     path::{Path, PathBuf},
@@ -8,41 +8,36 @@ use std::{
 
 use anyhow::Context as _;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use http::{Request, Response};
+use http::Request;
 use k8s_openapi::api::core::v1::Node;
 use kube::{
-    Client, Config,
+    Config,
     api::{Patch, PatchParams},
-    client::{Body, ConfigExt as _},
+    client::ConfigExt as _,
     config::{KubeConfigOptions, Kubeconfig},
 };
-use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use skiff_atomic_file::AtomicFile;
 use skiff_names::pki::AUTHORITY;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{Connector, TlsSource};
+use super::TlsSource;
+use crate::connection::{RENEW_PATH, Transport};
 
 /// How often the certificate's expiry is checked. It is polled because clocks jump, and machines sleep for weeks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-
-/// Each concurrent request takes a connection, with its buffers here and on the server, and many pods may start at once.
-const MAX_REQUESTS: usize = 16;
 
 /// The node's identity, from its kubeconfig. It is renewed before it expires, and when the cluster's CA changes.
 pub(crate) struct NodeIdentity {
     kubeconfig: PathBuf,
     node: String,
     tls: TlsSource,
-    current: Arc<RwLock<Option<Client>>>,
     renewals: watch::Sender<u64>,
     /// The issuing CA, as last reported in the Node's annotation.
     reported_ca: Option<String>,
-    unauthorized: Arc<Notify>,
 }
 
 impl NodeIdentity {
@@ -54,10 +49,8 @@ impl NodeIdentity {
             kubeconfig,
             node,
             tls: TlsSource::of(tls),
-            current: Arc::default(),
             renewals: watch::Sender::new(0),
             reported_ca: None,
-            unauthorized: Arc::default(),
         };
         Ok((identity, config))
     }
@@ -67,56 +60,16 @@ impl NodeIdentity {
         self.renewals.subscribe()
     }
 
-    /// Notified whenever [`Self::client`] gets a 401.
-    pub(crate) fn unauthorized(&self) -> Arc<Notify> {
-        Arc::clone(&self.unauthorized)
-    }
-
     /// Returns the source of the current TLS configuration.
     pub(crate) fn tls(&self) -> TlsSource {
         self.tls.clone()
-    }
-
-    /// Returns a client that always uses the current certificate. `config` comes from the kubeconfig.
-    pub(crate) fn client(&self, config: &Config, connector: &Connector) -> anyhow::Result<Client> {
-        *self.current.write() = Some(connector.client(config.clone())?);
-        let current = Arc::clone(&self.current);
-        let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
-        let unauthorized = self.unauthorized();
-        let service = tower::service_fn(move |request: Request<Body>| {
-            let client = current.read().clone();
-            let uri = request.uri();
-            let is_urgent = uri.path().starts_with("/apis/coordination.k8s.io/")
-                || uri.path().starts_with("/api/v1/nodes/")
-                || uri.path() == skiff_sleep_protocol::WAKE_PATH
-                || uri.query().is_some_and(|query| query.contains("watch=true"));
-            let (permits, unauthorized) = (Arc::clone(&permits), Arc::clone(&unauthorized));
-            async move {
-                // Heartbeats, watches and demands never queue behind pods.
-                let _permit = if is_urgent {
-                    None
-                } else {
-                    permits.acquire().await.ok()
-                };
-                let client = client.ok_or_else(|| kube::Error::Service("no client".into()))?;
-                let answer: Result<Response<Body>, kube::Error> = client.send(request).await;
-                if answer
-                    .as_ref()
-                    .is_ok_and(|response| response.status() == http::StatusCode::UNAUTHORIZED)
-                {
-                    unauthorized.notify_one();
-                }
-                answer
-            }
-        });
-        Ok(Client::new(service, config.default_namespace.clone()))
     }
 
     /// Renews the certificate in the last third of its lifetime, and when the cluster announces CAs that differ from those of
     /// the kubeconfig. Runs until `stop`.
     pub(crate) async fn run(
         mut self,
-        connector: Connector,
+        transport: Arc<Transport>,
         mut announced: watch::Receiver<Option<String>>,
         stop: CancellationToken,
     ) {
@@ -124,7 +77,7 @@ impl NodeIdentity {
             loop {
                 let authorities = announced.borrow_and_update().clone();
                 let pause = match self
-                    .reconcile(&connector, authorities.as_deref(), SystemTime::now())
+                    .reconcile(&transport, authorities.as_deref(), SystemTime::now())
                     .await
                 {
                     Ok(pause) => pause,
@@ -147,7 +100,7 @@ impl NodeIdentity {
 
     async fn reconcile(
         &mut self,
-        connector: &Connector,
+        transport: &Arc<Transport>,
         announced: Option<&str>,
         now: SystemTime,
     ) -> anyhow::Result<Duration> {
@@ -156,9 +109,9 @@ impl NodeIdentity {
         let is_new = announced.is_some_and(|announced| pins(&held).is_ok_and(|held| held != announced));
         let certificate = decode(field(&held, CERTIFICATE)?)?;
         if is_new || is_due(&certificate, now)? {
-            held = self.renew(connector, &held, None).await?;
+            held = self.renew(transport, &held, None).await?;
         } else if is_postdated(&certificate, now)? {
-            held = self.renew(connector, &held, Some(now)).await?;
+            held = self.renew(transport, &held, Some(now)).await?;
         }
         let known = pins(&held)?;
         if let Some(announced) = announced.filter(|announced| *announced != known) {
@@ -167,7 +120,7 @@ impl NodeIdentity {
         let issuer = known.split(',').next().map(str::to_owned);
         // Only a cluster that announces its CAs asks nodes which they have.
         if announced.is_some() && self.reported_ca != issuer {
-            let nodes = kube::Api::<Node>::all(self.current.read().clone().context("no client")?);
+            let nodes = kube::Api::<Node>::all(transport.client());
             let Some(node) = nodes.get_opt(&self.node).await.context("get the Node")? else {
                 // It is about to be registered.
                 return Ok(RETRY_DELAY);
@@ -193,7 +146,7 @@ impl NodeIdentity {
     /// One that starts after `valid_at` is discarded: using it would close connections that a wrong clock cannot open again.
     async fn renew(
         &self,
-        connector: &Connector,
+        transport: &Arc<Transport>,
         held: &str,
         valid_at: Option<SystemTime>,
     ) -> anyhow::Result<String> {
@@ -203,8 +156,8 @@ impl NodeIdentity {
             .serialize_request(&key)?
             .pem()?;
         let body = serde_json::to_vec(&serde_json::json!({ "csr": csr }))?;
-        let client = self.current.read().clone().context("no client")?;
-        let request = Request::post("/skiff/v1/renew").body(body)?;
+        let client = transport.client();
+        let request = Request::post(RENEW_PATH).body(body)?;
         let answer: serde_json::Value = client.request(request).await.context("request a certificate")?;
         let certificate = answer["certificate"]
             .as_str()
@@ -222,7 +175,7 @@ impl NodeIdentity {
         let fresh = read(&self.kubeconfig).await?;
         self.tls
             .set(fresh.rustls_client_config().context("TLS of the kubeconfig")?);
-        *self.current.write() = Some(connector.client(fresh)?);
+        transport.reconnect();
         self.renewals.send_modify(|count| *count += 1);
         info!("this node's certificate is renewed");
         Ok(text)
@@ -236,12 +189,9 @@ const KEY: &str = "client-key-data: ";
 async fn read(kubeconfig: &Path) -> anyhow::Result<Config> {
     let parsed =
         Kubeconfig::read_from(kubeconfig).with_context(|| format!("read kubeconfig {kubeconfig:?}"))?;
-    let mut config = Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
+    Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
         .await
-        .with_context(|| format!("kubeconfig {kubeconfig:?}"))?;
-    // A proxy in the environment is for outside traffic such as image pulls; API servers are reached directly.
-    config.proxy_url = None;
-    Ok(config)
+        .with_context(|| format!("kubeconfig {kubeconfig:?}"))
 }
 
 /// Returns a field of a kubeconfig that joining wrote, with each field on one line.
@@ -314,16 +264,6 @@ mod tests {
         }
         assert!(!is_postdated(&pem, now).unwrap());
         assert!(is_postdated(&pem, now - DAY).unwrap());
-    }
-
-    #[tokio::test]
-    async fn servers_are_reached_without_a_proxy() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("kubeconfig");
-        let text = "{clusters: [{name: a, cluster: {server: 'https://127.0.0.1:6443', proxy-url: 'http://proxy:3128'}}], \
-                    contexts: [{name: a, context: {cluster: a, user: u}}], users: [{name: u, user: {}}], current-context: a}";
-        std::fs::write(&path, text).unwrap();
-        assert_eq!(read(&path).await.unwrap().proxy_url, None);
     }
 
     #[test]

@@ -1,0 +1,142 @@
+//! The API client of a node. All its requests and watches share one HTTP/2 connection.
+//!
+//! `http2.rs` keeps them from delaying each other. Upgraded streams, such as the tunnel and transfers of images, have their own
+//! connections, so no bulk data queues ahead of a heartbeat.
+
+mod http2;
+#[cfg(test)]
+mod tests;
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
+use http::{Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
+use kube::{
+    Client,
+    client::{Body, retry::RetryPolicy},
+};
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use skiff_streaming::Duplex;
+use tokio::sync::{Notify, Semaphore};
+use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
+
+use self::http2::Connection;
+
+/// Concurrent requests that are not urgent. Many pods may start at once, and the server queues a node's requests in order.
+const MAX_REQUESTS: usize = 16;
+
+/// Where a node renews its certificate.
+pub(crate) const RENEW_PATH: &str = "/skiff/v1/renew";
+
+type Dialing = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
+type ResponseBody = UnsyncBoxBody<bytes::Bytes, hyper::Error>;
+
+/// A node's connection to the API, which is opened on demand. There is a second one only while the first has no stream left.
+pub struct Transport {
+    /// The host of the requests, and the name in the server's certificate.
+    address: SocketAddr,
+    dial: Box<dyn Fn() -> Dialing + Send + Sync>,
+    tls: Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
+    /// The connections that take new requests, oldest first.
+    open: Mutex<Vec<Connection>>,
+    permits: Semaphore,
+    /// Notified of each 401.
+    pub(crate) unauthorized: Arc<Notify>,
+}
+
+impl Transport {
+    /// Opens nothing yet. Each connection calls `dial` for a socket to the server at `address`, and `tls` for the node's credentials.
+    pub fn new<S, F>(
+        address: SocketAddr,
+        dial: impl Fn() -> F + Send + Sync + 'static,
+        tls: impl Fn() -> Arc<ClientConfig> + Send + Sync + 'static,
+    ) -> Arc<Self>
+    where
+        S: Duplex + 'static,
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
+        Arc::new(Self {
+            address,
+            dial: Box::new(move || dial().map_ok(|socket| Box::new(socket) as _).boxed()),
+            tls: Box::new(tls),
+            open: Mutex::default(),
+            permits: Semaphore::new(MAX_REQUESTS),
+            unauthorized: Arc::default(),
+        })
+    }
+
+    /// Returns a client that repeats a request after 429, 503 and 504. Needs a running tokio runtime.
+    pub fn client(self: &Arc<Self>) -> Client {
+        let transport = Arc::clone(self);
+        let service = service_fn(move |request| Arc::clone(&transport).call(request));
+        Client::new(service, "default")
+    }
+
+    /// Sends later requests over a new connection. The present one closes when its last response has ended.
+    pub(crate) fn reconnect(&self) {
+        self.open.lock().clear();
+    }
+
+    async fn call(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
+        let _permit = match is_urgent(request.uri()) {
+            true => None,
+            false => Some(self.permits.acquire().await?),
+        };
+        *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).try_into()?;
+        let transport = Arc::clone(&self);
+        let once = service_fn(move |request| Arc::clone(&transport).send(request));
+        let retried: BoxFuture<'static, _> =
+            Box::pin(Retry::new(RetryPolicy::server_retry(), once).oneshot(request));
+        let response = retried.await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            self.unauthorized.notify_one();
+        }
+        Ok(response)
+    }
+
+    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
+        let (mut slot, mut answer) = self.reserve().send(request).await?;
+        // A GOAWAY shows only when the next request comes back unsent. One that the server may have seen is not repeated.
+        if let Some(unsent) = answer.as_mut().err().and_then(|error| error.take_message()) {
+            (slot, answer) = self.reserve().send(unsent).await?;
+        }
+        let response = answer.map_err(|error| error.into_error())?;
+        let holding_slot = move |frame| {
+            let _moved_in = &slot;
+            frame
+        };
+        Ok(response.map(|body| body.map_frame(holding_slot).boxed_unsync()))
+    }
+
+    /// Reserves a stream on the oldest connection that has one, so that the others run empty and are closed.
+    fn reserve(&self) -> http2::Stream {
+        let mut open = self.open.lock();
+        let mut stream = None;
+        open.retain(|connection| {
+            if connection.is_closed() {
+                return false;
+            }
+            if stream.is_none() && !connection.is_full() {
+                stream = Some(connection.reserve());
+            }
+            !connection.is_idle()
+        });
+        stream.unwrap_or_else(|| {
+            let connection = Connection::open((self.dial)(), &(self.tls)(), self.address.ip());
+            let stream = connection.reserve();
+            open.push(connection);
+            stream
+        })
+    }
+}
+
+/// Heartbeats, renewals, watches and demands never queue behind pods.
+fn is_urgent(uri: &Uri) -> bool {
+    let path = uri.path();
+    path.starts_with("/apis/coordination.k8s.io/")
+        || path.starts_with("/api/v1/nodes/")
+        || [RENEW_PATH, skiff_sleep_protocol::WAKE_PATH].contains(&path)
+        || uri.query().is_some_and(|query| query.contains("watch=true"))
+}
