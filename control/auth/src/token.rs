@@ -4,10 +4,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{
     Algorithm, DecodingKey, EncodingKey, Header, Validation,
     errors::ErrorKind,
     jwk::{Jwk, ThumbprintHash},
+};
+use ring::{
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -116,7 +121,8 @@ pub struct Tokens {
 }
 
 struct Key {
-    signing: EncodingKey,
+    /// jsonwebtoken would parse the key again for each token, and has no tables for the curve.
+    signing: EcdsaKeyPair,
     verifying: DecodingKey,
     jwk: Jwk,
     id: String,
@@ -131,12 +137,33 @@ impl Key {
         jwk.common.key_id = Some(id.clone());
         jwk.common.public_key_use = Some(jsonwebtoken::jwk::PublicKeyUse::Signature);
         let verifying = DecodingKey::from_jwk(&jwk).map_err(invalid)?;
+        let signing = EcdsaKeyPair::from_pkcs8(
+            &ECDSA_P256_SHA256_FIXED_SIGNING,
+            signing.as_bytes(),
+            &SystemRandom::new(),
+        )
+        .map_err(|e| TokenError::Invalid(format!("signing key: {e}")))?;
         Ok(Self {
             signing,
             verifying,
             jwk,
             id,
         })
+    }
+
+    /// Returns the compact form of a signed token (RFC 7515, section 7.1).
+    fn sign(&self, claims: &Claims) -> Option<String> {
+        let header = Header {
+            kid: Some(self.id.clone()),
+            ..Header::new(Algorithm::ES256)
+        };
+        let parts = [
+            serde_json::to_vec(&header).ok()?,
+            serde_json::to_vec(claims).ok()?,
+        ];
+        let message = parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
+        let signature = self.signing.sign(&SystemRandom::new(), message.as_bytes()).ok()?;
+        Some(format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature)))
     }
 }
 
@@ -213,14 +240,9 @@ impl Tokens {
                 request.namespace, request.service_account
             ),
         };
-        let keys = self.keys.load();
-        let key = &keys[0];
-        let header = Header {
-            kid: Some(key.id.clone()),
-            ..Header::new(Algorithm::ES256)
-        };
-        let token = jsonwebtoken::encode(&header, &claims, &key.signing)
-            .map_err(|e| TokenError::Invalid(e.to_string()))?;
+        let token = self.keys.load()[0]
+            .sign(&claims)
+            .ok_or_else(|| TokenError::Invalid("signing failed".into()))?;
         Ok((token, expires_at))
     }
 

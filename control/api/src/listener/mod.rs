@@ -51,6 +51,8 @@ const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
 const HTTP2_STREAMS: u32 = 250;
 /// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large responses; more saves nothing.
 const TLS_BUFFER: usize = 64 << 10;
+/// Limit on the bytes that the kernel has yet to send to a node. On a slow link, the answer to a heartbeat queues behind them.
+const NODE_UNSENT: u32 = 32 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// File descriptors reserved for the store, which needs one for its next file, and for this server's outgoing connections.
@@ -121,6 +123,10 @@ async fn connection(
     let remote = Arc::new(remote);
     let Some(members) = remote.member(&app).and(app.members.as_ref()) else {
         let stream: BoxStream = if remote.is_node() {
+            let (socket, session) = tls.get_ref();
+            if session.alpn_protocol() == Some(b"h2") {
+                let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(NODE_UNSENT);
+            }
             Box::new(NodeSocket::new(tls, remote.clone()))
         } else {
             tls

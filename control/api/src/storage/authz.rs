@@ -151,8 +151,14 @@ impl Graph for Storage {
             return is_claimed
                 && self.refers(node, "persistentvolumeclaims", claim("namespace"), claim("name"));
         }
-        self.pods_on(node, namespace)
-            .any(|pod| refers(&pod, resource, name))
+        if resource == "persistentvolumeclaims" {
+            // The claim of an ephemeral volume is named after the pod.
+            return self
+                .pods_on(node, namespace)
+                .any(|pod| super::csi::claim_names(&pod).any(|claim| claim == name));
+        }
+        self.specs_naming(node, namespace, name)
+            .any(|spec| refers(&spec, resource, name))
             || (resource == "secrets" && self.is_csi_secret(node, namespace, name))
     }
 
@@ -174,8 +180,8 @@ impl Graph for Storage {
     }
 
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
-        self.pods_on(node, namespace)
-            .any(|pod| meta::text(&pod, "spec.serviceAccountName") == service_account)
+        self.specs_naming(node, namespace, service_account)
+            .any(|spec| spec["serviceAccountName"] == service_account)
     }
 
     fn is_ingress_secret(&self, namespace: &str, name: &str, is_tls: bool) -> bool {
@@ -219,12 +225,11 @@ impl Graph for Storage {
     }
 }
 
-/// Whether a pod mentions an object of its namespace.
-fn refers(pod: &Value, resource: &str, name: &str) -> bool {
+/// Whether a pod's spec mentions a Secret or ConfigMap of its namespace.
+fn refers(spec: &Value, resource: &str, name: &str) -> bool {
     fn items(list: &Value) -> impl Iterator<Item = &Value> {
         list.as_array().into_iter().flatten()
     }
-    let spec = &pod["spec"];
     let in_volumes = |kind: &str, field: &str| {
         items(&spec["volumes"])
             .flat_map(|v| std::iter::once(v).chain(items(&v["projected"]["sources"])))
@@ -247,7 +252,6 @@ fn refers(pod: &Value, resource: &str, name: &str) -> bool {
                 || items(&spec["volumes"]).any(|v| v["csi"]["nodePublishSecretRef"]["name"] == name)
         }
         "configmaps" => in_volumes("configMap", "name") || in_env("configMapRef", "configMapKeyRef"),
-        "persistentvolumeclaims" => super::csi::claim_names(pod).any(|claim| claim == name),
         _ => false,
     }
 }
@@ -267,13 +271,13 @@ mod tests {
             "containers": [{"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s3", "key": "k"}}}],
                 "envFrom": [{"configMapRef": {"name": "c1"}}]}]}});
         for name in ["pull", "s1", "s2", "s3"] {
-            assert!(refers(&pod, "secrets", name), "{name}");
+            assert!(refers(&pod["spec"], "secrets", name), "{name}");
         }
         for name in ["ca", "c1"] {
-            assert!(refers(&pod, "configmaps", name), "{name}");
+            assert!(refers(&pod["spec"], "configmaps", name), "{name}");
         }
-        assert!(!refers(&pod, "secrets", "ca"));
-        assert!(!refers(&pod, "secrets", "other"));
+        assert!(!refers(&pod["spec"], "secrets", "ca"));
+        assert!(!refers(&pod["spec"], "secrets", "other"));
     }
 
     #[test]

@@ -6,9 +6,10 @@
 use std::sync::{Arc, LazyLock};
 
 use memchr::memmem::Finder;
+use serde::Deserialize;
 use serde_json::Value;
 use skiff_resources::Resource;
-use skiff_store::{IndexDefinition, key::prefix};
+use skiff_store::{Entry, IndexDefinition, key::prefix};
 
 use super::{Storage, meta};
 use crate::selector::Selector;
@@ -41,16 +42,43 @@ pub(crate) fn selected_node<'a>(resource: &Resource, selector: &'a Selector) -> 
     (resource.is("", "pods") && !node.is_empty() && node.bytes().all(is_literal)).then_some(node.as_bytes())
 }
 
+/// A pod without its metadata and status, which are most of it.
+#[derive(Deserialize)]
+struct SpecOnly {
+    spec: Value,
+}
+
 impl Storage {
+    /// Returns the specs of a node's pods in a namespace, but parses only the pods that contain `name` as a string.
+    pub(super) fn specs_naming<'a>(
+        &'a self,
+        node: &'a str,
+        namespace: &str,
+        name: &str,
+    ) -> impl Iterator<Item = Value> + 'a {
+        let quoted = Finder::new(&Value::from(name).to_string()).into_owned();
+        self.entries_on(node, namespace)
+            .filter(move |entry| quoted.find(&entry.value).is_some())
+            .filter_map(|entry| self.codec().plain(&entry, entry.mod_revision).ok())
+            .filter_map(|json| serde_json::from_slice(&json).ok())
+            .map(|SpecOnly { spec }| spec)
+            .filter(move |spec| spec["nodeName"] == node)
+    }
+
+    fn entries_on(&self, node: &str, namespace: &str) -> std::vec::IntoIter<Entry> {
+        let prefix = prefix("", "pods", Some(namespace).filter(|name| !name.is_empty()));
+        self.store().indexed(&prefix, node.as_bytes()).entries.into_iter()
+    }
+
     /// Returns the pods of a namespace that are bound to a node.
     pub(crate) fn pods_on<'a>(
         &'a self,
         node: &'a str,
         namespace: &str,
     ) -> impl Iterator<Item = Arc<Value>> + 'a {
-        let prefix = prefix("", "pods", Some(namespace).filter(|name| !name.is_empty()));
-        let entries = self.store().indexed(&prefix, node.as_bytes()).entries;
-        let pods = entries.into_iter().filter_map(|entry| self.parse(&entry).ok());
+        let pods = self
+            .entries_on(node, namespace)
+            .filter_map(|entry| self.parse(&entry).ok());
         pods.filter(move |pod| meta::text(pod, "spec.nodeName") == node)
     }
 }
