@@ -1,3 +1,4 @@
 //! End-to-end tests of scale.
 
+mod connections;
 mod ranges;
