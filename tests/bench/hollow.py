@@ -15,7 +15,7 @@ AGENT_RULES = [
         "discovery.k8s.io": ["endpointslices"],
         "networking.k8s.io": ["networkpolicies", "ingresses"],
     }.items()
-]
+] + [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"], "verbs": ["list", "watch"]}]
 
 
 def authorize_agents(api):

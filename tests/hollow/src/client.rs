@@ -1,4 +1,4 @@
-//! One node's HTTP/2 connection to the API server, with the agent's retry policy.
+//! Untyped calls through the agent's API client. Responses are not parsed, which would cost more than the server's work.
 
 use std::{
     net::SocketAddr,
@@ -8,43 +8,36 @@ use std::{
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::{
-    Method, Request, StatusCode,
-    body::Incoming,
-    client::conn::http2::{self, SendRequest},
-    header,
-};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::{Method, Request, StatusCode, header};
+use kube::client::Body;
 use rustls::ClientConfig;
 use serde_json::Value;
 use skiff_backoff::Backoff;
-use tokio::{net::TcpStream, sync::Mutex};
-use tokio_rustls::TlsConnector;
+use skiff_node_client::connection::Transport;
+use tokio::net::TcpStream;
 
 use crate::stats::Stats;
 
 const JSON: &str = "application/json";
-/// Bounds what thousands of connections buffer when this process falls behind.
-const STREAM_WINDOW: u32 = 256 << 10;
 /// The delays between retries, before jitter.
 pub const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
 /// An API client. Its calls retry until they succeed, or return `None` because of the state of the object or its namespace.
 pub struct Client {
-    server: SocketAddr,
-    tls: TlsConnector,
-    connection: Mutex<Option<SendRequest<Full<Bytes>>>>,
+    /// The agent's client.
+    pub agent: kube::Client,
+    pub tls: Arc<ClientConfig>,
     stats: Arc<Stats>,
 }
 
 impl Client {
     /// Connects at the first request.
     pub fn new(server: SocketAddr, tls: ClientConfig, stats: Arc<Stats>) -> Self {
+        let tls = Arc::new(tls);
+        let same = Arc::clone(&tls);
         Self {
-            server,
-            tls: Arc::new(tls).into(),
-            connection: Mutex::default(),
+            agent: Transport::new(server, move || dial(server), move || Arc::clone(&same)).client(),
+            tls,
             stats,
         }
     }
@@ -83,7 +76,7 @@ impl Client {
     }
 
     /// Starts a list or a watch, and tries only once. Returns `None` if its resource version has expired.
-    pub async fn stream(&self, path: &str) -> Result<Option<Incoming>> {
+    pub async fn stream(&self, path: &str) -> Result<Option<Body>> {
         self.send(Method::GET, path, JSON, Bytes::new()).await
     }
 
@@ -105,7 +98,7 @@ impl Client {
                     .send(method.clone(), path, content_type, body.clone())
                     .await?
                 {
-                    Some(answer) => anyhow::Ok(Some(answer.collect().await?.to_bytes())),
+                    Some(answer) => anyhow::Ok(Some(answer.collect_bytes().await?)),
                     None => Ok(None),
                 }
             };
@@ -121,63 +114,39 @@ impl Client {
         }
     }
 
-    /// Waits out 429. Returns `None` for 404, 409, 410 and a namespace that is being deleted.
+    /// Returns `None` for 404, 409, 410 and a namespace that is being deleted.
     async fn send(
         &self,
         method: Method,
         path: &str,
         content_type: &str,
         body: Bytes,
-    ) -> Result<Option<Incoming>> {
-        loop {
-            let request = Request::builder()
-                .method(&method)
-                .uri(format!("https://{}{path}", self.server))
-                .header(header::CONTENT_TYPE, content_type)
-                .header(header::USER_AGENT, "skiff-hollow")
-                .body(Full::new(body.clone()))?;
-            let response = self.sender().await?.send_request(request).await?;
-            match response.status() {
-                StatusCode::TOO_MANY_REQUESTS => {
-                    self.stats.throttled.add(1);
-                    let after = response.headers().get(header::RETRY_AFTER);
-                    let seconds = after.and_then(|after| after.to_str().ok()?.parse().ok());
-                    drop(response);
-                    tokio::time::sleep(Duration::from_secs(seconds.unwrap_or(1))).await;
-                }
-                StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::GONE => return Ok(None),
-                status if status.is_success() => return Ok(Some(response.into_body())),
-                status => {
-                    let text = response.into_body().collect().await?.to_bytes();
-                    let text = String::from_utf8_lossy(&text);
-                    ensure!(
-                        text.contains("NamespaceTerminating"),
-                        "{method}: {status}: {}",
-                        text.trim()
-                    );
-                    return Ok(None);
-                }
+    ) -> Result<Option<Body>> {
+        let request = Request::builder()
+            .method(&method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, content_type);
+        let response = self.agent.send(request.body(body.into())?).await?;
+        match response.status() {
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::GONE => Ok(None),
+            status if status.is_success() => Ok(Some(response.into_body())),
+            status => {
+                let text = response.into_body().collect_bytes().await?;
+                let text = String::from_utf8_lossy(&text);
+                ensure!(
+                    text.contains("NamespaceTerminating"),
+                    "{method}: {status}: {}",
+                    text.trim()
+                );
+                Ok(None)
             }
         }
     }
+}
 
-    async fn sender(&self) -> Result<SendRequest<Full<Bytes>>> {
-        let mut connection = self.connection.lock().await;
-        if let Some(sender) = connection.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(sender.clone());
-        }
-        Ok(connection.insert(Box::pin(self.connect()).await?).clone())
-    }
-
-    async fn connect(&self) -> Result<SendRequest<Full<Bytes>>> {
-        let tcp = TcpStream::connect(self.server).await?;
-        tcp.set_nodelay(true)?;
-        let tls = self.tls.connect(self.server.ip().into(), tcp).await?;
-        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-            .initial_stream_window_size(STREAM_WINDOW)
-            .handshake(TokioIo::new(tls))
-            .await?;
-        tokio::spawn(connection);
-        Ok(sender)
-    }
+/// Connects directly. The agent's forwarder would take three descriptors for each connection.
+pub async fn dial(server: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = TcpStream::connect(server).await?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
 }

@@ -33,7 +33,7 @@ impl Authority {
         })
     }
 
-    /// Returns a TLS configuration for HTTP/2 with a new key, certified as `system:node:NAME`.
+    /// Returns a TLS configuration with a new key, certified as `system:node:NAME`.
     pub fn node_tls(&self, name: &str) -> Result<ClientConfig> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -55,7 +55,6 @@ impl Authority {
                     vec![certificate.der().clone()],
                     PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
                 )?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = Resumption::disabled();
         Ok(config)
     }

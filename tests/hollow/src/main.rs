@@ -1,20 +1,22 @@
 //! Hollow nodes: thousands of simulated nodes in one process, for `tests/bench/scale`.
 //!
-//! Each node has its own certificate and connection, and sends the requests of the real agent: `node.rs` registers it
-//! and sends its heartbeats, `watch.rs` lists its watches, and `pod.rs` takes a pod from its volumes to its deletion.
-//! There are no containers, no network and no tunnel for `exec` and logs. The connection is HTTP/2, where the agent
-//! opens one HTTP/1.1 connection per watch, so that 5,000 nodes need 5,000 descriptors.
+//! Each node has its own certificate, and sends the requests of the real agent through the agent's client: `node.rs`
+//! registers it and sends its heartbeats, `watch.rs` and `endpoints.rs` follow the cluster, and `pod.rs` takes a pod from its
+//! volumes to its deletion. With the idle tunnel, that makes two connections. There are no containers, no pod network and
+//! no TCP keepalives.
 //!
 //! Each line on standard input is a command, and is answered with the counters of `stats.rs` as one line of JSON:
-//! `stats` does nothing else, `reset` first clears the latencies, and `start` releases the pods that `--hold` keeps
-//! back. The process ends when its input does.
+//! `stats` does nothing else, `latency` adds the p99 since its last use, and `start` releases the pods that `--hold`
+//! keeps back. The process ends when its input does.
 
 mod client;
 mod credentials;
+mod endpoints;
 mod node;
 mod objects;
 mod pod;
 mod stats;
+mod tunnel;
 mod volumes;
 mod watch;
 
@@ -45,7 +47,10 @@ struct Options {
     /// Number of nodes
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=30_000))]
     nodes: u16,
-    /// Only register the nodes and renew their leases: watch nothing and run no pods
+    /// The server is a kube-apiserver: open no tunnel, look up no cluster image, and watch all EndpointSlices
+    #[arg(long)]
+    kubernetes: bool,
+    /// Only register the nodes and renew their leases: open no tunnel, watch nothing and run no pods
     #[arg(long)]
     leases_only: bool,
     /// Watches to leave out, separated by commas
@@ -61,6 +66,7 @@ struct Options {
 
 /// State that all nodes share.
 struct Fleet {
+    options: Options,
     stats: Arc<Stats>,
     /// A pod holds one permit while it starts or stops.
     permits: Semaphore,
@@ -68,47 +74,49 @@ struct Fleet {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let options = Arc::new(Options::parse());
+    let options = Options::parse();
     let authority = Authority::open(&options.pki)?;
     let permits = usize::from(options.concurrency);
     let mut withheld = if options.hold { permits } else { 0 };
     let fleet = Arc::new(Fleet {
+        options,
         stats: Arc::default(),
         permits: Semaphore::new(permits - withheld),
     });
-    let nodes = (0..options.nodes).map(|index| {
+    let nodes = (0..fleet.options.nodes).map(|index| {
         let name = format!("hollow-{index:05}");
         let client = Client::new(
-            options.server,
+            fleet.options.server,
             authority.node_tls(&name)?,
             Arc::clone(&fleet.stats),
         );
         Ok(Arc::new(Node::new(index, name, client, Arc::clone(&fleet))))
     });
-    tokio::spawn(join(nodes.collect::<Result<_>>()?, options));
+    tokio::spawn(join(nodes.collect::<Result<_>>()?));
 
     let mut commands = BufReader::new(tokio::io::stdin()).lines();
     while let Some(command) = commands.next_line().await? {
+        let mut report = fleet.stats.report();
         match command.trim() {
             "stats" => {}
-            "reset" => fleet.stats.reset_latencies(),
+            "latency" => report["p99_ms"] = fleet.stats.take_p99_ms().into(),
             "start" => fleet.permits.add_permits(std::mem::take(&mut withheld)),
-            other => bail!("unknown command {other:?}: use stats, reset or start"),
+            other => bail!("unknown command {other:?}: use stats, latency or start"),
         }
-        println!("{}", fleet.stats.report());
+        println!("{report}");
     }
     Ok(())
 }
 
 /// Registers all nodes before any of them watches, so that no registration is sent to thousands of watchers.
-async fn join(nodes: Vec<Arc<Node>>, options: Arc<Options>) {
+async fn join(nodes: Vec<Arc<Node>>) {
     futures::stream::iter(&nodes)
         .for_each_concurrent(JOIN_CONCURRENCY, |node| node.register())
         .await;
     futures::stream::iter(&nodes)
         .for_each_concurrent(JOIN_CONCURRENCY, |node| async {
-            if !options.leases_only {
-                node.start_watches(&options.without).await;
+            if !node.fleet.options.leases_only {
+                node.start_watches().await;
             }
             node.fleet.stats.ready_nodes.add(1);
         })

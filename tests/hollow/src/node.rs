@@ -3,9 +3,17 @@
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
+use skiff_node_client::endpoints::LARGE_CLUSTER;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use crate::{Fleet, client::Client, objects, pod, volumes::Volumes, watch};
+use crate::{
+    Fleet,
+    client::Client,
+    endpoints::{self, UsedServices},
+    objects, pod, tunnel,
+    volumes::Volumes,
+    watch,
+};
 
 const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -26,6 +34,7 @@ pub struct Node {
     pub client: Client,
     pub fleet: Arc<Fleet>,
     pub volumes: Volumes,
+    pub services: UsedServices,
 }
 
 impl Node {
@@ -37,6 +46,7 @@ impl Node {
             client,
             fleet,
             volumes: Volumes::default(),
+            services: UsedServices::default(),
         }
     }
 
@@ -101,12 +111,19 @@ impl Node {
         });
     }
 
-    /// Starts all watches except those named in `without`, and returns when each has listed its objects.
-    pub async fn start_watches(self: &Arc<Self>, without: &[String]) {
+    /// Opens the tunnel and starts the watches. Returns when each has listed its objects.
+    pub async fn start_watches(self: &Arc<Self>) {
+        let options = &self.fleet.options;
+        if !options.kubernetes {
+            tunnel::start(Arc::clone(self)).await;
+        }
         watch::start(self, watch::PODS, pod::Pods::new(Arc::clone(self))).await;
+        let is_on_demand = !options.kubernetes && u32::from(options.nodes) >= LARGE_CLUSTER;
         for target in watch::DISCARDED {
-            if !without.iter().any(|name| name == target.name) {
-                watch::start(self, target, watch::Discard).await;
+            match target.name {
+                name if options.without.iter().any(|left_out| left_out == name) => {}
+                endpoints::NAME if is_on_demand => endpoints::start(self).await,
+                _ => watch::start(self, target, watch::Discard).await,
             }
         }
         let node = Arc::clone(self);

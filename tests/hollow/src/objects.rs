@@ -76,7 +76,9 @@ pub fn node(node: &Node, since: &str) -> Value {
             "annotations": {
                 "skiff.dev/key": digest(),
                 "skiff.dev/volume-dir": "/var/lib/skiff/agent/volumes",
+                "skiff.dev/volume-protocol": "1",
                 "skiff/rootless": "true",
+                "volumes.kubernetes.io/controller-managed-attach-detach": "true",
             },
         },
         "status": node_status(node, since),
@@ -97,6 +99,8 @@ fn node_status(node: &Node, since: &str) -> Value {
     });
     let resources =
         json!({"cpu": "32", "memory": "134217728Ki", "ephemeral-storage": "536870912Ki", "pods": "250"});
+    let handlers = ["", "crun", "nvidia", "runc", "skiff"]
+        .map(|name| json!({"name": name, "features": {"recursiveReadOnlyMounts": true}}));
     let machine = format!("{:032x}", node.address().to_bits());
     json!({
         "addresses": [{"type": "InternalIP", "address": node.address()}, {"type": "Hostname", "address": node.name}],
@@ -104,7 +108,9 @@ fn node_status(node: &Node, since: &str) -> Value {
         "allocatable": resources,
         "conditions": conditions,
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
+        "declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling"],
         "images": images,
+        "runtimeHandlers": handlers,
         "nodeInfo": {
             "architecture": "amd64", "operatingSystem": "linux", "osImage": "hollow", "kernelVersion": "6.1.0",
             "bootID": machine, "machineID": machine, "systemUUID": machine,
@@ -122,13 +128,16 @@ pub fn node_status_patch(node: &Node, since: &str) -> Value {
     json!({"status": status})
 }
 
-/// Returns the patch that tells other nodes how to reach this one.
+/// Returns the annotations that the agent adds once its network is up.
 pub fn tunnel_patch(node: &Node) -> Value {
     let endpoint = format!("{}:51820", node.address());
     json!({"metadata": {"annotations": {
         "skiff.dev/tunnel-key": format!("{}A=", &digest()[..42]),
         "skiff.dev/tunnel-endpoint": endpoint,
         "skiff.dev/relay-endpoint": endpoint,
+        "skiff.dev/authority": digest(),
+        "skiff.dev/load-balancers": "",
+        "skiff.dev/lowest-port": "1024",
     }}})
 }
 
@@ -186,6 +195,7 @@ pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, 
         ("Initialized", "True", since),
         ("Ready", ready, &changed),
         ("ContainersReady", ready, &changed),
+        ("PodScheduled", "True", since),
     ]
     .map(|(kind, status, at)| json!({"type": kind, "status": status, "lastTransitionTime": at, "observedGeneration": generation}));
     let containers = pod.spec.containers.iter().map(|container| {
@@ -200,7 +210,7 @@ pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, 
         json!({
             "name": container.name, "image": container.image, "imageID": format!("{}@sha256:{:064x}", container.image, 0),
             "containerID": id, "ready": is_running, "started": is_running, "restartCount": 0, "state": state,
-            "volumeMounts": container.volume_mounts,
+            "lastState": {}, "volumeMounts": container.volume_mounts,
         })
     });
     json!({

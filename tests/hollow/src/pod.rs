@@ -30,7 +30,16 @@ pub struct Metadata {
     pub name: String,
     pub namespace: String,
     pub uid: String,
+    resource_version: String,
+    #[serde(default)]
+    annotations: Annotations,
     deletion_timestamp: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+struct Annotations {
+    #[serde(default, rename = "hollow/calls")]
+    calls: String,
 }
 
 #[derive(Deserialize)]
@@ -148,9 +157,13 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
     let start_and_wait = async {
         let permit = fleet.permits.acquire().await;
         let _mounts = Box::pin(node.volumes.set_up(client, &pod)).await;
+        for container in pod.spec.containers.iter().filter(|_| !fleet.options.kubernetes) {
+            Box::pin(client.get(&format!("/skiff/v1/images/names/{}", container.image))).await;
+        }
         for reason in ["Pulled", "Created", "Started"] {
             Box::pin(container_events(&node, &pod, reason)).await;
         }
+        node.services.add(&pod.metadata.annotations.calls);
         Box::pin(client.patch_status(&path, status(Stage::Running))).await;
         drop(permit);
         is_running = true;
@@ -185,6 +198,7 @@ async fn container_events(node: &Node, pod: &Pod, reason: &str) {
     for container in &pod.spec.containers {
         let about = json!({
             "apiVersion": "v1", "kind": "Pod", "name": name, "namespace": namespace, "uid": uid,
+            "resourceVersion": pod.metadata.resource_version,
             "fieldPath": format!("spec.containers{{{}}}", container.name),
         });
         node.event(

@@ -39,8 +39,6 @@ pub struct Stats {
     pub running_pods: Counter,
     /// Lists that were repeated because a watch had expired.
     pub relists: Counter,
-    /// Responses with status 429.
-    pub throttled: Counter,
     errors: Counter,
     /// Bytes of lists and events, by the name of the watch.
     watch_bytes: Mutex<BTreeMap<&'static str, usize>>,
@@ -67,27 +65,23 @@ impl Stats {
             .push(latency.as_micros().try_into().unwrap_or(u32::MAX));
     }
 
-    /// Forgets the calls so far.
-    pub fn reset_latencies(&self) {
-        self.latencies_us.lock().clear();
+    /// Returns the 99th percentile of the calls since the last time, in milliseconds.
+    pub fn take_p99_ms(&self) -> Option<f64> {
+        let mut latencies = std::mem::take(&mut *self.latencies_us.lock());
+        let calls = latencies.len();
+        (calls > 0).then(|| f64::from(*latencies.select_nth_unstable(calls * 99 / 100).1) / 1e3)
     }
 
-    /// Returns all numbers. `p99_ms` is null before the first call.
+    /// Returns the counters.
     pub fn report(&self) -> Value {
-        let mut latencies = self.latencies_us.lock();
-        let calls = latencies.len();
-        let p99 = (calls > 0).then(|| f64::from(*latencies.select_nth_unstable(calls * 99 / 100).1) / 1e3);
         json!({
             "registered_nodes": self.registered_nodes.get(),
             "ready_nodes": self.ready_nodes.get(),
             "pods": self.pods.get(),
             "running_pods": self.running_pods.get(),
             "relists": self.relists.get(),
-            "throttled": self.throttled.get(),
             "errors": self.errors.get(),
             "watch_bytes": *self.watch_bytes.lock(),
-            "calls": calls,
-            "p99_ms": p99,
         })
     }
 }

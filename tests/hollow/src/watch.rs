@@ -29,17 +29,21 @@ const fn target(name: &'static str, url: &'static str) -> Target {
 pub const PODS: Target = target("pods", "/api/v1/pods?fieldSelector=spec.nodeName%3DNODE&");
 
 /// The watches whose events make the agent send no request.
-pub const DISCARDED: [Target; 8] = [
+pub const DISCARDED: [Target; 9] = [
     target("own-node", "/api/v1/nodes?fieldSelector=metadata.name%3DNODE&"),
     target("nodes", "/api/v1/nodes?"),
     target("services", "/api/v1/services?"),
     target(
-        "endpointslices",
+        crate::endpoints::NAME,
         "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io%2Fservice-name&",
     ),
     target(
         "servers",
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dkubernetes&",
+    ),
+    target(
+        "custom-dns",
+        "/api/v1/namespaces/kube-system/configmaps?fieldSelector=metadata.name%3Dcoredns-custom&",
     ),
     target("ingresses", "/apis/networking.k8s.io/v1/ingresses?"),
     target("networkpolicies", "/apis/networking.k8s.io/v1/networkpolicies?"),
