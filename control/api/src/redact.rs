@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
-use skiff_store::Revision;
+use skiff_store::{Filter, Revision};
 
 use crate::{
     request::{Call, accept::Shape},
@@ -100,6 +100,22 @@ pub(crate) fn object(resource: &Resource, json: &[u8]) -> Bytes {
     }
     let pod = pod(&serde_json::from_slice(json).unwrap_or_default());
     pod.to_string().into()
+}
+
+/// Returns the filter for the changes of Nodes that other nodes see.
+pub(crate) fn peer_changes() -> Filter {
+    Filter {
+        name: Bytes::from_static(b"peers"),
+        prefix: skiff_store::key::prefix("", "nodes", None),
+        passes: |event| {
+            let seen = |json| Peer::parse(json).unversioned();
+            event.deleted
+                || event
+                    .previous
+                    .as_ref()
+                    .is_none_or(|old| seen(&old.value) != seen(&event.entry.value))
+        },
+    }
 }
 
 /// Whether two versions of a pod or Node look the same once redacted, apart from the resource version.

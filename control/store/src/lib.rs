@@ -35,6 +35,7 @@ pub use directory::OpenError;
 pub use index::IndexDefinition;
 pub use skiff_raft::{FirstStart, Leadership, Members, Progress, Stats as LogStats};
 pub use store::{Store, StoreStats};
+pub use topic::Filter;
 pub use watch::Watch;
 
 use std::path::PathBuf;

@@ -236,6 +236,22 @@ impl Store {
         Watch::of_topic(&self.inner.watched, topic, prefix, after, true)
     }
 
+    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes of one key.
+    ///
+    /// # Errors
+    /// As [`watch`](Self::watch).
+    pub fn watch_key(&self, key: &Bytes, after: Revision) -> Result<Watch, Error> {
+        Watch::of_topic(&self.inner.watched, Name::Key(key.clone()), key, after, true)
+    }
+
+    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes that a filter selects.
+    ///
+    /// # Errors
+    /// As [`watch`](Self::watch).
+    pub fn watch_filtered(&self, filter: crate::Filter, after: Revision) -> Result<Watch, Error> {
+        Watch::of_topic(&self.inner.watched, Name::Filter(filter.into()), b"", after, true)
+    }
+
     /// Number of keys with this prefix now.
     pub fn count(&self, prefix: &[u8]) -> usize {
         let map = self.inner.watched.state.read().map.clone();

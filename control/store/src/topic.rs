@@ -1,7 +1,8 @@
 //! Topics: the sets of keys by which watchers are woken.
 //!
 //! A topic is a prefix that ends in `/`, or a term of the secondary index. A change to `/registry/core/pods/ns/a` wakes the
-//! topics that are such a prefix of it, at most six look-ups, and those of its terms before and after.
+//! topics that are such a prefix of it, at most six look-ups, and those of its terms before and after. A single key and a [`Filter`]
+//! are topics too, because each node watches its own Node and a few fields of all others.
 //!
 //! A topic lists where its changes are in the history, so that its watchers do not read through the changes of other topics.
 
@@ -17,17 +18,37 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::{Revision, rounds::Rounds, state::Note};
+use crate::{Event, Revision, rounds::Rounds, state::Note};
+
+/// Selects the changes that matter to many watchers, so that the others wake none of them.
+#[derive(Clone, Debug)]
+pub struct Filter {
+    /// Filters with one name must be the same.
+    pub name: Bytes,
+    /// The keys that it looks at.
+    pub prefix: Bytes,
+    /// Runs under the store's write lock. It must be quick, and depend only on the event.
+    pub passes: fn(&Event) -> bool,
+}
+
+impl Filter {
+    pub(crate) fn selects(&self, event: &Event) -> bool {
+        event.entry.key.starts_with(&self.prefix) && (self.passes)(event)
+    }
+}
 
 /// The name of a topic.
 #[derive(Clone, Debug)]
 pub(crate) enum Name {
     Prefix(Bytes),
     Term(Bytes),
+    Key(Bytes),
+    Filter(Arc<Filter>),
 }
 
-/// The watchers of one prefix or term.
+/// The watchers of one [`Name`].
 pub(crate) struct Topic {
+    filter: Option<Arc<Filter>>,
     /// The newest revision that changed a key of the topic.
     last: AtomicU64,
     /// The newest revision that changed a key of the topic and has left the history: a watcher that has not seen it never will.
@@ -93,6 +114,8 @@ type Table = HashMap<Bytes, (Arc<Topic>, usize)>;
 struct Tables {
     prefixes: Table,
     terms: Table,
+    keys: Table,
+    filters: Table,
 }
 
 impl Tables {
@@ -100,11 +123,15 @@ impl Tables {
         match name {
             Name::Prefix(prefix) => (&mut self.prefixes, prefix),
             Name::Term(term) => (&mut self.terms, term),
+            Name::Key(key) => (&mut self.keys, key),
+            Name::Filter(filter) => (&mut self.filters, &filter.name),
         }
     }
 
     fn all(&self) -> impl Iterator<Item = &(Arc<Topic>, usize)> {
-        self.prefixes.values().chain(self.terms.values())
+        [&self.prefixes, &self.terms, &self.keys, &self.filters]
+            .into_iter()
+            .flat_map(Table::values)
     }
 }
 
@@ -116,9 +143,13 @@ impl Topics {
     /// Adds a watcher. `last` and `forgotten` of a new topic begin at the ends of the history, which is right for every start within it.
     pub fn join(&self, name: &Name, floor: Revision, now: Revision) -> Arc<Topic> {
         let mut tables = self.0.lock();
-        let (table, name) = tables.of(name);
-        let (topic, watchers) = table.entry(name.clone()).or_insert_with(|| {
+        let (table, key) = tables.of(name);
+        let (topic, watchers) = table.entry(key.clone()).or_insert_with(|| {
             let topic = Topic {
+                filter: match name {
+                    Name::Filter(filter) => Some(filter.clone()),
+                    _ => None,
+                },
                 last: AtomicU64::new(now),
                 forgotten: AtomicU64::new(floor),
                 is_due: AtomicBool::new(false),
@@ -152,7 +183,17 @@ impl Topics {
         let by_prefix = by_prefix.filter_map(|end| tables.prefixes.get(&key[..end]));
         let index = note.index.filter(|_| !tables.terms.is_empty());
         let terms = index.into_iter().flat_map(|index| index.touched(note.event));
-        for (topic, _) in by_prefix.chain(terms.filter_map(|term| tables.terms.get(term))) {
+        let by_term = terms.filter_map(|term| tables.terms.get(term));
+        let selects = |filter: &Arc<Filter>| filter.selects(note.event);
+        let by_filter = tables
+            .filters
+            .values()
+            .filter(|(topic, _)| topic.filter.as_ref().is_some_and(selects));
+        for (topic, _) in by_prefix
+            .chain(by_term)
+            .chain(tables.keys.get(key))
+            .chain(by_filter)
+        {
             topic.note(note, wake);
         }
     }

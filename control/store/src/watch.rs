@@ -3,7 +3,7 @@
 //! A watcher owns no queue. It keeps the revision up to which it has seen everything, and continues from there in the shared
 //! history. So a slow watcher costs nothing, and one that falls off the history gets `Compacted`.
 //!
-//! Watchers are woken by **topic** (`topic.rs`): their index term, or else their prefix up to its last `/`.
+//! Watchers are woken by **topic** (`topic.rs`): their index term, key or filter, or else their prefix up to its last `/`.
 //!
 //! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. It is
 //! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`.
@@ -282,6 +282,8 @@ impl Watch {
     fn is_in_topic(&self, state: &State, event: &Event) -> bool {
         match &self.topic_name {
             Name::Prefix(prefix) => event.entry.key.starts_with(prefix),
+            Name::Key(key) => event.entry.key == key,
+            Name::Filter(filter) => filter.selects(event),
             Name::Term(term) => {
                 let index = state.index.as_ref();
                 index.is_some_and(|index| index.definition.touched(event).contains(&term.as_ref()))

@@ -1,7 +1,7 @@
 //! The node's cache of the API objects that volumes are made from.
 //!
 //! All pods refresh their volumes at the same ticks, so one read per object and tick serves them all. A watch per object would
-//! cost the server a connection each. The API client bounds the requests of the whole agent, and serves them in order, so each
+//! cost the server a stream each. The API client bounds the requests of the whole agent, and serves them in order, so each
 //! namespace may queue only a few there.
 
 use std::{

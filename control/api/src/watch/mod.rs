@@ -145,6 +145,8 @@ pub(crate) async fn start(
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
         _ => DEFAULT_TIMEOUT.mul_f64(1.0 + rand::random::<f64>()),
     };
+    let is_one_object = prefix != crate::storage::prefix(resource, &namespace);
+    let is_of_peers = view.redacted && resource.is("", "nodes") && selector.is_empty();
     let form = Form::new(
         storage.clone(),
         shared.clone(),
@@ -159,6 +161,10 @@ pub(crate) async fn start(
     let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_compressed);
     let watch = match &node {
         Some(node) => storage.store().watch_indexed(&prefix, node, after),
+        None if is_one_object => storage.store().watch_key(&prefix, after),
+        None if is_of_peers => storage
+            .store()
+            .watch_filtered(crate::redact::peer_changes(), after),
         None => storage.store().watch_in_rounds(&prefix, after),
     };
     let now = Instant::now();

@@ -9,7 +9,9 @@ use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use skiff_store::{Compare, Config, Error, Op, OpenError, Range, Store, Txn, Value, snapshot::Offline};
+use skiff_store::{
+    Compare, Config, Error, Filter, Op, OpenError, Range, Store, Txn, Value, snapshot::Offline,
+};
 
 fn bytes(text: impl AsRef<str>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref().as_bytes())
@@ -265,6 +267,55 @@ async fn an_idle_watch_outlives_the_history_and_its_progress_follows_the_store()
     match soon(left_behind.next()).await {
         Err(Error::Compacted { requested: 2, oldest }) => assert_eq!(oldest, store.oldest()),
         other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn watches_of_a_key_or_a_filter_are_not_disturbed_by_other_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config {
+        history_revisions: 10,
+        ..Config::new(dir.path())
+    };
+    let store = soon(Store::open(config)).await.unwrap();
+    let filter = Filter {
+        name: bytes("loud"),
+        prefix: bytes("/a/"),
+        passes: |event| event.entry.value == "loud",
+    };
+    let watches = || {
+        [
+            store.watch_key(&bytes("/a/1"), 1),
+            store.watch_filtered(filter.clone(), 1),
+        ]
+        .map(Result::unwrap)
+    };
+    let write = async |others| {
+        for other in [put("/a/10", "quiet"), put("/b/1", "loud")]
+            .iter()
+            .cycle()
+            .take(others)
+        {
+            soon(store.commit(other.clone())).await.unwrap();
+        }
+        soon(store.commit(put("/a/1", "loud"))).await.unwrap();
+    };
+    let expect_last = async |watches: &mut [skiff_store::Watch]| {
+        for watch in watches {
+            let events = soon(watch.next()).await.unwrap();
+            assert_eq!(
+                Vec::from_iter(events.iter().map(|event| event.revision)),
+                [store.revision()]
+            );
+        }
+    };
+    write(2).await;
+    let (mut reading, left_behind) = (watches(), watches());
+    expect_last(&mut reading).await;
+    write(30).await;
+    expect_last(&mut reading).await;
+    for mut watch in left_behind {
+        assert!(matches!(soon(watch.next()).await, Err(Error::Compacted { .. })));
     }
 }
 

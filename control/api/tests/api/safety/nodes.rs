@@ -35,6 +35,29 @@ async fn a_node_cannot_have_itself_collected_or_take_foreign_leases() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_sees_every_change_of_itself_and_only_those_of_peers_that_it_needs() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let peers = Frames::open(&node, "/api/v1/nodes?watch=true").await?;
+    let own = Frames::open(&node, "/api/v1/nodes?watch=true&fieldSelector=metadata.name%3Dn1").await?;
+    for name in ["n10", "n1"] {
+        create(&admin, "/api/v1/nodes", named(name)).await?;
+    }
+    for annotation in ["other", "skiff.dev/tunnel-endpoint"] {
+        let patch = json!({"metadata": {"annotations": {annotation: "192.0.2.1:1"}}});
+        assert_eq!(admin.patch("/api/v1/nodes/n1", MERGE, &patch).await?.code, 200);
+    }
+    assert_eq!(admin.delete("/api/v1/nodes/n1", &json!({})).await?.code, 200);
+    for (mut frames, second) in [(peers, "ADDED"), (own, "MODIFIED")] {
+        for kind in ["ADDED", second, "MODIFIED", "DELETED"] {
+            assert_eq!(frames.next().await?.unwrap()["type"], kind);
+        }
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_only_the_volumes_of_its_pods() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let node = node(&cluster)?;
