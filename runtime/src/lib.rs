@@ -87,7 +87,7 @@ pub mod supervisor;
 mod wire;
 
 pub use cgroup::{Available, Version, cgroups_available};
-pub use rootfs::mount_overlay;
+pub use rootfs::{VOLATILE_ROOT, mount_overlay};
 pub use seccomp::{default_seccomp, default_seccomp_for};
 
 /// Version of the runtime-spec this runtime follows.

@@ -44,9 +44,7 @@ impl Plugin for ImageVolume {
             if let Some(image) = image {
                 // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
                 let (upper, work) = (dir.join("upper"), dir.join("work"));
-                // A work directory from before a reboot cannot be used again.
-                skiff_sys::tree::remove(&work)
-                    .and_then(|()| fs::create_dir_all(&upper))
+                fs::create_dir_all(&upper)
                     .and_then(|()| fs::create_dir_all(&work))
                     .and_then(|()| {
                         skiff_runtime::mount_overlay(&target, &image.layers, &upper, &work, userxattr)

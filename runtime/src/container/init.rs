@@ -158,6 +158,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     process::early(process, &mut notes)?;
     let linux = crate::container::linux(spec);
     let propagation = linux.rootfs_propagation().as_deref();
+    let volatile = crate::rootfs::is_volatile(spec);
     let keep_groups = super::keeps_groups(spec.annotations());
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let mut root = None;
@@ -166,7 +167,13 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         if let Some(tree) = &plan.prepared_root {
             root = Some(Root::mount_prepared(tree, &plan.mountpoint)?);
         } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
-            root = Some(Root::mount(&plan.rootfs, &plan.mountpoint, propagation, mounts)?);
+            root = Some(Root::mount(
+                &plan.rootfs,
+                &plan.mountpoint,
+                propagation,
+                mounts,
+                volatile,
+            )?);
         }
         become_root(Some(process.user()), keep_groups)?;
     }
@@ -214,7 +221,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             end_with_creator(socket)?;
             Root::mount_shared(dir)?
         }
-        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, propagation, mounts)?,
+        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, propagation, mounts, volatile)?,
     };
     if awaited {
         root.enter_network_with(enter_network);

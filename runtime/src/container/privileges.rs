@@ -171,7 +171,7 @@ pub(crate) const AMBIENT_NOTE_PREFIX: &str = "can't raise ambient capability";
 /// right to trace every process on the host. The caller must be in its own mount namespace.
 pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
     hide()?;
-    Root::mount(&RootFs::Dir(root.to_owned()), root, None, &[])?.enter(true, None, false)?;
+    Root::mount(&RootFs::Dir(root.to_owned()), root, None, &[], false)?.enter(true, None, false)?;
     super::become_root(None, false)?;
     bounding(None)?;
     capabilities(None, CapabilitySet::empty(), &mut Vec::new())

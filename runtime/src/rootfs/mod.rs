@@ -153,6 +153,7 @@ impl<'a> Root<'a> {
         at: &Path,
         propagation: Option<&str>,
         mounts: &[oci_spec::runtime::Mount],
+        volatile: bool,
     ) -> io::Result<Self> {
         let path = match rootfs {
             RootFs::Dir(dir) => dir.clone(),
@@ -174,7 +175,7 @@ impl<'a> Root<'a> {
                 work,
                 userxattr,
             } => {
-                mount_overlay(at, lower, upper, work, *userxattr)?;
+                mount_overlay_with(at, lower, upper, work, *userxattr, volatile)?;
             }
         }
         Ok(Self {
@@ -373,9 +374,6 @@ fn is_directory(file: impl AsFd) -> io::Result<bool> {
 
 /// Mounts an overlay of the `lower` directories, lowest first, at `at`. `userxattr` is for a user namespace.
 ///
-/// The overlay is volatile: it is never synced, and `work` cannot be mounted a second time. Otherwise each unmount would sync the whole
-/// file system of `upper`.
-///
 /// # Errors
 /// Those of mount(2).
 pub fn mount_overlay(
@@ -385,12 +383,34 @@ pub fn mount_overlay(
     work: &Path,
     userxattr: bool,
 ) -> io::Result<()> {
+    mount_overlay_with(at, lower, upper, work, userxattr, false)
+}
+
+/// The annotation that, if `true`, mounts a container's overlay `volatile`, for a writable layer that ends with the container. Nothing
+/// on it is ever synced, and its work directory cannot be used again. Otherwise the unmount syncs the layer's whole file system.
+pub const VOLATILE_ROOT: &str = "dev.skiff.volatile-root";
+
+/// Reads [`VOLATILE_ROOT`].
+pub(crate) fn is_volatile(spec: &oci_spec::runtime::Spec) -> bool {
+    let value = spec.annotations().as_ref().and_then(|all| all.get(VOLATILE_ROOT));
+    value.is_some_and(|value| value == "true")
+}
+
+fn mount_overlay_with(
+    at: &Path,
+    lower: &[PathBuf],
+    upper: &Path,
+    work: &Path,
+    userxattr: bool,
+    volatile: bool,
+) -> io::Result<()> {
+    let volatile = if volatile { ",volatile" } else { "" };
     let by_path = overlay_options(
         lower.iter().map(|p| escape(p)),
         &escape(upper),
         &escape(work),
         userxattr,
-    );
+    ) + volatile;
     // Many layers with long names do not fit into one page of options: name them by descriptor instead. (From Linux
     // 6.5 layers can be given one by one, but older kernels are in use.)
     let mut open = Vec::new();
@@ -406,7 +426,7 @@ pub fn mount_overlay(
             Ok(name)
         };
         let lower = lower.iter().map(|p| name(p)).collect::<io::Result<Vec<_>>>()?;
-        overlay_options(lower.into_iter(), &name(upper)?, &name(work)?, userxattr)
+        overlay_options(lower.into_iter(), &name(upper)?, &name(work)?, userxattr) + volatile
     };
     let options =
         std::ffi::CString::new(options).map_err(|_| crate::error::invalid("NUL in a layer's path"))?;
@@ -434,10 +454,7 @@ fn overlay_options(
     userxattr: bool,
 ) -> String {
     let lower: Vec<_> = lower.rev().collect();
-    let mut options = format!(
-        "lowerdir={},upperdir={upper},workdir={work},volatile",
-        lower.join(":")
-    );
+    let mut options = format!("lowerdir={},upperdir={upper},workdir={work}", lower.join(":"));
     if userxattr {
         options.push_str(",userxattr");
     }
@@ -465,7 +482,7 @@ mod tests {
         let lower = ["/l/base", "/l/a:b"].map(|p| escape(Path::new(p)));
         assert_eq!(
             overlay_options(lower.into_iter(), "/u", "/w", true),
-            "lowerdir=/l/a\\:b:/l/base,upperdir=/u,workdir=/w,volatile,userxattr"
+            "lowerdir=/l/a\\:b:/l/base,upperdir=/u,workdir=/w,userxattr"
         );
     }
 }

@@ -20,7 +20,7 @@ use skiff_sys::{
     process::{Forked, fork},
 };
 
-use super::{attach, mount_overlay, mounts::bind_source, open_path, open_tree, options::Options};
+use super::{attach, mount_overlay_with, mounts::bind_source, open_path, open_tree, options::Options};
 use crate::{
     container::{
         create::{kill_and_reap, ranges},
@@ -80,7 +80,13 @@ pub(crate) fn late(spec: &Spec, bundle: &Path, at: usize, pid: u32) -> io::Resul
 ///
 /// # Errors
 /// `EINVAL` when the file system of a layer can't be mapped.
-pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> io::Result<OwnedFd> {
+pub(crate) fn root(
+    rootfs: &RootFs,
+    at: &Path,
+    users: &OwnedFd,
+    owner: u32,
+    volatile: bool,
+) -> io::Result<OwnedFd> {
     let (lower, upper, work, userxattr) = match rootfs {
         RootFs::Dir(dir) => return mapped(dir, &Options::default(), users),
         RootFs::Overlay {
@@ -102,7 +108,7 @@ pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> i
             attach(mapped(layer, &Options::default(), users)?, open_path(layer)?)
                 .context(|| format!("mount {layer:?}"))?;
         }
-        mount_overlay(at, lower, upper, work, userxattr)?;
+        mount_overlay_with(at, lower, upper, work, userxattr, volatile)?;
         open_tree(at, false).context(|| format!("open {at:?}"))
     })
 }

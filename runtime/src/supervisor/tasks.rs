@@ -233,8 +233,9 @@ impl<'a> Tasks<'a> {
         let keyring = container::keyring::unique_name(&id)?;
         let (stdio, ours) = streams(terminal, stdin, process.console_size(), self.sandbox.users)?;
         let mountpoint = self.sandbox.dir.join(MOUNTPOINT);
+        let volatile = crate::rootfs::is_volatile(&spec);
         let prepared_root = match (&self.users, self.sandbox.users) {
-            (Some(users), Some(first)) => Some(prepared::root(&rootfs, &mountpoint, users, first)?),
+            (Some(users), Some(first)) => Some(prepared::root(&rootfs, &mountpoint, users, first, volatile)?),
             _ => None,
         };
         let mut plan = Plan {

@@ -152,7 +152,6 @@ impl World {
         let base = self.dir.path().join("overlay").join(name);
         let (upper, work) = (base.join("upper"), base.join("work"));
         fs::create_dir_all(&upper).expect("an upper directory");
-        skiff_sys::tree::remove(&work).expect("no used work directory");
         fs::create_dir_all(&work).expect("a work directory");
         RootFs::Overlay {
             lower: vec![self.layer()],

@@ -195,6 +195,7 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
         "mounts": mounts(input, privileged),
         "linux": linux,
         "annotations": {
+            (skiff_runtime::VOLATILE_ROOT): "true",
             "io.kubernetes.pod.name": pod::name(input.pod),
             "io.kubernetes.pod.namespace": pod::namespace(input.pod),
             "io.kubernetes.pod.uid": pod::uid(input.pod),
