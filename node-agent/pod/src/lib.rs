@@ -17,6 +17,7 @@ mod cgroup_update;
 mod cleanup;
 mod container;
 mod context;
+mod debounce;
 mod env;
 mod etc;
 pub mod exec;

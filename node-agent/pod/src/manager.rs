@@ -73,6 +73,7 @@ impl Pods {
             volumes: with.volumes,
             devices: with.devices,
             allocations: Allocations::default(),
+            debouncer: Default::default(),
             pressure: watch::Sender::default(),
             is_shutting_down: watch::Sender::new(false),
             probe_tls: Arc::new(probe::trusting_tls()?),

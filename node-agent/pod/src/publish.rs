@@ -13,7 +13,7 @@ use skiff_pod_spec::pod::{name, namespace, uid};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::{context::Context, model::RESIZE_PENDING, status};
+use crate::{context::Context, debounce, model::RESIZE_PENDING, status};
 
 /// The status that the API should show.
 #[derive(Clone, Debug, Default)]
@@ -34,16 +34,21 @@ pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
         Some((ready.status.clone(), ready.last_transition_time.as_ref()?.0))
     };
-    let observed = observed.status.as_ref().and_then(ready);
+    // The patch that changes the phase is still on its way, and sets `Ready` too.
+    let is_behind = |observed: &PodStatus| {
+        matches!(observed.phase.as_deref(), Some("Pending" | "Running")) && observed.phase != status.phase
+    };
+    let observed = observed
+        .status
+        .as_ref()
+        .filter(|observed| !is_behind(observed))
+        .and_then(ready);
     observed
         .zip(ready(status))
         .is_some_and(|((theirs, at), (ours, ours_at))| {
             theirs != ours && at.as_second() >= ours_at.as_second()
         })
 }
-
-/// How long the status of a starting pod is held back in case a newer one follows.
-const STARTUP_DEBOUNCE: Duration = Duration::from_millis(150);
 
 /// How long the status is held back after a container's image has changed. The kubelet replaces a container within one sync and sees
 /// the result at its next relist, a second later, so a pod without a readiness probe stays ready through a quick replacement.
@@ -60,6 +65,14 @@ impl DesiredStatus {
                     .chain(spec.init_containers.iter().flatten())
             })
             .filter_map(|container| container.image.as_ref())
+    }
+
+    /// Returns whether the pod is running, and ends when its containers do.
+    fn may_finish(&self) -> bool {
+        self.status.as_ref().is_some_and(|(pod, status)| {
+            let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+            status.phase.as_deref() == Some("Running") && matches!(policy, Some("Never" | "OnFailure"))
+        })
     }
 
     /// Returns whether the pod is starting without any error.
@@ -97,11 +110,10 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
             loop {
                 if receiver.borrow_and_update().is_starting() {
                     // Most containers are running a moment later, so one patch suffices.
-                    let _ = tokio::time::timeout(STARTUP_DEBOUNCE, async {
-                        while receiver.changed().await.is_ok() && receiver.borrow_and_update().is_starting() {
-                        }
-                    })
-                    .await;
+                    let started = async { drop(receiver.wait_for(|wanted| !wanted.is_starting()).await) };
+                    Box::pin(context.debouncer.hold(&debounce::STARTING, started)).await;
+                    let finished = async { drop(receiver.wait_for(|wanted| !wanted.may_finish()).await) };
+                    Box::pin(context.debouncer.hold(&debounce::SHORT_RUN, finished)).await;
                 }
                 if receiver.borrow().images().ne(&images) {
                     let before =
@@ -148,10 +160,16 @@ async fn send(
     if previous.as_ref() != Some(&wanted) && (previous.is_some() || !is_shown) {
         let before = previous.as_ref().unwrap_or(&observed);
         let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch(before, &wanted) });
-        match api
-            .patch_status(name(pod), &PatchParams::default(), &Patch::Strategic(body))
-            .await
-        {
+        let request = kube::core::Request::new(api.resource_url())
+            .patch_subresource(
+                "status",
+                name(pod),
+                &PatchParams::default(),
+                &Patch::Strategic(body),
+            )
+            .map_err(kube::Error::BuildRequest)?;
+        // The answer is not parsed, because the watch brings the same.
+        match context.node.client.request_text(request).await {
             Ok(_) => debug!(
                 pod = name(pod),
                 phase = status.phase.as_deref(),
@@ -312,6 +330,9 @@ mod tests {
         assert!(!overruled(at("False", 4)));
         assert!(!overruled(at("True", 6)));
         assert!(!overruled(Value::Null));
+        let mut echo = at("False", 5);
+        echo["phase"] = "Pending".into();
+        assert!(!overruled(echo), "of an earlier phase");
     }
 
     #[test]

@@ -119,19 +119,31 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
         .map_err(|source| Error::Corrupt { path, source })
 }
 
-/// Writes the file in the pod's run directory unless its hash is `last`; returns the hash of what was written. There is no fsync: the
-/// processes that it describes do not survive the machine either.
+/// Writes the file in the pod's run directory unless the view's hash is `last`, which is `None` after a change of the pod. Returns
+/// the hash of the view that was written. There is no fsync: the processes that it describes do not survive the machine either.
 pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
     let version = VERSION;
-    let bytes = serde_json::to_vec(&SavedRef { version, pod, view }).ok()?;
-    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&bytes);
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(serde_json::to_vec(view).ok()?);
     if last == Some(hash) {
         return None;
     }
-
+    let bytes = serde_json::to_vec(&SavedRef { version, pod, view }).ok()?;
+    // An exit that the API may not know yet should reach the disk soon, or a power loss would run the container again.
+    let has_result = skiff_pod_spec::pod::ended(pod).is_none()
+        && view
+            .containers
+            .values()
+            .any(|instance| instance.state.ended().is_some());
     let written = in_place(|| {
         fs::create_dir_all(dir)?;
-        AtomicFile::new(&dir.join(FILE)).volatile().write(&bytes)
+        let path = dir.join(FILE);
+        let file = AtomicFile::new(&path);
+        let file = if has_result {
+            file.unsynced()
+        } else {
+            file.volatile()
+        };
+        file.write(&bytes)
     });
     match written {
         Ok(()) => Some(hash),

@@ -1,0 +1,69 @@
+//! Holds back the statuses of a starting pod that a newer one is about to replace. Pods that start together slow each other down, and
+//! writing all their intermediate statuses would slow them further. So the delays grow with their number.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, timeout_at};
+
+/// A delay, by the number of other pods that are held back.
+pub(crate) struct Delay {
+    alone: Duration,
+    per_pod: Duration,
+    longest: Duration,
+}
+
+/// For a pod whose containers are being created.
+pub(crate) const STARTING: Delay = Delay {
+    alone: Duration::from_millis(150),
+    per_pod: Duration::from_millis(20),
+    longest: Duration::from_secs(2),
+};
+
+/// For a pod that has just started, and may finish at once. The kubelet misses a run of up to a second.
+pub(crate) const SHORT_RUN: Delay = Delay {
+    alone: Duration::ZERO,
+    per_pod: Duration::from_millis(5),
+    longest: Duration::from_millis(100),
+};
+
+/// Counts a node's pods that are held back: each has a reference.
+#[derive(Default)]
+pub(crate) struct Debouncer(Arc<()>);
+
+impl Debouncer {
+    /// Waits for `replaced`, or until the delay is over.
+    pub async fn hold(&self, delay: &Delay, replaced: impl Future) {
+        let (held, begun) = (Arc::clone(&self.0), Instant::now());
+        let mut replaced = std::pin::pin!(replaced);
+        loop {
+            let others = u32::try_from(Arc::strong_count(&held) - 2).unwrap_or(u32::MAX);
+            let end = begun + (delay.alone + delay.per_pod * others).min(delay.longest);
+            if end <= Instant::now() || timeout_at(end, &mut replaced).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_delay_grows_with_the_pods_up_to_a_bound_and_ends_with_a_newer_status() {
+        let debouncer = Debouncer::default();
+        for (delay, pods, millis) in [
+            (&STARTING, 240, 2000),
+            (&STARTING, 11, 350),
+            (&STARTING, 1, 150),
+            (&SHORT_RUN, 1, 0),
+        ] {
+            let begun = Instant::now();
+            futures::future::join_all((0..pods).map(|_| debouncer.hold(delay, pending::<()>()))).await;
+            debouncer.hold(delay, ready(())).await;
+            assert_eq!(begun.elapsed().as_millis(), millis);
+        }
+    }
+}
