@@ -29,6 +29,13 @@ pub fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
+/// Whether the pod has an IP address, without which it is no endpoint.
+pub fn has_address(pod: &Pod) -> bool {
+    pod.status
+        .as_ref()
+        .is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
+}
+
 /// Whether its node rejected the pod before starting it, so that it has no container status.
 pub fn was_refused(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
@@ -84,6 +91,7 @@ pub fn availability(pod: &Pod, min_ready: i32, now: Timestamp) -> Result<bool, D
 pub struct Summary {
     pub is_terminal: bool,
     pub is_ready: bool,
+    pub has_address: bool,
     ready_since: Option<Timestamp>,
     /// The creation time of a pod that [`was_refused`].
     pub refused: Option<Timestamp>,
@@ -96,6 +104,7 @@ impl Summary {
         Self {
             is_terminal: is_terminal(pod),
             is_ready: is_ready(pod),
+            has_address: has_address(pod),
             ready_since: ready_since(pod),
             refused: created.filter(|_| was_refused(pod)),
         }

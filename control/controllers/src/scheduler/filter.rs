@@ -92,7 +92,7 @@ impl<'a> PodContext<'a> {
 
     /// Whether `node` can take it; the reasons are those of the first rule that it breaks.
     pub fn fits(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
-        self.fits_ignoring_pods(node)?;
+        self.fits_ignoring_pods(node, state)?;
         self.fits_among_pods(node, state, &Delta::default())?;
         self.volumes.assign(node).map(drop)
     }
@@ -136,14 +136,13 @@ impl<'a> PodContext<'a> {
     }
 
     /// Checks the rules that do not depend on other pods.
-    fn fits_ignoring_pods(&self, node: &Node) -> Result<(), Vec<Reason>> {
+    fn fits_ignoring_pods(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
         // There are no ResourceClaims, and no node has devices to allocate.
         if self.spec.resource_claims.iter().flatten().next().is_some() {
             return Err(never("cannot allocate all claims"));
         }
-        let node_spec = node.spec.as_ref();
         let tolerations = self.spec.tolerations.as_deref().unwrap_or_default();
-        if node_spec.is_some_and(|s| s.unschedulable == Some(true)) {
+        if state.is_tainted && node.spec.as_ref().is_some_and(|s| s.unschedulable == Some(true)) {
             let taint = Taint {
                 key: "node.kubernetes.io/unschedulable".into(),
                 effect: "NoSchedule".into(),
@@ -161,7 +160,9 @@ impl<'a> PodContext<'a> {
         {
             return Err(never("node(s) didn't match the requested node name"));
         }
-        if let Some(taint) = untolerated(node, tolerations) {
+        if state.is_tainted
+            && let Some(taint) = untolerated(node, tolerations)
+        {
             let value = taint.value.as_deref().unwrap_or_default();
             return Err(never(format!(
                 "node(s) had untolerated taint {{{}: {value}}}",

@@ -72,8 +72,16 @@ pub fn score(
     add(-SPREAD, &|_, state| group.count(wanted.pod, state));
     add(POD_AFFINITY, &|node, _| wanted.topology.preference(node));
     add(NODE_AFFINITY, &|node, _| node_preference(wanted, node));
-    add(IMAGE_LOCALITY, &|node, _| warm.contains(node.name()).into());
-    add(-TAINTS, &|node, _| discouraging(wanted, node));
+    if !warm.is_empty() {
+        add(IMAGE_LOCALITY, &|node, _| warm.contains(node.name()).into());
+    }
+    add(-TAINTS, &|node, state| {
+        if state.is_tainted {
+            discouraging(wanted, node)
+        } else {
+            0
+        }
+    });
     totals
 }
 

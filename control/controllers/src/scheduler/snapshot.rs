@@ -24,6 +24,8 @@ pub type HostPort = (String, String, i32);
 pub struct NodeState {
     /// `None`: pods name it, but it does not exist (yet, or any more).
     pub node: Option<Arc<Node>>,
+    /// Whether it has a taint or is cordoned. Most pods need nothing else of the Node, which is slow to reach in memory.
+    pub is_tainted: bool,
     pub allocatable: Amounts,
     pub max_pods: i64,
     pub used: Amounts,
@@ -115,6 +117,10 @@ impl Snapshot {
                 || allocatable(old) != allocatable(&node)
         });
         if relevant {
+            state.is_tainted = node
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.unschedulable == Some(true) || spec.taints.is_some());
             let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
             state.allocatable = Amounts::of(list);
             let pods = list.and_then(|l| l.get("pods"));

@@ -206,10 +206,22 @@ impl<T: Object> Cache<T> {
 
     /// Returns the objects of a namespace that have all these labels, at least one, ordered by name.
     pub fn with_all(&self, namespace: &str, wanted: &Labels) -> Vec<Arc<T>> {
+        self.with_all_where(namespace, wanted, |_| true)
+    }
+
+    /// Like [`with_all`](Self::with_all), and decodes only the objects whose summary passes.
+    pub fn with_all_where(
+        &self,
+        namespace: &str,
+        wanted: &Labels,
+        passes: fn(&Summary) -> bool,
+    ) -> Vec<Arc<T>> {
         let state = self.state.read();
         let candidates = label_terms(namespace, wanted).map(|term| state.indexes.by_label.get(&term));
         let fewest = candidates.min_by_key(|keys| keys.map(Keys::len)).flatten();
-        state.resolve(fewest, |labels| super::selector::matches_map(wanted, labels))
+        state.resolve(fewest, |entry| {
+            passes(&entry.summary) && super::selector::matches_map(wanted, &entry.labels)
+        })
     }
 
     /// Returns the objects of a namespace that are indexed under any of these labels, ordered by name.
@@ -222,17 +234,15 @@ impl<T: Object> Cache<T> {
     /// Like [`owned_by`](Self::owned_by), but decodes nothing.
     pub fn members(&self, uid: &str) -> Vec<Member> {
         let state = self.state.read();
-        let keys = state.indexes.by_owner.get(uid).into_iter().flatten();
-        let member = |key: &Arc<Key>| {
-            let entry = state.objects.get(key)?;
-            Some(Member {
+        let entries = state.entries(state.indexes.by_owner.get(uid));
+        entries
+            .map(|(key, entry)| Member {
                 key: key.clone(),
                 labels: entry.labels.clone(),
                 summary: entry.summary,
                 is_deleting: entry.is_terminating || state.deleting.contains_key(&*entry.uid),
             })
-        };
-        keys.filter_map(member).collect()
+            .collect()
     }
 
     /// The objects whose controller has this uid.
@@ -244,7 +254,9 @@ impl<T: Object> Cache<T> {
     /// The objects of a namespace without a controller and with such labels.
     pub fn orphans(&self, namespace: &str, wanted: impl Fn(&Labels) -> bool) -> Vec<Arc<T>> {
         let state = self.state.read();
-        state.resolve(state.indexes.by_owner.get(&format!("/{namespace}")), wanted)
+        state.resolve(state.indexes.by_owner.get(&format!("/{namespace}")), |entry| {
+            wanted(&entry.labels)
+        })
     }
 
     /// Returns the keys of a node's objects, which may be too many to decode at once.
@@ -497,10 +509,23 @@ impl<T: Object> State<T> {
         Some(old)
     }
 
-    fn resolve(&self, keys: Option<&Keys>, wanted: impl Fn(&Labels) -> bool) -> Vec<Arc<T>> {
-        let entries = keys.into_iter().flatten().filter_map(|key| self.objects.get(key));
-        entries
-            .filter(|entry| wanted(&entry.labels))
+    /// Looks up the keys of an index. A workload's pods are mostly neighbours by name, so the next entry is tried before a search.
+    fn entries<'a>(&'a self, keys: Option<&'a Keys>) -> impl Iterator<Item = (&'a Arc<Key>, &'a Entry<T>)> {
+        let mut rest = self.objects.range::<Key, _>(..);
+        keys.into_iter().flatten().filter_map(move |key| {
+            rest.next()
+                .filter(|(next, _)| Arc::ptr_eq(next, key))
+                .or_else(|| {
+                    rest = self.objects.range::<Key, _>(&**key..);
+                    rest.next().filter(|(found, _)| *found == key)
+                })
+        })
+    }
+
+    fn resolve(&self, keys: Option<&Keys>, wanted: impl Fn(&Entry<T>) -> bool) -> Vec<Arc<T>> {
+        self.entries(keys)
+            .map(|(_, entry)| entry)
+            .filter(|entry| wanted(entry))
             .filter_map(|entry| self.decoded(entry))
             .collect()
     }

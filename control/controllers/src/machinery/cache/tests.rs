@@ -116,6 +116,17 @@ fn more_objects_than_stay_decoded_are_all_there() {
 }
 
 #[test]
+fn objects_are_found_among_those_of_other_owners_and_have_no_managed_fields() {
+    let cache = Cache::<Pod>::default();
+    for (name, owner) in [("a", "x"), ("b", "o"), ("c", "o"), ("d", "x"), ("e", "o")] {
+        cache.applied(json(pod(name, name, 1, Some(owner))));
+    }
+    let owned = cache.owned_by("o");
+    assert_eq!(owned.iter().map(|pod| pod.name()).collect::<String>(), "bce");
+    assert_eq!(owned[0].metadata.managed_fields, None);
+}
+
+#[test]
 fn the_label_index_and_the_members_follow_changes_and_deletions() {
     let cache = Cache::<Pod>::default().indexed_by_labels(|pod| Some(pod.labels()));
     let labels = |text: &str| -> Labels { text.chars().map(|key| (key.into(), "1".into())).collect() };

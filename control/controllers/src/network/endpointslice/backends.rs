@@ -108,13 +108,6 @@ pub fn differ(old: &Pod, new: &Pod) -> bool {
         || status(old) != status(new)
 }
 
-/// Whether a pod can be an endpoint.
-pub fn has_address(pod: &Pod) -> bool {
-    pod.status
-        .as_ref()
-        .is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
-}
-
 fn address(pod: &Pod, family: &str) -> Option<String> {
     let status = pod.status.as_ref()?;
     let listed = status.pod_ips.iter().flatten().map(|p| &p.ip);

@@ -24,7 +24,7 @@ use skiff_names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker, selector},
+    machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker, pods, selector},
 };
 use slices::{MANAGED_BY, MANAGER, Plan};
 use trigger::{Triggers, annotate};
@@ -155,7 +155,7 @@ fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
         {
             return;
         }
-        if !old.into_iter().chain(new).any(|pod| backends::has_address(pod)) {
+        if !old.into_iter().chain(new).any(|pod| pods::has_address(pod)) {
             return;
         }
         let relabelled = old.filter(|old| old.labels() != pod.labels());
@@ -176,9 +176,12 @@ fn selector_of(service: &Service) -> Option<&std::collections::BTreeMap<String, 
     spec.selector.as_ref().filter(|s| !s.is_empty() && !external)
 }
 
+/// Returns the selected pods that have an address.
 fn pods_of(caches: &Caches, service: &Service) -> Vec<Arc<Pod>> {
     let Some(wanted) = selector_of(service) else {
         return Vec::new();
     };
-    caches.pods.with_all(service.namespace(), wanted)
+    caches
+        .pods
+        .with_all_where(service.namespace(), wanted, |pod| pod.has_address)
 }
