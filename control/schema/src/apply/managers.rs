@@ -2,9 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use super::set::FieldSet;
+use super::{fields::Fields, set::FieldSet};
 use crate::Writer;
 
 /// More entries of operation Update than this are folded into [`OLD_UPDATES`].
@@ -26,7 +26,7 @@ pub(super) struct Entry {
     pub(super) api_version: String,
     pub(super) subresource: String,
     pub(super) time: Option<String>,
-    pub(super) set: FieldSet,
+    pub(super) set: Fields,
 }
 
 impl Entry {
@@ -43,7 +43,7 @@ impl Entry {
             subresource: writer.subresource.to_owned(),
             // Kubernetes loses the time when it maps a Scale's entries back to the object.
             time: (writer.subresource != "scale").then(|| writer.time.to_owned()),
-            set,
+            set: set.into(),
         }
     }
 
@@ -78,7 +78,11 @@ impl Entry {
         text
     }
 
-    fn parse(value: &Value) -> Option<Entry> {
+    fn parse(mut value: Value) -> Option<Entry> {
+        let set = match value.get_mut("fieldsV1").map(Value::take) {
+            None | Some(Value::Null) => Fields::default(),
+            Some(fields) => Fields::parse(fields)?,
+        };
         let text = |name: &str| value.get(name).and_then(Value::as_str);
         let operation = match text("operation")? {
             "Apply" => Operation::Apply,
@@ -86,10 +90,6 @@ impl Entry {
             _ => return None,
         };
         text("fieldsType").filter(|name| *name == "FieldsV1")?;
-        let set = match value.get("fieldsV1") {
-            None | Some(Value::Null) => FieldSet::default(),
-            Some(fields) => FieldSet::from_json(fields)?,
-        };
         Some(Entry {
             manager: text("manager").unwrap_or_default().to_owned(),
             operation,
@@ -140,16 +140,19 @@ impl Entry {
 }
 
 /// Reads `managedFields`; `None`: malformed.
-pub(super) fn parse(managed: Option<&Value>) -> Option<Vec<Entry>> {
+pub(super) fn parse(managed: Option<Value>) -> Option<Vec<Entry>> {
     match managed {
         None | Some(Value::Null) => Some(Vec::new()),
-        Some(entries) => entries.as_array()?.iter().map(Entry::parse).collect(),
+        Some(Value::Array(entries)) => entries.into_iter().map(Entry::parse).collect(),
+        Some(_) => None,
     }
 }
 
 /// A client asks for a reset with one empty entry.
 pub(super) fn is_reset(managed: Option<&Value>) -> bool {
-    managed.is_some_and(|managed| *managed == json!([{}]))
+    managed
+        .and_then(Value::as_array)
+        .is_some_and(|entries| *entries == [Value::Object(Map::new())])
 }
 
 /// Subtracts `set` from every entry, and drops the entries that become empty.
@@ -182,9 +185,9 @@ pub(super) fn cap(entries: &mut Vec<Entry>) {
         if first == at {
             continue;
         }
-        let (set, time) = (entries[at].set.clone(), entries[at].time.clone());
+        let (set, time) = (entries[at].set.to_set(), entries[at].time.clone());
         let bucket = &mut entries[first];
-        bucket.set.union(&set);
+        bucket.set.add(set);
         bucket.time = time;
         bucket.manager = OLD_UPDATES.into();
         bucket.subresource.clear();

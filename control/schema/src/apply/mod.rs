@@ -8,6 +8,7 @@
 
 mod compare;
 mod configuration;
+mod fields;
 mod managers;
 mod set;
 mod topology;
@@ -75,7 +76,7 @@ pub fn apply<'a>(
         None => (None, None),
     };
     let live = live.as_ref();
-    let mut entries = managers::parse(managed.as_ref()).unwrap_or_default();
+    let mut entries = managers::parse(managed).unwrap_or_default();
     if entries.is_empty() && live.is_some() {
         let owned = scope.owned(compare(Some(&zero(layout)), live, shape).changed);
         if !owned.is_empty() {
@@ -98,8 +99,8 @@ pub fn apply<'a>(
     let mut merged = walk::merge(live, applied, shape);
     if let Some(last) = &last {
         let mut held = named;
-        entries.iter().for_each(|entry| held.union(&entry.set));
-        merged = without_former(merged, &last.set, &held, shape);
+        entries.iter().for_each(|entry| held.union(&entry.set.to_set()));
+        merged = without_former(merged, &last.set.to_set(), &held, shape);
     }
 
     let delta = compare(live, Some(&merged), shape);
@@ -152,30 +153,32 @@ pub fn track<'a>(
 ) -> Result<(), PatchError> {
     let layout = layout.into();
     let scope = Scope::new(layout, writer);
-    let sent = take_managed(new).filter(|_| writer.subresource.is_empty());
     let stored = old
         .and_then(|old| old.get("metadata"))
         .and_then(|metadata| metadata.get("managedFields"));
-    let is_reset = managers::is_reset(sent.as_ref());
+    let mut sent = take_managed(new);
+    let is_reset = writer.subresource.is_empty() && managers::is_reset(sent.as_ref());
     if is_reset && old.is_some() {
         return Ok(());
     }
-    let sent = sent.filter(|_| !is_reset);
+    // A patch, or a client that has read the object, brings a copy of the stored entries.
+    let copy = sent.take_if(|sent| Some(&*sent) == stored);
+    let stored = || copy.or_else(|| stored.cloned());
+    let sent = sent.filter(|_| writer.subresource.is_empty() && !is_reset);
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
         let managed = made_by(writer, new, &zero(layout), scope);
         put_managed(new, managed);
         return Ok(());
     }
-    let sent = sent.filter(|sent| Some(sent) != stored);
     let zero = old.is_none().then(|| zero(layout));
     let delta = compare(old.or(zero.as_ref()), Some(new), scope.shape);
     let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
     if sent.is_none() && changed.is_empty() && removed.is_empty() && old.is_some() {
-        put_managed(new, stored.cloned());
+        put_managed(new, stored());
         return Ok(());
     }
     let sent = sent
-        .and_then(|sent| managers::parse(Some(&sent)))
+        .and_then(|sent| managers::parse(Some(sent)))
         .filter(|entries| !entries.is_empty());
     // Kubernetes fails to convert a custom object to another group, and then leaves the managed fields as they were.
     if matches!(layout, Layout::Custom(_))
@@ -184,32 +187,26 @@ pub fn track<'a>(
             .flatten()
             .any(|entry| !entry.is_convertible_to(writer.api_version))
     {
-        put_managed(new, stored.cloned());
+        put_managed(new, stored());
         return Ok(());
     }
-    let mut entries = sent.or_else(|| managers::parse(stored)).unwrap_or_default();
+    let mut entries = sent.or_else(|| managers::parse(stored())).unwrap_or_default();
     if entries.is_empty() && old.is_some() {
         return Ok(());
     }
     entries.retain(|entry| entry.is_convertible_to(writer.api_version));
-    let had_mine = {
-        let probe = Entry::new(writer, Operation::Update, FieldSet::default());
-        entries
-            .iter()
-            .position(|entry| entry.same_owner(&probe))
-            .map(|at| entries.remove(at))
-    };
-    managers::give_up(&mut entries, &changed);
-    managers::give_up(&mut entries, &removed);
-    let touched = !changed.is_empty();
-    let mut mine = Entry::new(writer, Operation::Update, changed);
-    if let Some(mut before) = had_mine {
-        before.set.subtract(&removed);
-        if !touched {
+    let mut mine = Entry::new(writer, Operation::Update, FieldSet::default());
+    if let Some(at) = entries.iter().position(|entry| entry.same_owner(&mine)) {
+        let before = entries.remove(at);
+        mine.set = before.set;
+        if changed.is_empty() {
             mine.time = before.time;
         }
-        mine.set.union(&before.set);
     }
+    managers::give_up(&mut entries, &changed);
+    managers::give_up(&mut entries, &removed);
+    mine.set.subtract(&removed);
+    mine.set.add(changed);
     if !mine.set.is_empty() {
         entries.push(mine);
     }
@@ -374,7 +371,7 @@ fn refuse_conflicts(
     let mut conflicts = Vec::new();
     let mut contested = FieldSet::default();
     for entry in entries {
-        let both = entry.set.intersection(changed);
+        let both = entry.set.to_set().intersection(changed);
         let message = set::extend_path("conflict with ", &entry.owner());
         conflicts.extend(
             both.paths(MAX_CONFLICTS - conflicts.len())

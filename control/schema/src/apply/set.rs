@@ -1,6 +1,6 @@
 //! Sets of field paths, as `fieldsV1` has them: a tree whose edges are path elements.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use serde_json::{Map, Value};
 
@@ -89,32 +89,18 @@ impl FieldSet {
     }
 
     /// Reads `fieldsV1`; `None`: malformed.
-    pub(super) fn from_json(value: &Value) -> Option<FieldSet> {
+    pub(super) fn from_json(node: &Map<String, Value>) -> Option<FieldSet> {
         let mut set = FieldSet::default();
-        for (edge, child) in value.as_object()? {
+        for (edge, child) in node {
             if edge == "." {
                 set.member = true;
                 continue;
             }
-            let mut below = FieldSet::from_json(child)?;
+            let mut below = FieldSet::from_json(child.as_object()?)?;
             below.member |= below.children.is_empty();
-            set.push(canonical_edge(edge)?, below);
+            set.push(canonical_edge(edge)?.into(), below);
         }
         Some(set)
-    }
-
-    /// Writes `fieldsV1`.
-    pub(super) fn into_json(self) -> Value {
-        let mut map = Map::new();
-        for (edge, child) in self.children {
-            let is_marked = child.member && !child.children.is_empty();
-            let mut below = child.into_json();
-            if is_marked && let Value::Object(below) = &mut below {
-                below.insert(".".into(), Value::Object(Map::new()));
-            }
-            map.insert(edge, below);
-        }
-        Value::Object(map)
     }
 
     /// The first `most` paths in the set as text, e.g. `.spec.containers[name="a"].image`.
@@ -137,16 +123,19 @@ impl FieldSet {
 }
 
 /// Normalizes an edge. Nearly all were written by this code, but a client may send other spellings.
-fn canonical_edge(edge: &str) -> Option<String> {
+pub(super) fn canonical_edge(edge: &str) -> Option<Cow<'_, str>> {
+    if edge.starts_with("f:") {
+        return Some(edge.into());
+    }
     let (kind, rest) = edge.split_once(':')?;
     if (kind == "k" || kind == "v") && rest.contains([' ', '\n', '\t']) {
         let value = crate::parse_json(rest.as_bytes()).ok()?;
-        return Some(match value {
+        return Some(Cow::Owned(match value {
             Value::Object(map) => key_edge(map.iter().map(|(name, value)| (name.as_str(), value))),
             value => format!("{kind}:{value}"),
-        });
+        }));
     }
-    matches!(kind, "f" | "k" | "v" | "i").then(|| edge.to_owned())
+    matches!(kind, "k" | "v" | "i").then(|| edge.into())
 }
 
 /// The edge of a field or of a key of a map.
@@ -217,15 +206,19 @@ pub(super) fn print_edge(edge: &str) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::*;
+    use super::{super::fields::Fields, *};
+
+    fn parse(json: &Value) -> Option<FieldSet> {
+        FieldSet::from_json(json.as_object()?)
+    }
 
     #[test]
     fn field_sets_survive_the_wire() {
         let json = json!({"f:metadata": {"f:labels": {".": {}, "f:app": {}}, "f:finalizers": {"v:\"a\"": {}}},
             "f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}, "f:ports": {
                 "k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {}}}}}});
-        let set = FieldSet::from_json(&json).unwrap();
-        assert_eq!(set.clone().into_json(), json);
+        let set = parse(&json).unwrap();
+        assert_eq!(Fields::from(set.clone()).into_json(), json);
         assert_eq!(
             set.paths(usize::MAX),
             [
@@ -243,15 +236,15 @@ mod tests {
     fn spaces_in_keys_do_not_make_another_field() {
         let spaced = json!({"k:{\"protocol\": \"TCP\", \"port\": 80}": {}});
         let plain = json!({"k:{\"port\":80,\"protocol\":\"TCP\"}": {}});
-        assert_eq!(FieldSet::from_json(&spaced), FieldSet::from_json(&plain));
+        assert_eq!(parse(&spaced), parse(&plain));
     }
 
     #[test]
     fn subtracting_a_path_keeps_what_is_below_it() {
-        let mut set = FieldSet::from_json(&json!({"f:a": {".": {}, "f:b": {}}})).unwrap();
-        set.subtract(&FieldSet::from_json(&json!({"f:a": {}})).unwrap());
-        assert_eq!(set.clone().into_json(), json!({"f:a": {"f:b": {}}}));
-        set.subtract(&FieldSet::from_json(&json!({"f:a": {"f:b": {}}})).unwrap());
+        let mut set = parse(&json!({"f:a": {".": {}, "f:b": {}}})).unwrap();
+        set.subtract(&parse(&json!({"f:a": {}})).unwrap());
+        assert_eq!(Fields::from(set.clone()).into_json(), json!({"f:a": {"f:b": {}}}));
+        set.subtract(&parse(&json!({"f:a": {"f:b": {}}})).unwrap());
         assert!(set.is_empty());
     }
 }

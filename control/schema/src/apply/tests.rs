@@ -682,8 +682,8 @@ proptest! {
         let live = apply(Some(&live), &third, ty(), &writer("one", "t3"), true).unwrap();
         let shape = Shape::from(Layout::from(ty()));
         let mut held = FieldSet::default();
-        let managed = managers::parse(live["metadata"].get("managedFields")).unwrap();
-        managed.iter().for_each(|entry| held.union(&entry.set));
+        let managed = managers::parse(live["metadata"].get("managedFields").cloned()).unwrap();
+        managed.iter().for_each(|entry| held.union(&entry.set.to_set()));
         let mut there = walk::with_named_fields(&walk::field_set(&live, shape), shape);
         there.union(&compare::compare(None, Some(&live), shape).changed);
         held.subtract(&there);
