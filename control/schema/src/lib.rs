@@ -32,7 +32,7 @@ pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
 pub use rounded::keep_rounded_quantities;
-pub use verify::{MAX_DEPTH, verify, verify_alone};
+pub use verify::{MAX_DEPTH, is_surely_sound, verify, verify_alone};
 
 /// The Kubernetes version the types are from; `/version` says so.
 pub const KUBERNETES_MAJOR: &str = "1";

@@ -4,6 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
+use serde_json::Value;
 
 use crate::{Type, facts::Shape, literal::check_key};
 
@@ -30,18 +31,20 @@ pub fn verify_alone(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Err
     verify_to_depth(json, ty, 127)
 }
 
+/// Whether the JSON of an object would pass [`verify`], judged without reading it. It may be false for one that would.
+pub fn is_surely_sound(object: &Value, ty: Option<Type>) -> bool {
+    let root = Expect {
+        allows_floats: false,
+        ..Expect::root(ty, MAX_DEPTH)
+    };
+    root.deserialize(object).is_ok()
+}
+
 fn verify_to_depth(json: &[u8], ty: Option<Type>, max_depth: usize) -> Result<(), serde_json::Error> {
     // One check of the encoding is cheaper than one for each string.
     let json = std::str::from_utf8(json).map_err(serde_json::Error::custom)?;
     let mut source = serde_json::Deserializer::from_str(json);
-    let root = Expect {
-        shape: ty.map_or(ANY, |ty| Shape::Object(ty.0)),
-        field: "the object",
-        nullable: false,
-        depth: 0,
-        max_depth,
-    };
-    root.deserialize(&mut source)?;
+    Expect::root(ty, max_depth).deserialize(&mut source)?;
     source.end()
 }
 
@@ -56,9 +59,22 @@ struct Expect {
     /// Objects and lists around the value.
     depth: usize,
     max_depth: usize,
+    /// False unless the source is text, because `serde_json` does not read every float back as it printed it.
+    allows_floats: bool,
 }
 
 impl Expect {
+    fn root(ty: Option<Type>, max_depth: usize) -> Self {
+        Self {
+            shape: ty.map_or(ANY, |ty| Shape::Object(ty.0)),
+            field: "the object",
+            nullable: false,
+            depth: 0,
+            max_depth,
+            allows_floats: true,
+        }
+    }
+
     fn require<E: Error>(self, fits: bool, found: &str) -> Result<(), E> {
         if fits || matches!(self.shape, Shape::Any(_)) {
             return Ok(());
@@ -76,10 +92,9 @@ impl Expect {
         }
         Ok(Self {
             shape,
-            field: self.field,
             nullable: false,
             depth: self.depth + 1,
-            max_depth: self.max_depth,
+            ..self
         })
     }
 }
@@ -124,6 +139,9 @@ impl<'de> Visitor<'de> for Expect {
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
+        if !self.allows_floats {
+            return Err(E::custom("a float"));
+        }
         self.require(matches!(self.shape, Shape::Number | Shape::Quantity), "number")
     }
 
@@ -213,6 +231,12 @@ mod tests {
         let text = object.to_string();
         let verdict = verify(text.as_bytes(), crate::lookup(T::API_VERSION, T::KIND)).is_ok();
         assert_eq!(verdict, serde_json::from_str::<T>(&text).is_ok(), "{text}");
+        let has_float = text.contains("0.5") || text.contains(&u64::MAX.to_string());
+        assert_eq!(
+            is_surely_sound(object, crate::lookup(T::API_VERSION, T::KIND)),
+            verdict && !has_float,
+            "{text}"
+        );
         verdict
     }
 

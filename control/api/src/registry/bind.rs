@@ -1,12 +1,11 @@
 //! Binding of pods to nodes, one or many in one log entry.
 
-use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
 use super::{Preconditions, Registry, RequestContext, Target, identity::check_uid, managed::Tracking, meta};
-use crate::{admission::Operation, status::Status};
+use crate::{admission::Operation, status::Status, storage::Selection};
 
 /// A scheduling decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,7 +79,7 @@ impl Registry {
                     .map(str::to_owned),
             },
             |old| {
-                let mut pod = bound(&target, old, binding)?;
+                let mut pod = bound(&target, Value::clone(old), binding)?;
                 for field in ["annotations", "labels"] {
                     for (key, value) in object["metadata"][field].as_object().into_iter().flatten() {
                         pod["metadata"][field][key] = value.clone();
@@ -122,7 +121,7 @@ impl Registry {
         while !open.is_empty() {
             let batch: Vec<usize> = open.iter().copied().take(BATCH).collect();
             let mut txn = Txn::default();
-            let mut keys: Vec<(usize, Bytes)> = Vec::new();
+            let mut planned = Vec::new();
             for index in batch {
                 let binding = &bindings[index];
                 let target = Target {
@@ -134,20 +133,27 @@ impl Registry {
                     Ok((compare, op)) => {
                         txn.compare.push(compare);
                         txn.ops.push(op);
-                        keys.push((index, target.key()));
+                        planned.push(index);
                     }
                     Err(status) => results[index] = Some(Err(status)),
                 }
             }
             if !txn.ops.is_empty() {
                 match self.store().commit(txn).await {
-                    Ok(_) => keys.iter().for_each(|(index, _)| results[*index] = Some(Ok(()))),
+                    Ok(done) => {
+                        done.entries
+                            .iter()
+                            .flatten()
+                            .for_each(|entry| self.codec().trust(entry));
+                        planned.iter().for_each(|index| results[*index] = Some(Ok(())));
+                    }
                     // One pod has changed. All are planned again, and that one either still binds or fails.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => {
                         let status = Status::from(error);
-                        keys.iter()
-                            .for_each(|(index, _)| results[*index] = Some(Err(status.clone())));
+                        planned
+                            .iter()
+                            .for_each(|index| results[*index] = Some(Err(status.clone())));
                     }
                 }
             }
@@ -165,15 +171,22 @@ impl Registry {
             .store()
             .get(&key)
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        let old = self.parse(&entry)?;
-        let pod = bound(target, &old, binding)?;
-        let value = self.codec().encode(target.resource, &key, &pod)?;
+        let value = self.codec().amend(target.resource, &entry, BOUND_FIELDS, |pod| {
+            bound(target, pod, binding)
+        })?;
         Ok((Compare::At(key.clone(), entry.mod_revision), Op::Put(key, value)))
     }
 }
 
+/// The fields that [`bound`] reads or writes.
+const BOUND_FIELDS: Selection = [
+    &["deletionTimestamp", "uid"],
+    &["nodeName", "schedulingGates"],
+    &["conditions", "nominatedNodeName"],
+];
+
 /// The pod with its node. Source: `pkg/registry/core/pod/storage`, `setPodNodeAndMetadata`.
-fn bound(target: &Target<'_>, pod: &Value, binding: &Binding) -> Result<Value, Status> {
+fn bound(target: &Target<'_>, mut pod: Value, binding: &Binding) -> Result<Value, Status> {
     let refused = |why: String| {
         let mut status = Status::conflict(target.resource, target.name, &why);
         status.message = format!(
@@ -182,14 +195,14 @@ fn bound(target: &Target<'_>, pod: &Value, binding: &Binding) -> Result<Value, S
         );
         status
     };
-    check_uid(target, &binding.uid, Some(pod))?;
-    if meta::deleting(pod) {
+    check_uid(target, &binding.uid, Some(&pod))?;
+    if meta::deleting(&pod) {
         return Err(refused(format!(
             "pod {} is being deleted, cannot be assigned to a host",
             target.name
         )));
     }
-    let node = meta::text(pod, "spec.nodeName");
+    let node = meta::text(&pod, "spec.nodeName");
     if !node.is_empty() {
         return Err(refused(format!(
             "pod {} is already assigned to node \"{node}\"",
@@ -205,7 +218,6 @@ fn bound(target: &Target<'_>, pod: &Value, binding: &Binding) -> Result<Value, S
             target.name
         )));
     }
-    let mut pod = pod.clone();
     pod["spec"]["nodeName"] = json!(binding.node);
     let scheduled = json!({
         "type": "PodScheduled",

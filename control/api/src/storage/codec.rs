@@ -10,13 +10,15 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use serde_json::Value;
 use skiff_resources::{FieldError, Resource};
+use skiff_schema::Type;
 use skiff_store::{Entry, Revision, Store};
 
 use super::{
     api_version_of,
     file_key::{FileKeys, KeyError},
     meta,
-    parsed::Parsed,
+    outline::{Outline, Selection},
+    parsed::{Origin, Parsed},
     seal::Seal,
     unreadable::{self, Location},
     verified::Verified,
@@ -26,7 +28,7 @@ use crate::status::Status;
 /// Encodes, seals, opens and parses.
 pub(crate) struct Codec {
     pub(crate) seal: Seal,
-    parsed: Parsed,
+    pub(super) parsed: Parsed,
     verified: Verified,
     store: Store,
 }
@@ -51,15 +53,37 @@ impl Codec {
         key: &[u8],
         object: &Value,
     ) -> Result<skiff_store::Value, Status> {
-        let (bytes, at) = layout(object);
-        verify(key, &bytes).map_err(|why| {
-            let error = FieldError {
-                reason: "FieldValueInvalid",
-                field: "<root>".into(),
-                message: format!("Invalid value: clients could not read it back: {why}"),
-            };
-            Status::invalid(resource, meta::name(object), &[error])
-        })?;
+        let (bytes, at) = verified_layout(resource, key, object)?;
+        self.proposal(resource, key, bytes, at)
+    }
+
+    /// Like [`encode`](Self::encode), for a change of a stored object. `change` may be shown only the selected fields.
+    pub(crate) fn amend(
+        &self,
+        resource: &Resource,
+        entry: &Entry,
+        selection: Selection,
+        change: impl FnOnce(Value) -> Result<Value, Status>,
+    ) -> Result<skiff_store::Value, Status> {
+        let json = self.plain(entry, entry.mod_revision)?;
+        let Some((excerpt, rest)) = Outline::split(&json, selection) else {
+            return self.encode(resource, &entry.key, &change(parse_stored(&json)?)?);
+        };
+        let excerpt = change(excerpt)?;
+        // Each field is sound or not by itself, and the others were verified when they were read.
+        let (changed, _) = verified_layout(resource, &entry.key, &excerpt)?;
+        let mut out = Vec::with_capacity(json.len() + changed.len());
+        let at = rest.join_into(&mut out, &excerpt);
+        self.proposal(resource, &entry.key, out.into(), at)
+    }
+
+    fn proposal(
+        &self,
+        resource: &Resource,
+        key: &[u8],
+        bytes: Bytes,
+        at: u32,
+    ) -> Result<skiff_store::Value, Status> {
         if !is_secret(resource) {
             let value = skiff_store::Value {
                 bytes,
@@ -94,6 +118,7 @@ impl Codec {
     /// Notes that an entry came from [`Codec::encode`], which has verified it.
     pub(crate) fn trust(&self, entry: &Entry) {
         self.verified.insert(&entry.key, entry.mod_revision, &self.store);
+        self.verified.withdraw(&entry.key);
     }
 
     /// An object whose only fault is in its managed fields is served without them: they are bookkeeping, which clients may reset.
@@ -152,20 +177,25 @@ impl Codec {
         let value = Arc::new(parse_stored(&plain)?);
         // The entry of a custom object differs with the version in which it is read.
         if Location::of(&entry.key).is_some_and(|at| at.built_in().is_some()) {
-            self.parsed.put(entry.key.clone(), revision, &value, plain.len());
+            self.parsed
+                .put(entry.key.clone(), revision, &value, plain.len(), Origin::Read);
         }
         Ok(value)
     }
 
-    /// Returns the value of an entry that has just been written: `object`, with its new revision. Caching it spares the next reader a
-    /// parse, but a thousand unused objects take several megabytes, which do not stay in the CPU caches.
+    /// Returns the value of an entry that has just been written: `object`, with its new revision.
     pub(crate) fn stored(&self, entry: &Entry, mut object: Value, is_kept: bool) -> Arc<Value> {
         let revision = entry.mod_revision;
         meta::metadata(&mut object).insert("resourceVersion".into(), revision.to_string().into());
         let value = Arc::new(object);
         if is_kept {
-            self.parsed
-                .put(entry.key.clone(), revision, &value, entry.value.len());
+            self.parsed.put(
+                entry.key.clone(),
+                revision,
+                &value,
+                entry.value.len(),
+                Origin::Written,
+            );
         }
         value
     }
@@ -184,11 +214,32 @@ fn splice(json: &[u8], at: usize, revision: Revision) -> Option<Bytes> {
     Some([before, revision.to_string().as_bytes(), after].concat().into())
 }
 
+/// Returns the [`layout`] of an object that passes [`verify`].
+fn verified_layout(resource: &Resource, key: &[u8], object: &Value) -> Result<(Bytes, u32), Status> {
+    let (bytes, at) = layout(object);
+    if !stored_type(key, &bytes).is_ok_and(|ty| skiff_schema::is_surely_sound(object, ty))
+        && let Err(why) = verify(key, &bytes)
+    {
+        let error = FieldError {
+            reason: "FieldValueInvalid",
+            field: "<root>".into(),
+            message: format!("Invalid value: clients could not read it back: {why}"),
+        };
+        return Err(Status::invalid(resource, meta::name(object), &[error]));
+    }
+    Ok((bytes, at))
+}
+
 /// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
 fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
+    skiff_schema::verify(json, stored_type(key, json)?).map_err(|error| error.to_string())
+}
+
+/// Returns the type that is stored under `key`, if the JSON starts like it.
+fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, String> {
     let at = Location::of(key).ok_or("its key names no resource")?;
     let Some(resource) = at.built_in() else {
-        return verify_custom(at.group, json);
+        return custom_type(at.group, json).map(Some);
     };
     let (api_version, kind) = (api_version_of(resource), &resource.kind);
     let head = [
@@ -207,18 +258,18 @@ fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
             "it is not a {kind} in a known format; if a newer version of skiff wrote it, upgrade this server to keep it"
         ));
     }
-    skiff_schema::verify(json, resource.schema.ty()).map_err(|error| error.to_string())
+    Ok(resource.schema.ty())
 }
 
 /// A custom object may be in any version of its group, and only its metadata has fixed types.
-fn verify_custom(group: &str, json: &[u8]) -> Result<(), String> {
+fn custom_type(group: &str, json: &[u8]) -> Result<Type, String> {
     let rest = json
         .strip_prefix(b"{\"apiVersion\":\"")
         .and_then(|rest| rest.strip_prefix(group.as_bytes()));
     if !rest.is_some_and(|rest| rest.starts_with(b"/")) {
         return Err(format!("it is not an object of the group {group}"));
     }
-    skiff_schema::verify(json, Some(skiff_schema::Type::metadata_only())).map_err(|error| error.to_string())
+    Ok(Type::metadata_only())
 }
 
 /// The JSON of an object in the layout of the store, with its resourceVersion.
@@ -235,7 +286,10 @@ pub(super) fn serialize(object: &Value) -> Bytes {
 }
 
 fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(bytes)
+    // One check of the encoding is cheaper than one for each string.
+    std::str::from_utf8(bytes)
+        .map_err(serde::de::Error::custom)
+        .and_then(serde_json::from_str)
         .map_err(|e| Status::internal(format!("a stored object does not parse: {e}")))
 }
 
@@ -245,20 +299,11 @@ pub(crate) fn is_secret(resource: &Resource) -> bool {
 }
 
 /// Serialises an object in the fixed layout; returns the bytes and where the revision goes.
-fn layout(object: &Value) -> (Bytes, u32) {
-    let mut out = Vec::with_capacity(1024);
+pub(super) fn layout(object: &Value) -> (Bytes, u32) {
+    let mut out = Vec::with_capacity(4096);
     let empty = serde_json::Map::new();
     let top = object.as_object().unwrap_or(&empty);
-    out.push(b'{');
-    for key in ["apiVersion", "kind"] {
-        json_into(&mut out, key);
-        out.push(b':');
-        json_into(&mut out, top.get(key).unwrap_or(&Value::Null));
-        out.push(b',');
-    }
-    out.extend_from_slice(b"\"metadata\":{\"resourceVersion\":\"");
-    let at = out.len() as u32;
-    out.push(b'"');
+    let at = head_into(&mut out, object);
     let metadata = top.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
     for (key, value) in metadata.iter().filter(|(key, _)| *key != "resourceVersion") {
         field_into(&mut out, key, value);
@@ -272,8 +317,20 @@ fn layout(object: &Value) -> (Bytes, u32) {
     (out.into(), at)
 }
 
-fn field_into(out: &mut Vec<u8>, key: &str, value: &Value) {
-    out.push(b',');
+/// Writes an object up to the end of its empty resourceVersion. Returns where the revision goes.
+pub(super) fn head_into(out: &mut Vec<u8>, object: &Value) -> u32 {
+    out.push(b'{');
+    for key in ["apiVersion", "kind"] {
+        field_into(out, key, &object[key]);
+    }
+    out.extend_from_slice(br#","metadata":{"resourceVersion":"""#);
+    out.len() as u32 - 1
+}
+
+pub(super) fn field_into(out: &mut Vec<u8>, key: &str, value: &impl serde::Serialize) {
+    if out.last() != Some(&b'{') {
+        out.push(b',');
+    }
     json_into(out, key);
     out.push(b':');
     json_into(out, value);

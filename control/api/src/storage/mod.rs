@@ -13,6 +13,7 @@ mod file_key;
 mod follow;
 mod key;
 pub(crate) mod meta;
+mod outline;
 mod parsed;
 mod pod_index;
 mod read;
@@ -41,6 +42,7 @@ pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
 pub use follow::{Change, Follower};
 pub use key::Target;
 pub(crate) use key::{api_version_of, key, prefix};
+pub(crate) use outline::Selection;
 pub(crate) use pod_index::selected_node;
 pub use read::{List, Object};
 pub(crate) use read::{narrowed, reserve_copies};
@@ -137,6 +139,11 @@ impl Storage {
         }
         self.fresh(None).await?;
         check()
+    }
+
+    /// Empties the cache of parsed objects, which a burst of work leaves scattered over the heap.
+    pub fn forget_parsed(&self) {
+        self.codec().parsed.clear();
     }
 
     /// The underlying store.

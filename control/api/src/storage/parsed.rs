@@ -11,8 +11,23 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_store::Revision;
 
-/// The size limit of the recent objects, as JSON. Their memory is several times more.
-const RECENT_BYTES: usize = 1 << 20;
+/// The reason why an object was parsed. Each has its own queue of recent objects.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin {
+    Read,
+    Written,
+}
+
+impl Origin {
+    /// The size limit of the queue, as JSON. Parsed objects take about fifteen times as much.
+    fn limit(self) -> usize {
+        match self {
+            Self::Read => 1 << 20,
+            // Once an object has left the CPU caches, copying and freeing it costs more than parsing it again.
+            Self::Written => 64 << 10,
+        }
+    }
+}
 
 /// One revision for each key.
 #[derive(Default)]
@@ -21,10 +36,16 @@ pub(crate) struct Parsed(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     known: HashMap<Bytes, CacheEntry>,
-    /// The recent insertions with their lengths as JSON, oldest first.
-    recent: VecDeque<(Bytes, Revision, usize)>,
-    recent_bytes: usize,
+    /// By [`Origin`].
+    recent: [Recent; 2],
     sweep_at: usize,
+}
+
+#[derive(Default)]
+struct Recent {
+    /// The insertions with their lengths as JSON, oldest first.
+    queue: VecDeque<(Bytes, Revision, usize)>,
+    bytes: usize,
 }
 
 struct CacheEntry {
@@ -48,7 +69,7 @@ impl Parsed {
     }
 
     /// Caches an object of `size` bytes of JSON, unless a newer revision is cached.
-    pub fn put(&self, key: Bytes, revision: Revision, value: &Arc<Value>, size: usize) {
+    pub fn put(&self, key: Bytes, revision: Revision, value: &Arc<Value>, size: usize, origin: Origin) {
         let mut inner = self.0.lock();
         let is_newer = |known: &CacheEntry| known.revision > revision && known.is_alive();
         if inner.known.get(&key).is_some_and(is_newer) {
@@ -60,23 +81,30 @@ impl Parsed {
             held: Some(value.clone()),
         };
         let replaced = inner.known.insert(key.clone(), known);
-        inner.recent.push_back((key, revision, size));
-        inner.recent_bytes += size;
-        let oldest = inner.make_room();
+        let recent = &mut inner.recent[origin as usize];
+        recent.queue.push_back((key, revision, size));
+        recent.bytes += size;
+        let oldest = inner.make_room(origin);
         // Drop the evicted objects after releasing the lock.
         drop(inner);
         drop((replaced, oldest));
+    }
+
+    /// Drops every object, outside the lock.
+    pub fn clear(&self) {
+        let _all = std::mem::take(&mut *self.0.lock());
     }
 }
 
 impl Inner {
     /// Returns the evicted objects.
-    fn make_room(&mut self) -> Vec<Arc<Value>> {
+    fn make_room(&mut self, origin: Origin) -> Vec<Arc<Value>> {
         let mut oldest = Vec::new();
-        while self.recent_bytes > RECENT_BYTES
-            && let Some((key, revision, size)) = self.recent.pop_front()
+        let recent = &mut self.recent[origin as usize];
+        while recent.bytes > origin.limit()
+            && let Some((key, revision, size)) = recent.queue.pop_front()
         {
-            self.recent_bytes -= size;
+            recent.bytes -= size;
             let known = self
                 .known
                 .get_mut(&key)
@@ -100,7 +128,13 @@ mod tests {
         let parsed = Parsed::default();
         let put = |key: &'static str, revision| {
             let value = Arc::new(Value::from(revision));
-            parsed.put(key.into(), revision, &value, RECENT_BYTES / 2);
+            parsed.put(
+                key.into(),
+                revision,
+                &value,
+                Origin::Read.limit() / 2,
+                Origin::Read,
+            );
             Arc::downgrade(&value)
         };
         let (first, second) = (put("a", 1), put("a", 2));

@@ -11,7 +11,7 @@ use skiff_store::{Revision, Store, Value};
 /// Entries that are kept whatever the size of the store.
 const SLACK: usize = 4096;
 /// The number of remembered proposals, and the size of the largest.
-const MAX_PROPOSED: usize = 64;
+const MAX_PROPOSED: usize = 256;
 const MAX_PROPOSED_BYTES: usize = 8 << 10;
 
 /// Verdicts by a keyed hash of the object's key. Losing one only costs another verification.
@@ -54,6 +54,15 @@ impl Verified {
             let mut proposed = self.proposed.lock();
             proposed.truncate(MAX_PROPOSED - 1);
             proposed.push_front((hash, value.clone()));
+        }
+    }
+
+    /// Forgets the oldest proposal for a key, once its revision is known.
+    pub(crate) fn withdraw(&self, key: &[u8]) {
+        let hash = self.hasher.hash_one(key);
+        let mut proposed = self.proposed.lock();
+        if let Some(at) = proposed.iter().rposition(|(of, _)| *of == hash) {
+            proposed.remove(at);
         }
     }
 

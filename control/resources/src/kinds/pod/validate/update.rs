@@ -96,6 +96,9 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
             return;
         }
     }
+    if new["spec"] == old["spec"] {
+        return;
+    }
     let deadline = |pod| int(pod, "spec.activeDeadlineSeconds");
     let at = SPEC.field("activeDeadlineSeconds");
     match (deadline(new), deadline(old)) {
