@@ -89,7 +89,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
             Ok(())
         }
         Stage::Running => {
-            tokio::spawn(super::heap::trim_after_bursts());
+            tokio::spawn(super::heap::trim_after_bursts(None));
             // The monitor waits for the server's readiness, not the agent's.
             if !process::has_monitor(&paths.run)
                 && let Err(error) = notify::ready()

@@ -3,26 +3,48 @@
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use skiff_control::Registry;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The least CPU time within one interval that counts as a burst.
 const BURST: Duration = Duration::from_millis(250);
+/// The least history whose compression is followed by a trim.
+const TRIM_BYTES: usize = 4 << 20;
 
-/// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load.
+/// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A server passes its
+/// `registry`, whose history is compressed while it is quiet.
 ///
 /// It also unmaps the binary once, because most code that ran at the start never runs again. The rest faults back in from the page cache.
-pub async fn trim_after_bursts() {
+pub async fn trim_after_bursts(registry: Option<Registry>) {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
     let (mut before, mut bursts) = (cpu_time(), BurstDetector::default());
     tokio::time::sleep(INTERVAL).await;
     let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {
-        if bursts.has_ended(cpu_time().saturating_sub(before)) {
+        let used = cpu_time().saturating_sub(before);
+        let has_ended = bursts.has_ended(used);
+        if has_ended
+            || (used < BURST
+                && registry
+                    .as_ref()
+                    .is_some_and(|registry| registry.store().can_pack_history()))
+        {
+            let registry = registry.clone();
             // It fails only when the runtime is shutting down.
-            let _ = tokio::task::spawn_blocking(skiff_sys::process::trim_heap).await;
+            let _ = tokio::task::spawn_blocking(move || release(registry.as_ref(), has_ended)).await;
         }
         before = cpu_time();
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn release(registry: Option<&Registry>, is_after_burst: bool) {
+    let freed = registry.map_or(0, |registry| registry.store().pack_history());
+    if is_after_burst || freed >= TRIM_BYTES {
+        if let Some(registry) = registry {
+            registry.forget_parsed();
+        }
+        skiff_sys::process::trim_heap();
     }
 }
 

@@ -143,7 +143,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::info!(member = id, %address, %advertise, "serving");
         // Reading the log leaves as much freed memory as the log is long, in fragments that the allocator does not release.
         skiff_sys::process::trim_heap();
-        tokio::spawn(super::heap::trim_after_bursts());
+        tokio::spawn(super::heap::trim_after_bursts(Some(member.registry())));
         backups.start(&member, pki)?;
         member
             .serve_virtual_ip(args.virtual_ip, virtual_ip::announce)

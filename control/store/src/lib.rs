@@ -8,7 +8,7 @@
 //! Keys are `/registry/<group or "core">/<plural>/<namespace or "">/<name>`, see [`key`].
 //!
 //! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` → `state/mod.rs` (apply,
-//! range) over `map.rs`, `index.rs` and `history.rs`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it;
+//! range) over `map.rs`, `index.rs` and `history/`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it;
 //! `checkpoint.rs` and `directory.rs` handle the disk. The design and its invariants are in `docs/internals/store.md`.
 
 mod checkpoint;
@@ -191,7 +191,7 @@ pub struct Page {
 }
 
 /// One change, as watchers see it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The revision of the change.
     pub revision: Revision,

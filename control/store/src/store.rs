@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::RwLockWriteGuard;
 use skiff_raft::{Alone, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport};
 use tokio::sync::watch;
 
@@ -18,6 +19,9 @@ use crate::{
     topic::Name,
     watch::{Watch, Watched},
 };
+
+/// Ranges with fewer keys are read under the lock.
+const SHORT_RANGE: usize = 64;
 
 /// The store of one member. Cheap to clone; all clones are one store, which ends with the last of them.
 #[derive(Clone)]
@@ -199,12 +203,31 @@ impl Store {
     /// # Errors
     /// `Compacted` or `Future` for a revision that is not retained.
     pub fn range(&self, range: &Range) -> Result<Page, Error> {
+        if let Some(revision) = range.revision {
+            self.inner.watched.unpack(revision, &range.prefix);
+        }
         let map = {
             let state = self.inner.watched.state.read();
             if range.revision.is_some_and(|revision| revision != state.revision) {
                 return state.range(range);
             }
-            // A clone of the map is one reference count, and reading it holds no lock.
+            // A clone of the map is read without the lock, but makes a concurrent write copy the list of all leaves. Every write reads
+            // several short ranges: webhooks, policies, quotas.
+            let found = state.map.from(&range.prefix).take(SHORT_RANGE);
+            match found
+                .take_while(|entry| entry.key.starts_with(&range.prefix))
+                .count()
+            {
+                0 => {
+                    return Ok(Page {
+                        revision: state.revision,
+                        entries: Vec::new(),
+                        remaining: 0,
+                    });
+                }
+                1..SHORT_RANGE => return state.range(range),
+                _ => {}
+            }
             (state.map.clone(), state.revision)
         };
         Ok(crate::state::page(&map.0, range, map.1))
@@ -254,8 +277,8 @@ impl Store {
 
     /// Number of keys with this prefix now.
     pub fn count(&self, prefix: &[u8]) -> usize {
-        let map = self.inner.watched.state.read().map.clone();
-        map.count(prefix, prefix_end(prefix).as_deref())
+        let state = self.inner.watched.state.read();
+        state.map.count(prefix, prefix_end(prefix).as_deref())
     }
 
     /// All changes with a revision greater than `after` to keys with `prefix`, in order, without gaps.
@@ -273,6 +296,19 @@ impl Store {
     /// As [`watch`](Self::watch).
     pub fn watch_in_rounds(&self, prefix: &[u8], after: Revision) -> Result<Watch, Error> {
         Watch::begin(&self.inner.watched, prefix, after, true)
+    }
+
+    /// Whether [`pack_history`](Self::pack_history) has work to do.
+    pub fn can_pack_history(&self) -> bool {
+        self.inner.watched.state.read().history.can_pack()
+    }
+
+    /// Compresses the history, which stays readable. Returns an upper bound on the bytes freed. It may compute for a fraction of a
+    /// second, without the lock on the state.
+    pub fn pack_history(&self) -> usize {
+        crate::history::pack(|| {
+            RwLockWriteGuard::map(self.inner.watched.state.write(), |state| &mut state.history)
+        })
     }
 
     /// Takes a snapshot of the state as applied here. It is cheap to take, and writing it blocks no other operation.

@@ -41,6 +41,22 @@ pub(crate) struct Watched {
     pub topics: Topics,
 }
 
+impl Watched {
+    /// Unpacks the changes after `revision` under `prefix` ahead of reading them, and lets writes in between the blocks.
+    pub fn unpack(&self, mut revision: Revision, prefix: &[u8]) {
+        loop {
+            let history = &self.state.read().history;
+            match (revision >= history.floor)
+                .then(|| history.unpack_next(revision, prefix))
+                .flatten()
+            {
+                Some(next) => revision = next,
+                None => return,
+            }
+        }
+    }
+}
+
 /// The way a watcher is woken.
 enum Wake {
     /// At once, on each change.
@@ -119,6 +135,7 @@ impl Watch {
         after: Revision,
         in_rounds: bool,
     ) -> Result<Self, Error> {
+        watched.unpack(after, prefix);
         let prefix = Bytes::copy_from_slice(prefix);
         let state = watched.state.read();
         if let Some(reason) = &state.closed {
@@ -250,7 +267,9 @@ impl Watch {
         let changes = self.topic.changes.read();
         let listed = changes.after(self.position);
         // The history before the topic existed has to be searched.
-        let searched = listed.is_none().then(|| state.history.after(self.position));
+        let searched = listed
+            .is_none()
+            .then(|| state.history.under(self.position, &self.prefix));
         let searched = searched
             .into_iter()
             .flatten()

@@ -198,14 +198,10 @@ pub(crate) fn page(map: &Map, range: &Range, revision: Revision) -> Page {
         _ => range.prefix.clone(),
     };
     let limit = if range.limit == 0 { usize::MAX } else { range.limit };
-    let mut found = map
+    let found = map
         .from(&start)
-        .take_while(|entry| entry.key.starts_with(&range.prefix))
-        .peekable();
-    // Every write reads several ranges that are usually empty: webhooks, policies, quotas.
-    let total = found
-        .peek()
-        .map_or(0, |_| map.count(&start, prefix_end(&range.prefix).as_deref()));
+        .take_while(|entry| entry.key.starts_with(&range.prefix));
+    let total = map.count(&start, prefix_end(&range.prefix).as_deref());
     let mut entries = Vec::with_capacity(total.min(limit));
     entries.extend(found.take(limit).cloned());
     Page {

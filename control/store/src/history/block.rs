@@ -1,0 +1,134 @@
+//! A run of consecutive changes. Versions of an object, and objects of a kind, are so alike that it compresses to a few percent.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::OnceLock,
+};
+
+use bytes::Bytes;
+
+use crate::{Event, Revision, codec};
+
+/// The largest weight that is packed, because a block is unpacked under the lock on the state.
+const MAX_PACKED_BYTES: usize = 4 << 20;
+
+/// Has its events, their compressed form, or both. Reading unpacks the events, and they stay until [`Block::release`].
+pub(super) struct Block {
+    events: OnceLock<VecDeque<Event>>,
+    packed: Packed,
+    /// The revision of the newest event.
+    pub last: Revision,
+}
+
+/// The compressed form of a block.
+pub(super) enum Packed {
+    Untried,
+    /// Over the limit, or it would take more memory than it frees, because the values are encrypted or are still in the map.
+    TooLarge,
+    Zstd {
+        bytes: Box<[u8]>,
+        plain_len: usize,
+        /// The keys up to their last `/`.
+        folders: Vec<Box<[u8]>>,
+    },
+}
+
+impl Packed {
+    pub fn of(events: &VecDeque<Event>) -> Self {
+        let weight = events.iter().map(super::weight).sum();
+        if weight > MAX_PACKED_BYTES {
+            return Self::TooLarge;
+        }
+        let folders: BTreeSet<_> = events.iter().map(|event| folder(&event.entry.key)).collect();
+        let mut plain = Vec::with_capacity(weight);
+        events
+            .iter()
+            .for_each(|event| codec::put_event(&mut plain, event));
+        let replaced = events.iter().flat_map(|event| &event.previous);
+        let freed =
+            replaced.map(|entry| entry.value.len()).sum::<usize>() + events.len() * size_of::<Event>();
+        match zstd::bulk::compress(&plain, 1) {
+            Ok(bytes) if bytes.len() < freed => Self::Zstd {
+                bytes: bytes.as_slice().into(),
+                plain_len: plain.len(),
+                folders: folders.into_iter().map(Box::from).collect(),
+            },
+            _ => Self::TooLarge,
+        }
+    }
+
+    fn unpack(&self) -> Option<VecDeque<Event>> {
+        let Self::Zstd { bytes, plain_len, .. } = self else {
+            return None;
+        };
+        let mut plain = Bytes::from(zstd::bulk::decompress(bytes, *plain_len).ok()?);
+        std::iter::from_fn(|| (!plain.is_empty()).then(|| codec::event(&mut plain).ok())).collect()
+    }
+}
+
+fn folder(key: &[u8]) -> &[u8] {
+    &key[..key.iter().rposition(|&byte| byte == b'/').map_or(0, |at| at + 1)]
+}
+
+impl Block {
+    pub fn new(event: Event) -> Self {
+        Self {
+            last: event.revision,
+            events: VecDeque::from([event]).into(),
+            packed: Packed::Untried,
+        }
+    }
+
+    pub fn events(&self) -> &VecDeque<Event> {
+        self.events.get_or_init(|| {
+            self.packed
+                .unpack()
+                .expect("only a packed block releases its events")
+        })
+    }
+
+    pub fn events_mut(&mut self) -> &mut VecDeque<Event> {
+        self.events();
+        self.packed = Packed::Untried;
+        self.events.get_mut().expect("unpacked above")
+    }
+
+    /// Whether a key may have this prefix, judged without unpacking.
+    pub fn may_have(&self, prefix: &[u8]) -> bool {
+        let Packed::Zstd { folders, .. } = &self.packed else {
+            return true;
+        };
+        let parent = folder(prefix);
+        folders
+            .iter()
+            .any(|folder| folder.starts_with(prefix) || **folder == *parent)
+    }
+
+    pub fn is_released(&self) -> bool {
+        self.events.get().is_none()
+    }
+
+    pub fn can_pack(&self) -> bool {
+        !self.is_released() && !matches!(self.packed, Packed::TooLarge)
+    }
+
+    /// Returns the events, unless packing them has been tried.
+    pub fn untried(&self) -> Option<&VecDeque<Event>> {
+        matches!(self.packed, Packed::Untried).then(|| self.events())
+    }
+
+    /// Keeps the compressed form of `events`, unless the block has changed since they were copied.
+    pub fn set_packed(&mut self, events: &VecDeque<Event>, packed: Packed) {
+        if self
+            .untried()
+            .is_some_and(|now| matches!(packed, Packed::TooLarge) || now == events)
+        {
+            self.packed = packed;
+        }
+    }
+
+    /// Takes the events out of a packed block.
+    pub fn release(&mut self) -> Option<VecDeque<Event>> {
+        matches!(self.packed, Packed::Zstd { .. }).then(|| self.events.take())?
+    }
+}
