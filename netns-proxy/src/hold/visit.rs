@@ -8,7 +8,7 @@ use std::{
 
 use tokio::{
     sync::{OwnedSemaphorePermit, watch},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use super::{
@@ -31,6 +31,9 @@ pub const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 /// Bounds of the pause between dials, which is an eighth of the time for which the client has tried these backends.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// The last part of a hold, in which a client no longer waits for its turn.
+const UNPACED: Duration = Duration::from_secs(2);
 
 /// How long the policies and routes of a node may lag behind a new pod.
 const POLICY_LAG: Duration = Duration::from_secs(2);
@@ -171,7 +174,8 @@ impl Visit {
                 () = sleep(pause), if has_backends => {}
             }
             if self.gate.retry.receiver_count() > WINDOW {
-                hold.turn = self.gate.pacer.turn().await;
+                let turn = timeout_at(hold.deadline - UNPACED, self.gate.pacer.turn());
+                hold.turn = turn.await.ok().flatten();
             }
             hold.retry.mark_unchanged();
         };
