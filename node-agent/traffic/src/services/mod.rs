@@ -248,7 +248,7 @@ async fn run(
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 dirty.extend(retries.due(tokio::time::Instant::now()));
             }
-            () = table.sleepers.monitors_changed.notified() => dirty.extend(table.sleepers.monitored()),
+            () = table.sleepers.outdated.notified() => dirty.extend(table.sleepers.stale()),
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
             () = table.gateway_subscription.requested.notified() => {}

@@ -25,7 +25,10 @@ use skiff_netns_proxy::{
     hold::{self, Gate, Via, Visit},
 };
 use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until},
+};
 
 /// How long the EndpointSlices may lag behind their Service.
 const SLICE_LAG: Duration = Duration::from_secs(10);
@@ -68,8 +71,8 @@ pub(crate) struct Sleepers {
     services: watch::Sender<BTreeMap<String, Sleeper>>,
     /// The namespace and addresses of each local pod, by UID.
     pods: Mutex<HashMap<String, (String, Vec<IpAddr>)>>,
-    /// Wakes the Service loop when a pod of an excluded namespace comes or goes.
-    pub monitors_changed: Notify,
+    /// Wakes the Service loop when a pod of an excluded namespace comes or goes, or an opt-out is over.
+    pub outdated: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -83,8 +86,14 @@ struct Sleeper {
     withdrawal: Option<String>,
     /// It was draining, asleep or waking.
     expects_endpoints: bool,
-    /// It has opted out since then, and holds clients until it has an endpoint, for at most [`SLICE_LAG`].
-    is_leaving: bool,
+    /// It has opted out since then, and holds clients until it has an endpoint, or until this time.
+    leaves_at: Option<Instant>,
+}
+
+impl Sleeper {
+    fn has_left(&self) -> bool {
+        self.leaves_at.is_some_and(|end| end <= Instant::now())
+    }
 }
 
 impl Sleepers {
@@ -95,14 +104,16 @@ impl Sleepers {
             if let (Some(old), Some(service), None) = (services.get_mut(name), service, &wanted)
                 && old.expects_endpoints
                 && service.metadata.uid.as_ref() == Some(&old.uid)
+                && !old.has_left()
             {
-                if !std::mem::replace(&mut old.is_leaving, true) {
-                    let (services, name) = (self.services.clone(), name.to_owned());
+                old.leaves_at.get_or_insert_with(|| {
+                    let (end, outdated) = (Instant::now() + SLICE_LAG, Arc::clone(&self.outdated));
                     tokio::spawn(async move {
-                        tokio::time::sleep(SLICE_LAG).await;
-                        services.send_modify(|services| remove_if_leaving(services, &name));
+                        sleep_until(end).await;
+                        outdated.notify_one();
                     });
-                }
+                    end
+                });
                 return;
             }
             let mut old = services.remove(name);
@@ -145,7 +156,7 @@ impl Sleepers {
                     targets,
                     withdrawal,
                     expects_endpoints: service.is_some_and(expects_endpoints),
-                    is_leaving: false,
+                    leaves_at: None,
                 },
             );
         });
@@ -156,8 +167,9 @@ impl Sleepers {
         self.services.send_modify(|services| {
             if let Some(sleeper) = services.get_mut(name) {
                 sleeper.withdrawal = withdrawal(slices).cloned();
-                if has_ready_endpoint(slices) {
-                    remove_if_leaving(services, name);
+                if sleeper.leaves_at.is_some() && has_ready_endpoint(slices) {
+                    sleeper.gate.configure(None);
+                    services.remove(name);
                 }
             }
         });
@@ -179,17 +191,17 @@ impl Sleepers {
             .values()
             .any(|sleeper| sleeper.monitor_namespaces.contains(&namespace))
         {
-            self.monitors_changed.notify_one();
+            self.outdated.notify_one();
         }
     }
 
-    /// Returns the Services that exclude namespaces.
-    pub fn monitored(&self) -> Vec<String> {
+    /// Returns the Services to prepare again after [`Self::outdated`].
+    pub fn stale(&self) -> Vec<String> {
         let services = self.services.borrow();
-        let monitored = services
+        let stale = services
             .iter()
-            .filter(|(_, sleeper)| !sleeper.monitor_namespaces.is_empty());
-        monitored.map(|(name, _)| name.clone()).collect()
+            .filter(|(_, sleeper)| !sleeper.monitor_namespaces.is_empty() || sleeper.has_left());
+        stale.map(|(name, _)| name.clone()).collect()
     }
 
     /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an endpoint.
@@ -209,13 +221,6 @@ impl Sleepers {
                     .enter(port, Ipv4Addr::UNSPECIFIED.into(), Via::OwnRoute)
             })
             .collect()
-    }
-}
-
-fn remove_if_leaving(services: &mut BTreeMap<String, Sleeper>, name: &str) {
-    if let Some(sleeper) = services.get(name).filter(|sleeper| sleeper.is_leaving) {
-        sleeper.gate.configure(None);
-        services.remove(name);
     }
 }
 

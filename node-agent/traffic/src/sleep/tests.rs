@@ -153,6 +153,7 @@ async fn a_service_that_opts_out_while_it_wakes_holds_clients_until_it_has_an_en
         assert!(is_held_after(conditions, &[]).await);
         assert_eq!(is_held_after(Value::Null, &[]).await, holds);
         tokio::time::sleep(super::SLICE_LAG * 2).await;
+        assert_eq!(node.sleepers.stale().len(), usize::from(holds));
         assert!(!is_held_after(Value::Null, &[]).await, "no pod became ready");
     }
 }
@@ -193,9 +194,9 @@ async fn an_address_is_excluded_while_a_pod_of_an_excluded_namespace_has_it() {
         (None, HoldError::TimedOut),
     ] {
         node.sleepers.note_pod("uid", "ops", addresses);
-        node.sleepers.monitors_changed.notified().await;
+        node.sleepers.outdated.notified().await;
         node.sleepers
-            .monitored()
+            .stale()
             .iter()
             .for_each(|name| node.apply(name, &[]));
         assert_eq!(node.hold("n/web", 1).await, expected);
