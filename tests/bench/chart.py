@@ -74,7 +74,7 @@ def panel(title: str, series: Series) -> Iterator[str]:
 
 def chart(output: str) -> Iterator[str]:
     width = WIDTH * len(PANELS)
-    yield f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" width="{width}" font-family="sans-serif" font-size="13">'
+    yield f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" width="{width}" height="{HEIGHT}" font-family="sans-serif" font-size="13">'
     yield "<title>CPU time and memory of the control planes of skiff and Kubernetes, by cluster size</title>"
     yield '<rect width="100%" height="100%" fill="#fff"/>'
     for index, (system, (colour, _)) in enumerate(STYLES.items()):

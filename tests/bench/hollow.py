@@ -7,24 +7,13 @@ import subprocess
 
 from client import TIMEOUT, Failure
 
-# Kubernetes gives a kubelet less to read than skiff gives its agent, which is also the Service proxy and the network plugin.
-AGENT_RULES = [
-    {"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]}
-    for group, resources in {
-        "": ["nodes", "services", "persistentvolumes"],
-        "discovery.k8s.io": ["endpointslices"],
-        "networking.k8s.io": ["networkpolicies", "ingresses"],
-    }.items()
-] + [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"], "verbs": ["list", "watch"]}]
-
 
 def authorize_agents(api):
-    """Lets the nodes of a Kubernetes cluster watch what skiff's agent watches."""
+    """Gives the nodes of a Kubernetes cluster the rights of kube-proxy."""
     group = "rbac.authorization.k8s.io"
     common = {"apiVersion": f"{group}/v1", "metadata": {"name": "hollow"}}
-    api.call("POST", f"/apis/{group}/v1/clusterroles", {**common, "kind": "ClusterRole", "rules": AGENT_RULES})
     api.call("POST", f"/apis/{group}/v1/clusterrolebindings", {
-        **common, "kind": "ClusterRoleBinding", "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "hollow"},
+        **common, "kind": "ClusterRoleBinding", "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "system:node-proxier"},
         "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:nodes"}]})
 
 

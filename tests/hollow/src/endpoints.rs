@@ -1,9 +1,9 @@
 //! The endpoints that a node follows on demand, with the agent's own code.
 //!
 //! A pod's annotation `hollow/calls` names the Services that it connects to when it starts, as `namespace/name,...`. Its node
-//! follows them from then on.
+//! follows them from then on. Each first connection waits for the endpoints, and that wait counts as a call.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use skiff_node_client::endpoints::{Interest, Slice, follow};
 use tokio::sync::watch;
 
-use crate::node::Node;
+use crate::{node::Node, stats::Stats};
 
 /// The name in `--without` and in the statistics, shared with the watch that this replaces.
 pub const NAME: &str = "endpointslices";
@@ -29,34 +29,55 @@ impl From<EndpointSlice> for Unread {
 impl Slice for Unread {}
 
 /// The Services that a node's pods have used.
-pub struct UsedServices(watch::Sender<Interest>);
+pub struct UsedServices {
+    wanted: watch::Sender<Interest>,
+    /// Those whose endpoints have arrived; all, until the node follows them on demand.
+    known: watch::Sender<Interest>,
+}
 
 impl Default for UsedServices {
     fn default() -> Self {
         let api = BTreeSet::from(["default/kubernetes".to_owned()]);
-        Self(watch::Sender::new(Interest::Only(api.into())))
+        Self {
+            wanted: watch::Sender::new(Interest::Only(api.into())),
+            known: watch::Sender::new(Interest::All),
+        }
     }
 }
 
 impl UsedServices {
-    /// Adds the Services of a pod's annotation.
-    pub fn add(&self, calls: &str) {
+    /// Uses the Services of a pod's annotation, one after the other.
+    pub async fn connect(&self, calls: &str, stats: &Stats) {
         for key in calls.split_terminator(',') {
-            self.0.send_if_modified(|interest| match interest {
-                Interest::Only(keys) => !keys.contains(key) && Arc::make_mut(keys).insert(key.to_owned()),
-                Interest::All => false,
+            if self.known.borrow().has(key) {
+                continue;
+            }
+            let started = Instant::now();
+            self.wanted.send_modify(|wanted| {
+                if let Interest::Only(keys) = wanted {
+                    Arc::make_mut(keys).insert(key.to_owned());
+                }
             });
+            let _ = self.known.subscribe().wait_for(|known| known.has(key)).await;
+            stats.called(started.elapsed());
         }
     }
 }
 
 /// Reads the first endpoints, and leaves a task that follows them.
-pub async fn start(node: &Node) {
-    let mut updates = follow::<Unread>(node.client.agent.clone(), node.services.0.subscribe());
-    let (mut next, stats) = (updates.next().await, Arc::clone(&node.fleet.stats));
+pub async fn start(node: Arc<Node>) {
+    let mut updates = follow::<Unread>(node.client.agent.clone(), node.services.wanted.subscribe());
+    let mut next = updates.next().await;
     tokio::spawn(async move {
-        while let Some(bytes) = next.take().map(|update| update.bytes) {
-            stats.received(NAME, bytes);
+        while let Some(update) = next {
+            match update.bytes {
+                0 => node
+                    .fleet
+                    .stats
+                    .error(NAME, &anyhow::anyhow!("fell back to a watch of all slices")),
+                bytes => node.fleet.stats.received(NAME, bytes),
+            }
+            node.services.known.send_replace(update.covers);
             next = updates.next().await;
         }
     });

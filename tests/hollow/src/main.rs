@@ -47,7 +47,7 @@ struct Options {
     /// Number of nodes
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=30_000))]
     nodes: u16,
-    /// The server is a kube-apiserver: open no tunnel, look up no cluster image, and watch all EndpointSlices
+    /// The server is a kube-apiserver: open no tunnel, look up no cluster image, and watch as the kubelet and kube-proxy do
     #[arg(long)]
     kubernetes: bool,
     /// Only register the nodes and renew their leases: open no tunnel, watch nothing and run no pods

@@ -122,7 +122,8 @@ impl Node {
         for target in watch::DISCARDED {
             match target.name {
                 name if options.without.iter().any(|left_out| left_out == name) => {}
-                endpoints::NAME if is_on_demand => endpoints::start(self).await,
+                name if options.kubernetes && !watch::OF_KUBERNETES.contains(&name) => {}
+                endpoints::NAME if is_on_demand => endpoints::start(Arc::clone(self)).await,
                 _ => watch::start(self, target, watch::Discard).await,
             }
         }

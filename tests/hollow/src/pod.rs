@@ -163,7 +163,11 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
         for reason in ["Pulled", "Created", "Started"] {
             Box::pin(container_events(&node, &pod, reason)).await;
         }
-        node.services.add(&pod.metadata.annotations.calls);
+        Box::pin(
+            node.services
+                .connect(&pod.metadata.annotations.calls, &fleet.stats),
+        )
+        .await;
         Box::pin(client.patch_status(&path, status(Stage::Running))).await;
         drop(permit);
         is_running = true;

@@ -53,6 +53,9 @@ pub const DISCARDED: [Target; 9] = [
     ),
 ];
 
+/// Those of them that the kubelet and kube-proxy have too.
+pub const OF_KUBERNETES: [&str; 3] = ["own-node", "services", crate::endpoints::NAME];
+
 /// Enough of a list for its metadata, which both servers write before the items.
 const LIST_HEAD: usize = 2048;
 /// Enough of a chunk's end for an ERROR event, which is always the last one.
