@@ -122,8 +122,7 @@ pub async fn start(config: Config) -> Result<Member> {
     let now = SystemTime::now();
     let id = identity.id;
     let tls_to_members = Arc::new(Tls::start(&pki, id, now)?);
-    let peers =
-        Peers::new(id, advertise, tls_to_members.clone()).context("start the thread of Raft's streams")?;
+    let peers = Peers::new(id, advertise, tls_to_members.clone());
     let controller_threads =
         Threads::start("controllers", CONTROLLER_THREADS).context("start the controllers' threads")?;
     peers.learn(&identity.members);
@@ -504,7 +503,7 @@ mod tests {
             .await
             .unwrap();
         let tls = Tls::start(&pki, 2, SystemTime::now()).unwrap();
-        let other = Peers::new(2, nowhere, Arc::new(tls)).unwrap();
+        let other = Peers::new(2, nowhere, Arc::new(tls));
         other.learn(&[record(1, member.peers.advertise())]);
 
         let mut busy = Vec::new();

@@ -54,8 +54,10 @@ pub struct Peers {
     /// The address at which others reach this member.
     advertise: watch::Sender<SocketAddr>,
     tls: Arc<Tls>,
-    /// Runs the streams, and nothing that could delay a heartbeat.
-    thread: Threads,
+    /// Runs the streams, and nothing that could delay a heartbeat. It starts with the first peer.
+    thread: OnceLock<Option<Threads>>,
+    /// Stands in if that thread cannot be started.
+    shared: tokio::runtime::Handle,
     store: OnceLock<Store>,
     by_id: Mutex<BTreeMap<u64, Peer>>,
     partial: snapshot::Partials,
@@ -93,28 +95,31 @@ impl Drop for Peer {
 }
 
 impl Peers {
-    /// Starts without peers: see [`Peers::learn`].
-    ///
-    /// # Errors
-    /// When its runtime cannot be created.
-    pub fn new(me: u64, advertise: SocketAddr, tls: Arc<Tls>) -> std::io::Result<Arc<Self>> {
-        Ok(Arc::new(Self {
+    /// Starts without peers: see [`Peers::learn`]. Needs a running tokio runtime.
+    pub fn new(me: u64, advertise: SocketAddr, tls: Arc<Tls>) -> Arc<Self> {
+        Arc::new(Self {
             me,
             advertise: watch::Sender::new(advertise),
             tls,
-            thread: Threads::start("raft-peers", 1)?,
+            thread: OnceLock::new(),
+            shared: tokio::runtime::Handle::current(),
             store: OnceLock::new(),
             by_id: Mutex::default(),
             partial: snapshot::Partials::default(),
             started: Instant::now(),
             removed: watch::Sender::new(None),
             stop: CancellationToken::new(),
-        }))
+        })
     }
 
     /// Returns the runtime of the streams.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
-        self.thread.handle()
+        let thread = self.thread.get_or_init(|| {
+            Threads::start("raft-peers", 1)
+                .inspect_err(|error| tracing::warn!(%error, "cannot start a thread for Raft's streams"))
+                .ok()
+        });
+        thread.as_ref().map_or(&self.shared, Threads::handle)
     }
 
     /// Sets the store that receives the messages, once it is open.
@@ -419,7 +424,7 @@ mod tests {
     fn two(dir: &std::path::Path) -> Arc<Peers> {
         let tls = Tls::start(&Pki::open(dir).unwrap(), 1, SystemTime::now()).unwrap();
         let nowhere = ([127, 0, 0, 1], 1).into();
-        let peers = Peers::new(1, nowhere, Arc::new(tls)).unwrap();
+        let peers = Peers::new(1, nowhere, Arc::new(tls));
         peers.learn(&[Record {
             id: OTHER,
             name: "other".into(),

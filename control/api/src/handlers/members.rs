@@ -49,7 +49,8 @@ pub(crate) async fn answer(
         let stream = app.dialer.tunnels.open(node).await?;
         let upgraded = hyper::upgrade::on(&mut call.request);
         let stop = app.stop.clone();
-        tokio::spawn(async move {
+        // Not on this connection's thread, which carries Raft's heartbeats.
+        app.shards.serve(async move {
             let Ok(io) = upgraded.await else { return };
             // Either side may disconnect at any time, which the other sees as the end of its stream.
             stop.run_until_cancelled(relay(TokioIo::new(io), stream)).await;
@@ -86,8 +87,13 @@ pub(crate) async fn answer(
     };
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
-    let value = members
-        .answer(asker, &head.method, &call.info.path, bytes)
-        .await?;
+    let (method, path) = (head.method.clone(), call.info.path.clone());
+    // It may write keys to disk.
+    let answered = app
+        .shards
+        .aside(async move { members.answer(asker, &method, &path, bytes).await });
+    let value = answered
+        .await
+        .ok_or_else(|| Status::unavailable("the server is shutting down"))??;
     Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
 }
