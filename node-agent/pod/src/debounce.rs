@@ -31,13 +31,14 @@ pub(crate) const SHORT_RUN: Delay = Delay {
 pub(crate) struct Debouncer(Arc<()>);
 
 impl Debouncer {
-    /// Waits for `replaced`, or until the delay is over.
-    pub async fn hold(&self, delay: &Delay, replaced: impl Future) {
+    /// Waits for `replaced`, or until the delay is over. An urgent delay does not grow.
+    pub async fn hold(&self, delay: &Delay, is_urgent: bool, replaced: impl Future) {
         let (held, begun) = (Arc::clone(&self.0), Instant::now());
         let mut replaced = std::pin::pin!(replaced);
+        let longest = if is_urgent { delay.alone } else { delay.longest };
         loop {
             let others = u32::try_from(Arc::strong_count(&held) - 2).unwrap_or(u32::MAX);
-            let end = begun + (delay.alone + delay.per_pod * others).min(delay.longest);
+            let end = begun + (delay.alone + delay.per_pod * others).min(longest);
             if end <= Instant::now() || timeout_at(end, &mut replaced).await.is_ok() {
                 return;
             }
@@ -54,15 +55,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_delay_grows_with_the_pods_up_to_a_bound_and_ends_with_a_newer_status() {
         let debouncer = Debouncer::default();
-        for (delay, pods, millis) in [
-            (&STARTING, 240, 2000),
-            (&STARTING, 11, 350),
-            (&STARTING, 1, 150),
-            (&SHORT_RUN, 1, 0),
+        for (delay, is_urgent, pods, millis) in [
+            (&STARTING, false, 240, 2000),
+            (&STARTING, true, 240, 150),
+            (&STARTING, false, 11, 350),
+            (&STARTING, false, 1, 150),
+            (&SHORT_RUN, false, 1, 0),
         ] {
             let begun = Instant::now();
-            futures::future::join_all((0..pods).map(|_| debouncer.hold(delay, pending::<()>()))).await;
-            debouncer.hold(delay, ready(())).await;
+            futures::future::join_all((0..pods).map(|_| debouncer.hold(delay, is_urgent, pending::<()>())))
+                .await;
+            debouncer.hold(delay, is_urgent, ready(())).await;
             assert_eq!(begun.elapsed().as_millis(), millis);
         }
     }

@@ -34,15 +34,7 @@ pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
         Some((ready.status.clone(), ready.last_transition_time.as_ref()?.0))
     };
-    // The patch that changes the phase is still on its way, and sets `Ready` too.
-    let is_behind = |observed: &PodStatus| {
-        matches!(observed.phase.as_deref(), Some("Pending" | "Running")) && observed.phase != status.phase
-    };
-    let observed = observed
-        .status
-        .as_ref()
-        .filter(|observed| !is_behind(observed))
-        .and_then(ready);
+    let observed = observed.status.as_ref().and_then(ready);
     observed
         .zip(ready(status))
         .is_some_and(|((theirs, at), (ours, ours_at))| {
@@ -109,11 +101,13 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
         while receiver.changed().await.is_ok() {
             loop {
                 if receiver.borrow_and_update().is_starting() {
+                    // The policies of other nodes refuse the pod until they learn its address.
+                    let is_urgent = context.traffic.has_policies();
                     // Most containers are running a moment later, so one patch suffices.
                     let started = async { drop(receiver.wait_for(|wanted| !wanted.is_starting()).await) };
-                    Box::pin(context.debouncer.hold(&debounce::STARTING, started)).await;
+                    Box::pin(context.debouncer.hold(&debounce::STARTING, is_urgent, started)).await;
                     let finished = async { drop(receiver.wait_for(|wanted| !wanted.may_finish()).await) };
-                    Box::pin(context.debouncer.hold(&debounce::SHORT_RUN, finished)).await;
+                    Box::pin(context.debouncer.hold(&debounce::SHORT_RUN, is_urgent, finished)).await;
                 }
                 if receiver.borrow().images().ne(&images) {
                     let before =
@@ -330,9 +324,6 @@ mod tests {
         assert!(!overruled(at("False", 4)));
         assert!(!overruled(at("True", 6)));
         assert!(!overruled(Value::Null));
-        let mut echo = at("False", 5);
-        echo["phase"] = "Pending".into();
-        assert!(!overruled(echo), "of an earlier phase");
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub network: watch::Sender<Option<Arc<PodNetwork>>>,
     pub proxy: OnceLock<Arc<Proxy>>,
     pub http_ports: HttpPorts,
+    /// Whether the cluster is known to have no NetworkPolicy.
+    pub lacks_policies: Arc<std::sync::atomic::AtomicBool>,
 }
 
 impl Context {

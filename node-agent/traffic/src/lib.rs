@@ -153,6 +153,7 @@ impl Traffic {
                 kubelet_port,
                 network: watch::Sender::new(None),
                 proxy: OnceLock::new(),
+                lacks_policies: Arc::default(),
                 http_ports: http_ports::HttpPorts::default(),
             }),
             services: Arc::default(),
@@ -230,6 +231,14 @@ impl Traffic {
     /// Listens on the host ports of a pod; `None` if it has none. The task retries ports that are taken, and ends when it has all.
     pub fn open_host_ports(&self, pod: &Arc<Pod>, address: PodAddress) -> Option<AbortHandle> {
         host_ports::open(&self.context, pod, address)
+    }
+
+    /// Returns whether the cluster may have a NetworkPolicy.
+    pub fn has_policies(&self) -> bool {
+        !self
+            .context
+            .lacks_policies
+            .load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Evaluates the NetworkPolicies again, because the labels of a local pod may have changed.

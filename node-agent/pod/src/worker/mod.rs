@@ -79,6 +79,7 @@ pub(crate) fn start(
         object_cache: Arc::default(),
         leaving: CancellationToken::new(),
         saved: None,
+        shown_phase: None,
         sender: sender.clone(),
         publisher,
         shared: Arc::clone(&shared),
@@ -141,6 +142,8 @@ struct Worker {
     leaving: CancellationToken,
     /// The hash of the view in the state file, while that has the current pod.
     saved: Option<u64>,
+    /// The last phase of ours that the API has shown.
+    shown_phase: Option<String>,
     sender: mpsc::UnboundedSender<Msg>,
     publisher: watch::Sender<DesiredStatus>,
     shared: Arc<PodState>,
@@ -388,7 +391,16 @@ impl Worker {
             )
         };
         let finalize = plan.actions.contains(&Action::Finalize);
-        let overruled = publish::is_overruled(&self.pod, &status)
+        if self
+            .pod
+            .status
+            .as_ref()
+            .is_some_and(|shown| shown.phase == status.phase)
+        {
+            self.shown_phase.clone_from(&status.phase);
+        }
+        // Until then the patch with the phase is on its way, and sets `Ready` too.
+        let overruled = (self.shown_phase == status.phase && publish::is_overruled(&self.pod, &status))
             .then(|| self.pod.metadata.resource_version.clone())
             .flatten();
         self.publisher.send_if_modified(|wanted| {

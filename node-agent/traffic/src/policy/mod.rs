@@ -7,7 +7,14 @@ mod select;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::{
     FutureExt as _,
@@ -169,6 +176,7 @@ pub(crate) fn start(
 ) {
     let tasks = context.tasks.clone();
     let (client, node) = (context.node.client.clone(), context.node.name.clone());
+    let lacks_policies = Arc::clone(&context.lacks_policies);
     let own = {
         let context = Arc::clone(&context);
         async move || {
@@ -183,7 +191,7 @@ pub(crate) fn start(
         let network = context.network().await;
         network.set_rules(rules).await.map_err(Arc::new)
     };
-    let task = async move { follow(client, &node, own, set, pod_events).await };
+    let task = async move { follow(client, &node, own, set, pod_events, lacks_policies).await };
     tasks.spawn_essential("network policies", task);
 }
 
@@ -195,6 +203,7 @@ async fn follow(
     own: impl AsyncFn() -> Vec<PodFacts>,
     set: impl AsyncFn(Rules) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
+    lacks_policies: Arc<AtomicBool>,
 ) {
     let mut watches = Watches::new(client, node);
     let mut due = None;
@@ -203,6 +212,10 @@ async fn follow(
     let mut in_force = None;
     loop {
         let has_policies = watches.policies.is_listed;
+        lacks_policies.store(
+            watches.policies.is_listed && watches.policies.objects.is_empty(),
+            Ordering::Relaxed,
+        );
         let changed = tokio::select! {
             // Events that have already arrived go into the same update.
             biased;
