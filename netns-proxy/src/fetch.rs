@@ -22,6 +22,7 @@ pub struct Fetch {
     ask: Box<dyn Fn() + Send + Sync>,
     asked: OnceLock<Instant>,
     has_arrived: AtomicBool,
+    has_warned: AtomicBool,
     released: CancellationToken,
 }
 
@@ -32,6 +33,7 @@ impl Fetch {
             ask: Box::new(ask),
             asked: OnceLock::new(),
             has_arrived: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
             released: CancellationToken::new(),
         })
     }
@@ -66,7 +68,12 @@ impl Fetch {
             biased;
             () = self.released.cancelled() => true,
             () = succession::reached(Phase::Draining) => false,
-            () = sleep_until(self.ask() + timeout) => false,
+            () = sleep_until(self.ask() + timeout) => {
+                if !self.has_warned.swap(true, Relaxed) {
+                    tracing::warn!("no server has sent the endpoints that a first client waits for");
+                }
+                false
+            }
         }
     }
 

@@ -23,6 +23,8 @@ pub struct Subscription {
     pub keys: Arc<BTreeSet<String>>,
     /// The slices that the node has.
     pub held: Vec<SliceId>,
+    /// That of its last commit. A server that has reached it may answer without a quorum.
+    pub revision: Option<u64>,
 }
 
 /// One line of the response. A changed slice is removed and added in one batch.
@@ -33,8 +35,8 @@ pub enum Message<Slice> {
     Add(SliceId, Slice),
     /// A slice that is gone, or no longer selected.
     Remove(SliceId),
-    /// The end of a batch, which may be empty.
-    Commit,
+    /// The end of a batch, which may be empty. It has no change later than this revision.
+    Commit(u64),
 }
 
 /// Returns the key of the slices that have an endpoint on a node.

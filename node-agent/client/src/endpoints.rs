@@ -94,6 +94,7 @@ pub fn follow<S: Slice>(
         client,
         interest,
         held: HashMap::new(),
+        revision: None,
         source: None,
         next_open: Instant::now(),
     };
@@ -120,6 +121,7 @@ struct Follower<S> {
     client: Client,
     interest: watch::Receiver<Interest>,
     held: HashMap<Id, Arc<S>>,
+    revision: Option<u64>,
     source: Option<Source>,
     /// The earliest time for another stream.
     next_open: Instant,
@@ -129,6 +131,8 @@ struct Follower<S> {
 struct Batch<S> {
     /// `None` removes a slice.
     changes: Vec<(Id, Option<S>)>,
+    /// Set by a stream.
+    revision: Option<u64>,
     bytes: usize,
 }
 
@@ -150,16 +154,18 @@ impl<S: Slice> Follower<S> {
     async fn step(&mut self) -> io::Result<Option<Update<S>>> {
         let is_selective = *self.interest.borrow() != Interest::All;
         match &mut self.source {
-            None => {
-                sleep_until(self.next_open).await;
-                Box::pin(self.open()).await
-            }
+            None => Box::pin(self.open()).await,
             Some(Source::Stream(lines, keys)) => {
                 // Fewer keys can wait for the next stream.
                 let is_outgrown = |wanted: &Interest| !matches!(wanted, Interest::Only(wanted) if Arc::ptr_eq(wanted, keys) || wanted.is_subset(keys));
+                let outgrown = async {
+                    self.interest.wait_for(is_outgrown).await.ok()?;
+                    sleep_until(self.next_open).await;
+                    Some(())
+                };
                 let batch = tokio::select! {
                     batch = read(lines) => Some(batch?),
-                    true = async { self.interest.wait_for(is_outgrown).await.is_ok() } => None,
+                    Some(()) = outgrown => None,
                 };
                 self.source.take_if(|_| batch.is_none());
                 Ok(batch.map(|batch| self.apply(batch, None)))
@@ -167,21 +173,21 @@ impl<S: Slice> Follower<S> {
             Some(Source::Watch(events)) => {
                 let change = tokio::select! {
                     Some(event) = events.next() => match event {
-                        Event::Apply(slice) => Some((watched(&slice), Some(slice.into()))),
-                        Event::Delete(slice) => Some((watched(&slice), None)),
+                        Event::Apply(slice) => (watched(&slice), Some(slice.into())),
+                        Event::Delete(slice) => (watched(&slice), None),
                         // `Init`: the others follow it.
                         _ => {
                             let batch = list(events).await;
                             return Ok(Some(self.apply(batch, Some(|_| true))));
                         }
                     },
-                    Ok(()) = self.interest.changed() => None,
+                    Ok(()) = self.interest.changed() => return Ok(None),
                     () = sleep_until(self.next_open), if is_selective => return Box::pin(self.open()).await,
                 };
                 Ok(Some(self.apply(
                     Batch {
-                        changes: Vec::from_iter(change),
-                        bytes: 0,
+                        changes: vec![change],
+                        ..Batch::default()
                     },
                     None,
                 )))
@@ -221,6 +227,7 @@ impl<S: Slice> Follower<S> {
         });
         let subscription = Subscription {
             keys,
+            revision: self.revision,
             held: held.collect(),
         };
         self.next_open = Instant::now() + PACE * (subscription.keys.len() + subscription.held.len()) as u32;
@@ -258,9 +265,10 @@ impl<S: Slice> Follower<S> {
                 added.push(slice);
             }
         }
+        self.revision = batch.revision;
         let covers = match &self.source {
             Some(Source::Stream(_, keys)) => Interest::Only(Arc::clone(keys)),
-            _ => self.interest.borrow().clone(),
+            _ => Interest::All,
         };
         Update {
             removed,
@@ -303,7 +311,12 @@ async fn read<S: Slice>(lines: &mut Lines) -> io::Result<Batch<S>> {
                     (Id::Streamed(id), Some(slice))
                 }
                 Message::Remove(id) => (Id::Streamed(id), None),
-                Message::Commit => return Ok(batch),
+                Message::Commit(revision) => {
+                    return Ok(Batch {
+                        revision: Some(revision),
+                        ..batch
+                    });
+                }
             });
     }
 }
@@ -330,9 +343,9 @@ mod tests {
             ),
             (
                 200,
-                format!("{}\n\"commit\"\n{{\"remove\":1}}\n", add(1, "first")),
+                format!("{}\n{{\"commit\":1}}\n{{\"remove\":1}}\n", add(1, "first")),
             ),
-            (200, format!("{}\n\"commit\"\n", add(2, "second"))),
+            (200, format!("{}\n{{\"commit\":1}}\n", add(2, "second"))),
         ]
         .into_iter();
         let server = tower::service_fn(move |request: Request<Body>| {
@@ -350,7 +363,7 @@ mod tests {
                 )
             }
         });
-        let (interest, wanted) = watch::channel(Interest::Only(Keys::default()));
+        let (_interest, wanted) = watch::channel(Interest::Only(Keys::default()));
         let mut updates = follow::<EndpointSlice>(Client::new(server, ""), wanted);
         let mut next = async || {
             let update = updates.next().await.unwrap();
@@ -358,10 +371,8 @@ mod tests {
                 .map(|all| String::from_iter(all.iter().map(|slice| slice.name_any())));
             format!("-{removed} +{added} {}", update.covers.has("n/web"))
         };
-        assert_eq!(next().await, "- +listed false");
-        interest.send_replace(Interest::Only(Arc::new(["n/web".into()].into())));
-        assert_eq!(next().await, "- + true");
-        assert_eq!(next().await, "-listed +first true");
-        assert_eq!(next().await, "- +second true");
+        assert_eq!(next().await, "- +listed true");
+        assert_eq!(next().await, "-listed +first false");
+        assert_eq!(next().await, "- +second false");
     }
 }

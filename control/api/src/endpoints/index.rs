@@ -127,7 +127,7 @@ impl Index {
         outbox.post(
             selected
                 .into_iter()
-                .map(|slice| (slice, Some(self.slices[&slice].json.clone()))),
+                .filter_map(|slice| Some((slice, Some(self.slices.get(&slice)?.json.clone())))),
         );
         self.streams.insert(id, outbox);
         Inbox { id, unsent, signal }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{Method, Response};
-use skiff_endpoint_protocol::{HEARTBEAT, SliceId};
+use skiff_endpoint_protocol::{HEARTBEAT, SliceId, Subscription};
 use tokio::time::timeout;
 
 pub(crate) use self::hub::Hub;
@@ -27,6 +27,8 @@ use crate::{
 
 /// A stream ends after one to two of these, as a watch does, and its client is authorized again.
 const LIFETIME: Duration = Duration::from_secs(1800);
+/// The wait for a quorum, after which old endpoints are better than none.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate chunk size, so that a slow client pins little memory.
 const CHUNK_BYTES: usize = 32 << 10;
 
@@ -42,9 +44,13 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
     }
-    let subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
+    let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
-    app.registry.fresh(None).await?;
+    let (store, barrier) = (app.registry.store().clone(), app.registry.fresh(None));
+    match subscription.revision {
+        Some(seen) if seen <= store.revision() => _ = timeout(BARRIER_TIMEOUT, barrier).await,
+        _ => barrier.await?,
+    }
     let subscriber = app
         .endpoints
         .subscribe(&app.registry, &app.stop, node, subscription)
@@ -54,18 +60,18 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         let batch = timeout(HEARTBEAT, subscriber.inbox.next())
             .await
             .unwrap_or_else(|_| Some(Default::default()))?;
-        Some((stream::iter(chunks(batch.into_iter())), subscriber))
+        Some((batch, subscriber))
     });
+    let lines = batches.flat_map(move |batch| stream::iter(chunks(batch.into_iter(), store.revision())));
     let end = tokio::time::sleep(LIFETIME.mul_f64(1.0 + rand::random::<f64>()));
-    Ok(response::stream(
-        batches.flatten().take_until(end),
-        "application/json",
-        false,
-    ))
+    Ok(response::stream(lines.take_until(end), "application/json", false))
 }
 
 /// Encodes a batch and its commit, without parsing the slices.
-fn chunks(changes: impl Iterator<Item = (SliceId, Option<Bytes>)>) -> impl Iterator<Item = Bytes> {
+fn chunks(
+    changes: impl Iterator<Item = (SliceId, Option<Bytes>)>,
+    revision: u64,
+) -> impl Iterator<Item = Bytes> {
     let mut rest = Some(changes);
     std::iter::from_fn(move || {
         let mut out = Vec::new();
@@ -83,7 +89,7 @@ fn chunks(changes: impl Iterator<Item = (SliceId, Option<Bytes>)>) -> impl Itera
             }
         }
         rest = None;
-        out.extend_from_slice(b"\"commit\"\n");
+        out.extend_from_slice(format!("{{\"commit\":{revision}}}\n").as_bytes());
         Some(out.into())
     })
 }

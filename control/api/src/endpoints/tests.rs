@@ -32,6 +32,7 @@ impl Node {
             "node",
             &Subscription {
                 keys,
+                revision: None,
                 held: self.0.keys().copied().collect(),
             },
         )
@@ -39,7 +40,7 @@ impl Node {
 
     /// Applies the batch that is ready, if any, and describes it.
     fn read(&mut self, inbox: &mut Inbox) -> Option<String> {
-        let bytes: Vec<u8> = chunks(inbox.next().now_or_never()?.unwrap().into_iter())
+        let bytes: Vec<u8> = chunks(inbox.next().now_or_never()?.unwrap().into_iter(), 1)
             .flatten()
             .collect();
         let lines = str::from_utf8(&bytes).unwrap().lines();
@@ -53,7 +54,7 @@ impl Node {
                             .or_insert(slice["endpoints"][0]["addresses"][0].as_str().unwrap().into())
                     ),
                     Message::Remove(id) => format!("-{}", self.0.remove(&id).unwrap()),
-                    Message::Commit => "commit".into(),
+                    Message::Commit(_) => "commit".into(),
                 },
             )
             .collect();

@@ -249,6 +249,7 @@ fn entries(records: &BTreeMap<String, ServiceRecord>, own: &str, domain: &str) -
 pub(super) struct Names {
     server: Option<SocketAddr>,
     files: Arc<Files>,
+    lacks_records: bool,
 }
 
 /// The hosts files. They are written on a blocking thread, so that a hung disk does not hold up Services and DNS.
@@ -299,20 +300,20 @@ impl Files {
 
 impl Names {
     /// Whether a pod has or awaits a hosts file, which cannot ask for endpoints as a query does.
-    pub fn is_used(&self, requests: &Requests) -> bool {
-        !requests.waiting.lock().is_empty() || !self.files.is_unused()
+    pub fn is_used(&self) -> bool {
+        self.lacks_records || !self.files.is_unused()
     }
 
-    /// Answers waiting pods, and rewrites all files if the services have `changed`.
+    /// Answers waiting pods, and rewrites all files if the services have `changed`. `records` returns `None` while some are incomplete.
     pub async fn update(
         &mut self,
         context: &Context,
-        requests: &Requests,
+        queue: &Requests,
         dns: &Dns,
         changed: bool,
-        records: impl FnOnce() -> BTreeMap<String, ServiceRecord>,
+        records: impl FnOnce() -> Option<BTreeMap<String, ServiceRecord>>,
     ) {
-        let requests = std::mem::take(&mut *requests.waiting.lock());
+        let requests = std::mem::take(&mut *queue.waiting.lock());
         if self.server.is_none() && !requests.is_empty() {
             self.server = listen(context, dns).await;
         }
@@ -326,7 +327,14 @@ impl Names {
         if requests.is_empty() && (!changed || self.files.is_unused()) {
             return;
         }
-        let records = records();
+        let Some(records) = records() else {
+            queue.waiting.lock().extend(requests);
+            if !std::mem::replace(&mut self.lacks_records, true) {
+                queue.arrived.notify_one();
+            }
+            return;
+        };
+        self.lacks_records = false;
         let mut next = self.files.next.lock();
         if next.is_none() {
             let (files, domain) = (Arc::clone(&self.files), context.config.cluster_domain.clone());

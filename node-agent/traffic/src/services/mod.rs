@@ -254,8 +254,7 @@ async fn run(
             () = table.gateway_subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
-        let has_hosts_files = names.is_used(&table.host_pods);
-        selection.select(&cache, &mut dirty, has_hosts_files);
+        selection.select(&cache, &mut dirty, names.is_used());
         let ready = cache.covered.is_some() && applied.reservations.is_ready();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
@@ -306,13 +305,10 @@ async fn run(
                 .has_gateways
                 .send_if_modified(|known| known.replace(has_gateways) != *known);
         }
-        if has_hosts_files && cache.has_all_names() {
-            names
-                .update(&context, &table.host_pods, &outputs.dns, changed, || {
-                    cache.records()
-                })
-                .await;
-        }
+        let records = || cache.has_all_names().then(|| cache.records());
+        names
+            .update(&context, &table.host_pods, &outputs.dns, changed, records)
+            .await;
         if std::mem::take(&mut is_first) {
             let proxy = Arc::clone(&outputs.proxy);
             context.tasks.spawn(async move { proxy.close_unwanted().await });

@@ -20,7 +20,7 @@ use tracing::info;
 
 use self::asks::Asks;
 use super::{ServiceCache, Table, convert};
-use crate::{context::Context, sleep};
+use crate::{context::Context, pod_network, sleep};
 
 /// How long clients wait for the HTTP proxy to apply new endpoints.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +38,8 @@ pub(super) struct Selection {
     /// Not polled before the first selection.
     updates: BoxStream<'static, Update>,
     has_selected: bool,
+    /// An earlier agent has left its pod network.
+    has_predecessor: bool,
     asks: Arc<Asks>,
     was_asked: bool,
     /// The requests whose endpoints are being applied.
@@ -45,7 +47,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Call it before the Nodes are watched.
+    /// Call it before the pod network starts and the Nodes are watched.
     pub fn new(context: &Arc<Context>, table: &Arc<Table>) -> Self {
         let [selected, interest] = [Interest::All, Interest::All].map(watch::Sender::new);
         context.tasks.spawn_until_stop(saved::keep(
@@ -61,6 +63,7 @@ impl Selection {
             selected,
             interest,
             has_selected: false,
+            has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config)).exists(),
             asks: Arc::default(),
             was_asked: false,
             arrived: Vec::new(),
@@ -90,9 +93,9 @@ impl Selection {
         let is_first = !std::mem::replace(&mut self.has_selected, true);
         let old = self.selected.borrow().clone();
         let mut keys = match &old {
-            Interest::All if !is_large => return,
-            Interest::Only(_) if !is_large => {
-                info!("following the endpoints of all Services");
+            Interest::All if !is_large && !is_first => return,
+            _ if !is_large => {
+                dirty.extend(cache.deferred.keys().cloned());
                 self.selected.send_replace(Interest::All);
                 self.interest.send_replace(Interest::All);
                 return;
@@ -109,7 +112,7 @@ impl Selection {
             cache.services.get(name).is_some_and(|service| test(service))
         };
         needed.extend(dirty.iter().filter(|name| is(name, is_always_needed)).cloned());
-        if needs_all_names {
+        if needs_all_names || self.asks.addresses.lock().len() == asks::MAX_ADDRESSES {
             let candidates = cache.deferred.keys().chain(&*dirty);
             needed.extend(candidates.filter(|name| is(name, convert::is_headless)).cloned());
         }
@@ -136,22 +139,20 @@ impl Selection {
             self.selected.send_replace(new);
         }
         if std::mem::take(&mut self.was_asked) || has_changed {
-            for (key, _) in &*self.asks.addresses.lock() {
+            for key in self.asks.addresses.lock().keys() {
                 Arc::make_mut(&mut keys).insert(key.clone());
             }
             self.interest.send_replace(Interest::Only(keys));
         }
     }
 
-    /// Returns the previous agent's keys, or all Services if this one has followed all: any of them may be in use.
+    /// Returns the previous agent's keys, or all Services if this node has followed all: any of them may be in use.
     fn initial_keys(&self, cache: &ServiceCache, is_first: bool) -> BTreeSet<String> {
-        if !is_first {
+        let saved = saved::load(&self.context.config.run_dir.join(saved::FILE));
+        if !is_first || saved.is_none() && self.has_predecessor {
             return cache.services.keys().cloned().collect();
         }
-        let (mut keys, own) = (
-            saved::load(&self.context.config.run_dir.join(saved::FILE)),
-            node_key(&self.context.node.name),
-        );
+        let (mut keys, own) = (saved.unwrap_or_default(), node_key(&self.context.node.name));
         keys.retain(|key| *key == own || cache.services.contains_key(key));
         keys
     }

@@ -19,21 +19,22 @@ const VERSION: u64 = 1;
 /// The pause between writes, per key.
 const PACE: Duration = Duration::from_millis(1);
 
-/// Returns no keys if the file is missing or unreadable: clients then ask again.
-pub(super) fn load(path: &Path) -> BTreeSet<String> {
+/// Returns `None` if the file is missing or unreadable.
+pub(super) fn load(path: &Path) -> Option<BTreeSet<String>> {
     #[derive(Deserialize)]
     struct Saved {
         keys: BTreeSet<String>,
     }
     let read = versioned::read::<Saved>(path, VERSION)
         .inspect_err(|error| warn!(%error, "ignoring the saved list of Services in use"));
-    read.ok().flatten().map(|saved| saved.keys).unwrap_or_default()
+    read.ok().flatten().map(|saved| saved.keys)
 }
 
 /// Writes each selection. A small cluster has no file.
 pub(super) async fn keep(path: PathBuf, mut selections: watch::Receiver<Interest>) {
     while selections.changed().await.is_ok() {
         let Interest::Only(keys) = selections.borrow_and_update().clone() else {
+            let _ = tokio::fs::remove_file(&path).await;
             continue;
         };
         let (file, text) = (
