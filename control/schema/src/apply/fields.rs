@@ -128,7 +128,14 @@ mod tests {
 
     /// Well-formed `fieldsV1`, also in the spellings that only clients use.
     fn json() -> impl Strategy<Value = Value> {
-        const EDGES: &[&str] = &[".", "f:a", "f:b", r#"k:{"a":1}"#, r#"k:{"a": 1}"#];
+        const EDGES: &[&str] = &[
+            ".",
+            "f:a",
+            "f:b",
+            r#"k:{"a":1}"#,
+            r#"k:{"a": 1}"#,
+            r#"k:{"\" ":1}"#,
+        ];
         Just(Value::from(Node::new())).prop_recursive(3, 32, 4, |below| {
             prop::collection::vec((prop::sample::select(EDGES), below), 0..5).prop_map(Value::from_iter)
         })

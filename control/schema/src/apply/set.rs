@@ -150,9 +150,8 @@ pub(super) fn key_edge<'a>(keys: impl Iterator<Item = (&'a str, &'a Value)>) -> 
         if index > 0 {
             edge.push(',');
         }
-        edge.push('"');
-        edge.push_str(name);
-        edge.push_str("\":");
+        push_text(&mut edge, name);
+        edge.push(':');
         push_json(&mut edge, value);
     }
     edge.push('}');
@@ -162,16 +161,19 @@ pub(super) fn key_edge<'a>(keys: impl Iterator<Item = (&'a str, &'a Value)>) -> 
 /// Appends a scalar as JSON.
 pub(super) fn push_json(edge: &mut String, value: &Value) {
     match value {
-        Value::String(text)
-            if !text
-                .bytes()
-                .any(|byte| byte < 0x20 || byte == b'"' || byte == b'\\') =>
-        {
-            edge.push('"');
-            edge.push_str(text);
-            edge.push('"');
-        }
+        Value::String(text) => push_text(edge, text),
         value => edge.push_str(&value.to_string()),
+    }
+}
+
+fn push_text(edge: &mut String, text: &str) {
+    if text
+        .bytes()
+        .any(|byte| byte < 0x20 || byte == b'"' || byte == b'\\')
+    {
+        edge.push_str(&Value::from(text).to_string());
+    } else {
+        edge.extend(["\"", text, "\""]);
     }
 }
 
