@@ -87,13 +87,8 @@ pub(crate) async fn answer(
     };
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
-    let (method, path) = (head.method.clone(), call.info.path.clone());
-    // It may write keys to disk.
-    let answered = app
-        .shards
-        .aside(async move { members.answer(asker, &method, &path, bytes).await });
-    let value = answered
-        .await
-        .ok_or_else(|| Status::unavailable("the server is shutting down"))??;
+    let value = members
+        .answer(asker, &head.method, &call.info.path, bytes)
+        .await?;
     Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
 }
