@@ -297,6 +297,8 @@ pub fn local_url(address: SocketAddr) -> String {
 pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
+    /// Subscribed from the start, because a server that missed a key rotation may adopt it before [`Self::run`].
+    ca: watch::Receiver<String>,
     local: ServerEndpoint,
     /// With several nodes on this machine, the port of its loopback that is the only way to their servers.
     switch_port: Option<u16>,
@@ -313,6 +315,7 @@ impl Updater {
     pub fn start(paths: &Paths, pki: Arc<Pki>, address: SocketAddr, identity: &Identity) -> Result<Self> {
         let mut keeper = Self {
             paths: paths.clone(),
+            ca: pki.follow_ca(),
             issued: issue(&pki)?,
             pki,
             local: ServerEndpoint {
@@ -330,7 +333,6 @@ impl Updater {
     /// Rewrites the kubeconfig when the members or the CA change, well before the certificate expires, and when a local agent with a
     /// forwarder starts or stops.
     pub async fn run(mut self, mut members: watch::Receiver<Vec<Record>>) {
-        let mut ca = self.pki.follow_ca();
         loop {
             let known = members.borrow_and_update().clone();
             if let Err(error) = self.write(&known) {
@@ -338,7 +340,7 @@ impl Updater {
             }
             let is_new = tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => false,
-                Ok(()) = ca.changed() => true,
+                Ok(()) = self.ca.changed() => true,
                 Ok(()) = members.changed() => false,
             };
             let age = SystemTime::now()
