@@ -1,41 +1,37 @@
 //! The containers of a pod and the processes started in them.
 
+mod creation;
+mod pause;
+
 use std::{
     collections::BTreeMap,
     io,
     os::fd::{AsFd, OwnedFd},
-    path::Path,
-    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use oci_spec::runtime::{LinuxNamespaceType, LinuxResources, Spec};
+use oci_spec::runtime::LinuxResources;
 use rustix::{
     event::epoll::EventFlags,
-    fs::{Mode, OFlags},
     process::{WaitOptions, WaitStatus},
 };
 use skiff_atomic_file::AtomicFile;
-use skiff_sys::process::{Child, Forked, pidfd_signal};
+use skiff_sys::process::{Child, pidfd_signal};
 
 use super::{
-    Container, ContainerState, Event, Exec, Exit, Redirect, Sandbox,
-    log::Log,
-    output::{Stream, duplicate},
+    ContainerState, Event, Exec, Exit, Redirect, Sandbox,
+    output::duplicate,
     protocol::{self, STATE, StreamKinds},
-    server::{Poll, Source},
+    server::Poll,
     task::{Task, streams},
-    users,
 };
 use crate::{
     cgroup::Cgroup,
-    container::{self, Agent, Join, Plan, create, exec, fork::fork_after, hooks, schedule::Domain},
-    error::{Context, Failure, invalid},
-    rootfs::prepared,
-    seccomp::Filter,
+    container::{self, exec, hooks},
+    error::{Context, invalid},
     state::{PodState, SavedContainer},
-    wire,
 };
+use pause::Pause;
 
 /// Directory in the pod's run directory where overlays are mounted, in the containers' mount namespaces only.
 pub(super) const MOUNTPOINT: &str = "rootfs";
@@ -51,13 +47,6 @@ struct ExecProcess {
     child: Child,
     console: Option<OwnedFd>,
     container: String,
-}
-
-/// The first process of a shared PID namespace.
-struct Pause {
-    child: Child,
-    start_time: u64,
-    namespace: OwnedFd,
 }
 
 /// The containers and exec processes of a pod.
@@ -141,7 +130,10 @@ impl<'a> Tasks<'a> {
             cgroup.apply(&resources, true)?;
         }
         if self.sandbox.shared_pid && !self.sandbox.host_pid {
-            self.pause = Some(pause(&self.sandbox.dir.join(MOUNTPOINT), self.users.as_ref())?);
+            self.pause = Some(pause::start(
+                &self.sandbox.dir.join(MOUNTPOINT),
+                self.users.as_ref(),
+            )?);
         }
         self.save()
     }
@@ -192,217 +184,12 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
-    /// Creates a container.
-    pub fn create(&mut self, poll: &mut Poll, container: Container) -> io::Result<ContainerState> {
-        self.make(poll, container, false)
-    }
-
-    /// Creates a container. With `at_once`, it starts without waiting for a start message.
-    fn make(&mut self, poll: &mut Poll, container: Container, at_once: bool) -> io::Result<ContainerState> {
-        let Container {
-            id,
-            mut spec,
-            rootfs,
-            log,
-            log_max_bytes,
-            log_files,
-            stdin,
-            stdin_once,
-            cgroup,
-            labels,
-        } = container;
-        if self.tasks.contains_key(&id) {
-            return Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                format!("container {id:?} exists"),
-            ));
-        }
-        if let Some(users) = &self.users {
-            users::adopt(&mut spec, users);
-        }
-        let process = spec
-            .process()
-            .as_ref()
-            .ok_or_else(|| invalid("the configuration has no process"))?;
-        let terminal = process.terminal().unwrap_or(false);
-        let log = log
-            .map(|path| Log::open(&path, log_max_bytes, log_files))
-            .transpose()?;
-        let seccomp = self.filter(&spec)?;
-        let domain = Domain::of(&spec);
-        let keyring = container::keyring::unique_name(&id)?;
-        let (stdio, ours) = streams(terminal, stdin, process.console_size(), self.sandbox.users)?;
-        let mountpoint = self.sandbox.dir.join(MOUNTPOINT);
-        let volatile = crate::rootfs::is_volatile(&spec);
-        let prepared_root = match (&self.users, self.sandbox.users) {
-            (Some(users), Some(first)) => Some(prepared::root(&rootfs, &mountpoint, users, first, volatile)?),
-            _ => None,
-        };
-        let mut plan = Plan {
-            id: id.clone(),
-            bundle: self.sandbox.dir.clone(),
-            rootfs,
-            prepared_root,
-            mountpoint,
-            new: libc::CLONE_NEWNS as u64,
-            join: Vec::new(),
-            cgroup: None,
-            resources: None,
-            device_filters: self.node().map(|dir| dir.join("device-filters")),
-            seccomp: seccomp.clone(),
-            stdio,
-            die_with_parent: true,
-            no_pivot: false,
-            keyring: Some(keyring.clone()),
-            preserve_fds: 0,
-            prepared_mounts: Default::default(),
-            gate: None,
-            spec: Arc::new(spec),
-        };
-        self.namespaces(&mut plan)?;
-        let spec_hooks = plan.spec.hooks().clone().map(Box::new);
-        let annotations = plan.spec.annotations().clone();
-        plan.resources = plan.spec.linux().as_ref().and_then(|l| l.resources().clone());
-        plan.cgroup = cgroup.as_deref().map(Cgroup::ours).transpose()?;
-        let cgroup = plan.cgroup.clone();
-        let spec = Arc::clone(&plan.spec);
-        let created = match create::create(plan, |_| at_once) {
-            Ok(created) => created,
-            Err(e) => {
-                if let Some(cgroup) = &cgroup {
-                    let _ = cgroup.remove(|| ());
-                }
-                return Err(e);
-            }
-        };
-        let start_time = exec::start_time(created.child.pid)?;
-        let state = ContainerState {
-            id: id.clone(),
-            pid: created.child.pid,
-            started_at: 0,
-            exit: None,
-            labels,
-            notes: created.notes,
-        };
-        let mut task = Task {
-            state: state.clone(),
-            start_time,
-            child: Some(created.child),
-            gate: Some(created.gate),
-            started_at_once: created.started,
-            cgroup,
-            seccomp,
-            agent: Agent::of(&spec, || {
-                let pid = Some(state.pid);
-                hooks::state(&id, "created", pid, &self.sandbox.dir, &annotations)
-            }),
-            keyring,
-            domain,
-            spec_hooks,
-            annotations,
-            terminal,
-            streams: Vec::new(),
-            stdin: ours.stdin,
-            stdin_once,
-            log,
-            sinks: Vec::new(),
-            inputs: BTreeMap::new(),
-            typed: Vec::new(),
-        };
-        let outputs = [(created.console.or(ours.stdout), false), (ours.stderr, true)];
-        for (fd, stderr) in outputs {
-            if let Some(fd) = fd {
-                let stream = Stream::new(fd, stderr)?;
-                let token = poll.add(&stream.fd, Source::Output(id.clone()), EventFlags::IN)?;
-                task.streams.push((token, stream));
-            }
-        }
-        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside it, only processes that ran
-        // no set-user-ID program die with us.
-        let is_found = match (&self.cgroup, &task.cgroup) {
-            (Some(pod), Some(own)) => pod.holds(own),
-            _ => false,
-        };
-        self.tasks.insert(id, task);
-        self.unsaved = true;
-        if !is_found && let Err(e) = self.save() {
-            let _ = self.remove(poll, &state.id);
-            return Err(e);
-        }
-        Ok(state)
-    }
-
     /// Saves state whose write was deferred until after the reply.
     pub fn save_later(&mut self) {
         if self.unsaved {
             // On failure, the next change saves it.
             let _ = self.save();
         }
-    }
-
-    /// Returns the directory that all pods of the node share: `<run dir>` for `<run dir>/pods/<uid>`.
-    fn node(&self) -> Option<&Path> {
-        self.sandbox.dir.parent()?.parent()
-    }
-
-    fn filter(&self, spec: &Spec) -> io::Result<Option<Filter>> {
-        let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) else {
-            return Ok(None);
-        };
-        let cache = self.node().map(|dir| dir.join("seccomp"));
-        if let Some(cache) = &cache {
-            let _ = std::fs::create_dir(cache);
-        }
-        Filter::compile(profile, cache.as_deref()).map(Some)
-    }
-
-    /// Selects a container's namespaces from the pod's settings and its own list.
-    fn namespaces(&self, plan: &mut Plan) -> io::Result<()> {
-        let listed = plan
-            .spec
-            .linux()
-            .as_ref()
-            .and_then(|l| l.namespaces().clone())
-            .unwrap_or_default();
-        let mut own_pid = !self.sandbox.shared_pid && !self.sandbox.host_pid;
-        for ns in &listed {
-            let Some(path) = ns.path() else {
-                // The others are the pod's, which are ours. The process creates its cgroup and time namespaces itself.
-                if ns.typ() == LinuxNamespaceType::User {
-                    plan.new |= libc::CLONE_NEWUSER as u64;
-                }
-                continue;
-            };
-            let fd = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-                .context(|| format!("open the namespace {path:?}"))?;
-            if ns.typ() == LinuxNamespaceType::Pid {
-                own_pid = false;
-            }
-            plan.join.push(Join { kind: ns.typ(), fd });
-        }
-        if own_pid {
-            plan.new |= libc::CLONE_NEWPID as u64;
-        }
-        if let Some(pause) = &self.pause
-            && !plan.join.iter().any(|j| j.kind == LinuxNamespaceType::Pid)
-        {
-            plan.join.push(Join {
-                kind: LinuxNamespaceType::Pid,
-                fd: pause.namespace.try_clone()?,
-            });
-        }
-        Ok(())
-    }
-
-    /// Creates and starts a container, and removes it if the start fails.
-    pub fn run(&mut self, poll: &mut Poll, container: Container) -> io::Result<ContainerState> {
-        let id = container.id.clone();
-        // Before the start there is nothing to do, unless a hook runs then.
-        let at_once = container.spec.hooks().is_none();
-        self.make(poll, container, at_once)?;
-        self.start(poll, &id).inspect_err(|_| {
-            let _ = self.remove(poll, &id);
-        })
     }
 
     /// Starts a created container. The state saved at its creation is sufficient for cleanup.
@@ -761,57 +548,5 @@ fn change_limits(cgroup: Option<&Cgroup>, of: &str, resources: serde_json::Value
             io::ErrorKind::Unsupported,
             format!("{of} has no cgroup"),
         )),
-    }
-}
-
-/// Starts PID 1 of a shared PID namespace, which only reaps orphans. The pod's containers see it, and one with CAP_SYS_PTRACE can
-/// inspect it, so it has no capabilities, no open files, and the directory `empty` as its root. The pod's user namespace owns this PID
-/// namespace too.
-fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
-    let (ours, theirs) = wire::pair()?;
-    let namespaces = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
-    let forked = match users {
-        Some(users) => fork_after(None, || users::join(users), namespaces, None),
-        None => skiff_sys::process::clone3(namespaces, None).context(|| "clone3".into()),
-    };
-    let Forked::Parent(child) = forked? else {
-        drop(ours);
-        let done = wire::receive::<()>(&theirs).and_then(|_| {
-            skiff_sys::title::set(c"pause")?;
-            // The standard streams too: they are the host's /dev/null, whose mode could be changed through /proc/1/fd.
-            skiff_sys::process::close_from(0, &[theirs.as_fd()])?;
-            container::drop_all_privileges(empty)
-        });
-        let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
-        // Process 1 of a namespace cannot see its parent. Only the socket shows that it has already died.
-        if wire::send(&theirs, &done.map_err(Failure::from), &[]).is_err() {
-            skiff_sys::process::exit(1)
-        }
-        drop(theirs);
-        skiff_sys::process::ignore_signal(libc::SIGCHLD);
-        loop {
-            nix::unistd::pause();
-        }
-    };
-    drop(theirs);
-    let prepare = || {
-        // Open it first: later, only the host's root may inspect the process.
-        let path = format!("/proc/{}/ns/pid", child.pid);
-        let namespace = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-            .context(|| format!("open {path}"))?;
-        wire::send(&ours, &(), &[])?;
-        wire::receive::<Result<(), Failure>>(&ours)?.0?;
-        Ok((exec::start_time(child.pid)?, namespace))
-    };
-    match prepare() {
-        Ok((start_time, namespace)) => Ok(Pause {
-            child,
-            start_time,
-            namespace,
-        }),
-        Err(e) => {
-            create::kill_and_reap(&child);
-            Err(e)
-        }
     }
 }
