@@ -108,20 +108,23 @@ pub(crate) fn peer_changes() -> Filter {
         name: Bytes::from_static(b"peers"),
         prefix: skiff_store::key::prefix("", "nodes", None),
         passes: |event| {
-            let seen = |json| Peer::parse(json).unversioned();
             event.deleted
                 || event
                     .previous
                     .as_ref()
-                    .is_none_or(|old| seen(&old.value) != seen(&event.entry.value))
+                    .is_none_or(|old| !is_same_peer(&old.value, &event.entry.value))
         },
     }
+}
+
+fn is_same_peer(old: &[u8], new: &[u8]) -> bool {
+    Peer::parse(old).unversioned() == Peer::parse(new).unversioned()
 }
 
 /// Whether two versions of a pod or Node look the same once redacted, apart from the resource version.
 pub(crate) fn hides_change(resource: &Resource, old: &[u8], new: &[u8]) -> bool {
     if resource.is("", "nodes") {
-        return Peer::parse(old).unversioned() == Peer::parse(new).unversioned();
+        return is_same_peer(old, new);
     }
     if resource.is("", "services") {
         return false;

@@ -352,6 +352,6 @@ fn a_backend_that_resets_what_it_takes_is_passed_over_until_it_answers() {
     balancer.reset(bad, later + MAX_PAUSE);
     assert!(
         share(&mut balancer, later + MAX_PAUSE) > 0,
-        "the count begins anew"
+        "the count begins again"
     );
 }

@@ -5,6 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use futures::future::poll_fn;
 use http::{Request, StatusCode, header};
 use http_body_util::Empty;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::UnixStream;
@@ -140,14 +141,30 @@ pub(crate) async fn upgrade(
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         .map_err(failed)?;
+    upgrade_on(tls, &config.server, path, protocol).await
+}
+
+/// Switches a new connection to the API server `server` over to `protocol`.
+///
+/// # Errors
+/// `Refused` or `Http`; `Connect` if the arguments make no valid request.
+pub async fn upgrade_on(
+    tls: impl crate::Duplex,
+    server: &str,
+    path: &str,
+    protocol: &str,
+) -> Result<TokioIo<Upgraded>, TunnelError> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
     tokio::spawn(connection.with_upgrades());
     let request = Request::get(path)
-        .header(header::HOST, &config.server)
+        .header(header::HOST, server)
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, protocol)
         .body(Empty::<bytes::Bytes>::new())
-        .map_err(|e| failed(io::Error::new(io::ErrorKind::InvalidInput, e)))?;
+        .map_err(|e| TunnelError::Connect {
+            server: server.to_owned(),
+            source: io::Error::new(io::ErrorKind::InvalidInput, e),
+        })?;
     let response = sender.send_request(request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(TunnelError::Refused(response.status()));

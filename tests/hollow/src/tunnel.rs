@@ -2,10 +2,11 @@
 
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
-use anyhow::{Result, ensure};
-use hyper::{Request, StatusCode, client::conn::http1, header, upgrade::Upgraded};
+use anyhow::Result;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use skiff_streaming::tunnel::{PROTOCOL, upgrade_on};
 use tokio_rustls::TlsConnector;
 use tokio_util::compat::TokioAsyncReadCompatExt as _;
 
@@ -19,7 +20,7 @@ pub async fn start(node: Arc<Node>) {
     let mut socket = open(&node).await;
     tokio::spawn(async move {
         loop {
-            let io = TokioIo::new(socket).compat();
+            let io = socket.compat();
             let mut tunnel = yamux::Connection::new(io, yamux::Config::default(), yamux::Mode::Server);
             while let Some(Ok(_)) = poll_fn(|cx| tunnel.poll_next_inbound(cx)).await {}
             node.fleet
@@ -30,7 +31,7 @@ pub async fn start(node: Arc<Node>) {
     });
 }
 
-async fn open(node: &Node) -> Upgraded {
+async fn open(node: &Node) -> TokioIo<Upgraded> {
     let (path, mut backoff) = (format!("/skiff/v1/nodes/{}/tunnel", node.name), RETRY_BACKOFF);
     loop {
         match upgrade(node.fleet.options.server, Arc::clone(&node.client.tls), &path).await {
@@ -41,22 +42,9 @@ async fn open(node: &Node) -> Upgraded {
     }
 }
 
-async fn upgrade(server: SocketAddr, tls: Arc<ClientConfig>, path: &str) -> Result<Upgraded> {
+async fn upgrade(server: SocketAddr, tls: Arc<ClientConfig>, path: &str) -> Result<TokioIo<Upgraded>> {
     let socket = TlsConnector::from(tls)
         .connect(server.ip().into(), dial(server).await?)
         .await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
-    tokio::spawn(connection.with_upgrades());
-    let request = Request::get(path)
-        .header(header::HOST, server.to_string())
-        .header(header::CONNECTION, "Upgrade")
-        .header(header::UPGRADE, skiff_streaming::tunnel::PROTOCOL)
-        .body(String::new())?;
-    let response = sender.send_request(request).await?;
-    ensure!(
-        response.status() == StatusCode::SWITCHING_PROTOCOLS,
-        "{}",
-        response.status()
-    );
-    Ok(hyper::upgrade::on(response).await?)
+    Ok(upgrade_on(socket, &server.to_string(), path, PROTOCOL).await?)
 }

@@ -202,7 +202,7 @@ pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
     {
         placement.answer = Some(withdrawn(handover.request));
     }
-    // This one has most likely been completed. It goes on if its target confirms that anew.
+    // This one has most likely been completed. It goes on if its target confirms that again.
     if let Some(handover) = &placement.handover {
         volume.remove(&format!("{REPORT_PREFIX}{}", handover.to));
     }

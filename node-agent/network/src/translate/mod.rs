@@ -313,7 +313,7 @@ impl Translator for Translation {
         let sent = pod.run(move || send(&first, front.address)).await;
         if let Err(error) = sent.and_then(|sent| sent) {
             // The client will retransmit.
-            debug!(%error, "begin a connection anew");
+            debug!(%error, "failed to resend the first packet of a connection");
         }
     }
 

@@ -190,7 +190,7 @@ impl Pass<'_> {
             return;
         }
         if volume.notes.is_taint_stale {
-            let message = "The out-of-service taint dates from before a restore; set it anew, or run `skiff volume failover`";
+            let message = "The out-of-service taint dates from before a restore; set it again, or run `skiff volume failover`";
             return self.warn(index, "VolumeNotFailedOver", message.into());
         }
         if volume
