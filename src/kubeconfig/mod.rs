@@ -481,6 +481,33 @@ mod tests {
         assert_eq!(config.proxy_url, None);
     }
 
+    #[tokio::test]
+    async fn a_key_rotation_before_the_updater_runs_renews_the_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
+        let pki = Arc::new(Pki::open(&dir.path().join("pki")).unwrap());
+        let certificate = || {
+            AdminKubeconfig::parse(&read(&paths).unwrap())
+                .unwrap()
+                .identity
+                .certificate_pem
+        };
+        let updater = Updater::start(
+            &paths,
+            Arc::clone(&pki),
+            member(1, "a").address,
+            &Identity::first(),
+        )
+        .unwrap();
+        let before = certificate();
+
+        pki.adopt(&pki.renewed(SystemTime::now()).unwrap()).unwrap();
+        pki.announce();
+        let (_sender, members) = watch::channel(Vec::new());
+        assert!(futures::poll!(Box::pin(updater.run(members))).is_pending());
+        assert_ne!(certificate(), before);
+    }
+
     #[test]
     fn what_is_written_is_read_as_it_was() {
         let identity = pki::Identity {
