@@ -34,6 +34,9 @@ use config::Invocation;
 use monitor::process;
 use paths::Paths;
 
+#[global_allocator]
+static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
+
 fn main() -> ExitCode {
     // The monitor blocks the signals that it reads, and its children inherit the signal mask.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();

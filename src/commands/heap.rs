@@ -8,11 +8,13 @@ use skiff_control::Registry;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The least CPU time within one interval that counts as a burst.
 const BURST: Duration = Duration::from_millis(250);
+/// The CPU time within one interval from which a server trades memory for a faster allocator.
+const BUSY: Duration = Duration::from_secs(1);
 /// The least history whose compression is followed by a trim.
 const TRIM_BYTES: usize = 4 << 20;
 
 /// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A server passes its
-/// `registry`, whose history is compressed while it is quiet.
+/// `registry`, whose history is compressed while it is quiet, and switches to mimalloc once it has been busy.
 ///
 /// It also unmaps the binary once, because most code that ran at the start never runs again. The rest faults back in from the page cache.
 pub async fn trim_after_bursts(registry: Option<Registry>) {
@@ -22,6 +24,9 @@ pub async fn trim_after_bursts(registry: Option<Registry>) {
     let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {
         let used = cpu_time().saturating_sub(before);
+        if used >= BUSY && registry.is_some() {
+            skiff_allocator::use_mimalloc();
+        }
         let has_ended = bursts.has_ended(used);
         if has_ended
             || (used < BURST
@@ -45,6 +50,7 @@ fn release(registry: Option<&Registry>, is_after_burst: bool) {
             registry.forget_parsed();
         }
         skiff_sys::process::trim_heap();
+        skiff_allocator::purge();
     }
 }
 

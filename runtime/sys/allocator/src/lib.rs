@@ -1,0 +1,143 @@
+//! The global allocator of `skiff`: the C library's, until [`use_mimalloc`] moves small allocations to mimalloc.
+//!
+//! Parsed JSON is many small allocations, which glibc handles slowly. mimalloc needs more memory for each thread, so only a busy
+//! server switches. Large allocations, such as stored objects, stay with glibc, which does not round their size up.
+
+use std::{
+    alloc::{GlobalAlloc, Layout, System},
+    ptr,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use libmimalloc_sys as mi;
+
+/// Never cleared, so a thread that has been handed a block of mimalloc sees it set.
+static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
+
+/// Serves the small allocations of this process from mimalloc from now on. Earlier ones stay valid.
+pub fn use_mimalloc() {
+    static SWITCH: std::sync::Once = std::sync::Once::new();
+    SWITCH.call_once(|| {
+        // Huge pages would keep freed memory resident.
+        // SAFETY: options are not thread-safe, but no thread calls mimalloc before the store below.
+        unsafe { mi::mi_option_set(mi::mi_option_allow_thp, 0) };
+        USES_MIMALLOC.store(true, Ordering::Release);
+    });
+}
+
+/// Gives mimalloc's free pages back to the kernel. On its own it does so only while the process allocates.
+pub fn purge() {
+    if USES_MIMALLOC.load(Ordering::Acquire) {
+        // SAFETY: it may be called on any thread at any time.
+        unsafe { mi::mi_collect(true) };
+    }
+}
+
+/// Whether a new block of this layout comes from mimalloc, which aligns every block to a word.
+fn is_for_mimalloc(size: usize, align: usize) -> bool {
+    USES_MIMALLOC.load(Ordering::Acquire) && size <= mi::MI_SMALL_SIZE_MAX && align <= align_of::<usize>()
+}
+
+/// Whether a live block came from mimalloc. A small one may date from before the switch.
+fn is_from_mimalloc(block: *mut u8, layout: Layout) -> bool {
+    // SAFETY: it looks the address up in mimalloc's page map, and does not dereference it.
+    is_for_mimalloc(layout.size(), layout.align()) && unsafe { mi::mi_any_heap_contains(block.cast()) }
+}
+
+/// The type for `#[global_allocator]`.
+pub struct Allocator;
+
+// SAFETY: both allocators return blocks that fit their layout, and neither unwinds. Each block goes back to the allocator that made
+// it, because a block of mimalloc keeps a layout that `is_for_mimalloc`, and no other block is in its page map.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        match is_for_mimalloc(layout.size(), layout.align()) {
+            // SAFETY: the size is at most `MI_SMALL_SIZE_MAX`.
+            true => unsafe { mi::mi_malloc_small(layout.size()).cast() },
+            // SAFETY: the caller guarantees a size other than zero.
+            false => unsafe { System.alloc(layout) },
+        }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller guarantees a size other than zero.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        match is_from_mimalloc(block, layout) {
+            // SAFETY: the caller guarantees that the block is live, and mimalloc made it.
+            true => unsafe { mi::mi_free(block.cast()) },
+            // SAFETY: the caller guarantees that the block is live with this layout, and `System` made it.
+            false => unsafe { System.dealloc(block, layout) },
+        }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if !is_from_mimalloc(block, layout) {
+            // SAFETY: the caller's guarantees are those that `System` needs, and it made the block.
+            return unsafe { System.realloc(block, layout, size) };
+        }
+        // SAFETY: the caller guarantees that `size` is not zero and makes a valid layout, and that the old block is live. The two
+        // blocks are distinct, and both hold the copied length.
+        unsafe {
+            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !moved.is_null() {
+                ptr::copy_nonoverlapping(block, moved, layout.size().min(size));
+                mi::mi_free(block.cast());
+            }
+            moved
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
+    fn filled(len: usize) -> Vec<u8> {
+        (0..len).map(|at| at as u8).collect()
+    }
+
+    fn in_mimalloc(bytes: &[u8]) -> bool {
+        // SAFETY: it takes any address.
+        unsafe { mi::mi_any_heap_contains(bytes.as_ptr().cast()) }
+    }
+
+    #[test]
+    fn blocks_keep_their_content_across_the_switch_the_size_limit_and_threads() {
+        let sizes = 1..=2 * mi::MI_SMALL_SIZE_MAX;
+        let earlier: Vec<_> = sizes.clone().map(filled).collect();
+        use_mimalloc();
+        let later: Vec<_> = sizes.map(filled).collect();
+        assert!(!earlier.iter().any(|bytes| in_mimalloc(bytes)));
+        for bytes in &later {
+            assert_eq!(in_mimalloc(bytes), bytes.len() <= mi::MI_SMALL_SIZE_MAX);
+            assert!(bytes.as_ptr().cast::<usize>().is_aligned());
+        }
+
+        #[repr(align(64))]
+        struct Wide(#[expect(dead_code, reason = "gives it a size")] u8);
+        assert!(
+            (0..100)
+                .map(|_| Box::into_raw(Box::new(Wide(0))))
+                .all(<*mut Wide>::is_aligned)
+        );
+
+        purge();
+        let resize = move || {
+            for mut bytes in earlier.into_iter().chain(later) {
+                let len = bytes.len();
+                bytes.reserve_exact(len);
+                assert_eq!(bytes, filled(len));
+                bytes.truncate(len / 3);
+                bytes.shrink_to_fit();
+                assert_eq!(bytes, filled(len / 3));
+            }
+        };
+        std::thread::spawn(resize).join().unwrap();
+    }
+}
