@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
-use skiff_store::{Filter, Revision};
+use skiff_store::{Event, Filter, Revision};
 
 use crate::{
     request::{Call, accept::Shape},
@@ -102,19 +102,29 @@ pub(crate) fn object(resource: &Resource, json: &[u8]) -> Bytes {
     pod.to_string().into()
 }
 
-/// Returns the filter for the changes of Nodes that other nodes see.
-pub(crate) fn peer_changes() -> Filter {
-    Filter {
-        name: Bytes::from_static(b"peers"),
-        prefix: skiff_store::key::prefix("", "nodes", None),
-        passes: |event| {
-            event.deleted
-                || event
-                    .previous
-                    .as_ref()
-                    .is_none_or(|old| !is_same_peer(&old.value, &event.entry.value))
-        },
-    }
+/// Returns the filter for a redacted watch of all Nodes or all Services, which every node has.
+pub(crate) fn filter(resource: &Resource) -> Option<Filter> {
+    let passes: fn(&Event) -> bool = if resource.is("", "nodes") {
+        changes_peer
+    } else if resource.is("", "services") {
+        |_| true
+    } else {
+        return None;
+    };
+    let prefix = crate::storage::prefix(resource, "");
+    Some(Filter {
+        name: prefix.clone(),
+        prefix,
+        passes,
+    })
+}
+
+fn changes_peer(event: &Event) -> bool {
+    event.deleted
+        || event
+            .previous
+            .as_ref()
+            .is_none_or(|old| !is_same_peer(&old.value, &event.entry.value))
 }
 
 fn is_same_peer(old: &[u8], new: &[u8]) -> bool {

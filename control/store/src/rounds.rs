@@ -4,6 +4,9 @@
 //! of watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause
 //! ends before the next one, which is announced at once. A small number of watchers never waits.
 //!
+//! **Throttled** rounds also draw on a token bucket, for topics that every node watches. After a burst they are limited to a steady rate
+//! of deliveries, which would otherwise take all of the CPU in a large cluster.
+//!
 //! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either announces it, finds a round
 //! `scheduled`, or schedules one. A round clears that flag *before* it reads the newest revision. So either it reads this change, or
 //! the flag was clear and this change schedules the next round.
@@ -30,6 +33,13 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// The longest pause, so that any number of watchers is notified well within 100 ms.
 const MAX_PAUSE: Duration = Duration::from_millis(40);
 
+/// The steady pause of throttled rounds, per watcher.
+const THROTTLE_PER_DELIVERY: Duration = Duration::from_micros(500);
+/// Its upper bound, so that no watcher falls off the history.
+const MAX_THROTTLE: Duration = Duration::from_secs(2);
+/// The time in which the token bucket fills: 20,000 deliveries.
+const THROTTLE_BURST: Duration = Duration::from_secs(10);
+
 /// The rounds of one topic.
 #[derive(Default)]
 pub(crate) struct Rounds {
@@ -41,11 +51,21 @@ pub(crate) struct Rounds {
     changes: AtomicU32,
     scheduled: AtomicBool,
     not_before: Mutex<Option<Instant>>,
+    /// Of throttled rounds: the time at which their token bucket is full again.
+    refilled_at: Option<Mutex<Instant>>,
     /// The runtime for delayed rounds. Without it no round is delayed.
     runtime: OnceLock<Handle>,
 }
 
 impl Rounds {
+    /// Creates throttled rounds.
+    pub fn throttled() -> Self {
+        Self {
+            refilled_at: Some(Mutex::new(Instant::now())),
+            ..Self::default()
+        }
+    }
+
     /// Subscribes a watcher to the rounds.
     pub fn join(&self) -> watch::Receiver<Revision> {
         if self.runtime.get().is_none()
@@ -81,7 +101,7 @@ impl Rounds {
         }
         self.scheduled.swap(false, Ordering::AcqRel);
         let changes = self.changes.swap(0, Ordering::Relaxed);
-        *self.not_before.lock() = Some(Instant::now() + self.pause(changes));
+        *self.not_before.lock() = Some(Instant::now() + self.pause(changes).max(self.throttle()));
         self.announce(self.newest.load(Ordering::Relaxed));
     }
 
@@ -93,9 +113,23 @@ impl Rounds {
         }
     }
 
+    fn watchers(&self) -> u32 {
+        u32::try_from(self.announced.receiver_count()).unwrap_or(u32::MAX)
+    }
+
+    /// Takes a round's tokens, and returns the time until the bucket has any again.
+    fn throttle(&self) -> Duration {
+        let Some(mut refilled_at) = self.refilled_at.as_ref().map(Mutex::lock) else {
+            return Duration::ZERO;
+        };
+        let now = Instant::now();
+        *refilled_at = now.max(*refilled_at) + (THROTTLE_PER_DELIVERY * self.watchers()).min(MAX_THROTTLE);
+        refilled_at.saturating_duration_since(now + THROTTLE_BURST)
+    }
+
     /// Returns the pause after a round with this many changes.
     fn pause(&self, changes: u32) -> Duration {
-        let watchers = u32::try_from(self.announced.receiver_count()).unwrap_or(u32::MAX);
+        let watchers = self.watchers();
         let pause =
             PAUSE_PER_DELIVERY.saturating_mul(watchers.saturating_mul(changes.clamp(1, MAX_COUNTED_CHANGES)));
         if pause < MIN_PAUSE {
@@ -130,6 +164,31 @@ mod tests {
             assert!(watchers.iter().all(|w| *w.borrow() == revision));
         }
         assert_eq!(told(&mut watchers[0]).await, (99, Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn throttled_rounds_slow_down_after_a_burst_and_recover() {
+        for (count, burst, steady_ms) in [(1000, 20, 500), (10_000, 5, 2000)] {
+            let rounds = Arc::new(Rounds::throttled());
+            let mut watchers: Vec<_> = (0..count).map(|_| rounds.join()).collect();
+            for first in [1, 101] {
+                let mut waits = Vec::new();
+                for revision in first..first + 30 {
+                    change(&rounds, revision);
+                    let (announced, wait) = told(&mut watchers[0]).await;
+                    assert_eq!(announced, revision);
+                    waits.push(wait.as_millis());
+                }
+                assert!(waits[..burst].iter().all(|wait| *wait <= 41), "{waits:?}");
+                assert!(
+                    waits[burst + 2..]
+                        .iter()
+                        .all(|wait| wait.abs_diff(steady_ms) <= 1),
+                    "{waits:?}"
+                );
+                tokio::time::advance(THROTTLE_BURST + MAX_THROTTLE).await;
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -267,12 +267,20 @@ impl Store {
         Watch::of_topic(&self.inner.watched, Name::Key(key.clone()), key, after, true)
     }
 
-    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes that a filter selects.
+    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes that a filter selects. Its rounds are throttled: with
+    /// thousands of watchers, a lasting flow of changes is delayed by up to two seconds.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
     pub fn watch_filtered(&self, filter: crate::Filter, after: Revision) -> Result<Watch, Error> {
-        Watch::of_topic(&self.inner.watched, Name::Filter(filter.into()), b"", after, true)
+        let prefix = filter.prefix.clone();
+        Watch::of_topic(
+            &self.inner.watched,
+            Name::Filter(filter.into()),
+            &prefix,
+            after,
+            true,
+        )
     }
 
     /// Number of keys with this prefix now.

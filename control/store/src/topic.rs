@@ -155,7 +155,10 @@ impl Topics {
                 is_due: AtomicBool::new(false),
                 changes: RwLock::new(Changes::since(now)),
                 signal: watch::Sender::new(()),
-                rounds: Arc::default(),
+                rounds: Arc::new(match name {
+                    Name::Filter(_) => Rounds::throttled(),
+                    _ => Rounds::default(),
+                }),
             };
             (Arc::new(topic), 0)
         });

@@ -146,7 +146,10 @@ pub(crate) async fn start(
         _ => DEFAULT_TIMEOUT.mul_f64(1.0 + rand::random::<f64>()),
     };
     let is_one_object = prefix != crate::storage::prefix(resource, &namespace);
-    let is_of_peers = view.redacted && resource.is("", "nodes") && selector.is_empty();
+    let is_whole = selector.is_empty() && namespace.is_empty();
+    let filter = (view.redacted && is_whole)
+        .then(|| crate::redact::filter(resource))
+        .flatten();
     let form = Form::new(
         storage.clone(),
         shared.clone(),
@@ -159,13 +162,11 @@ pub(crate) async fn start(
     let feed = feed.map(|key| shared.join(key));
     // The compressed length could leak secret content.
     let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_compressed);
-    let watch = match &node {
-        Some(node) => storage.store().watch_indexed(&prefix, node, after),
-        None if is_one_object => storage.store().watch_key(&prefix, after),
-        None if is_of_peers => storage
-            .store()
-            .watch_filtered(crate::redact::peer_changes(), after),
-        None => storage.store().watch_in_rounds(&prefix, after),
+    let watch = match (&node, filter) {
+        (Some(node), _) => storage.store().watch_indexed(&prefix, node, after),
+        (_, Some(filter)) => storage.store().watch_filtered(filter, after),
+        _ if is_one_object => storage.store().watch_key(&prefix, after),
+        _ => storage.store().watch_in_rounds(&prefix, after),
     };
     let now = Instant::now();
     let mut running = Running {
