@@ -12,42 +12,68 @@ use crate::machinery::Object;
 #[derive(Default)]
 pub struct Allocator {
     given: HashMap<String, Vec<IpNet>>,
+    /// The given and the stored podCIDRs. Kept between allocations, because building it reads every Node.
+    used: Option<UsedNetworks>,
 }
 
 impl Allocator {
     /// Returns the lowest free podCIDRs of the first range with room, IPv4 first; the same ones when asked again.
-    pub fn take(&mut self, node: &str, ranges: &[PodRange], nodes: &[Arc<Node>]) -> Option<Vec<String>> {
-        let specs = nodes
-            .iter()
-            .filter(|n| n.name() != node)
-            .filter_map(|n| n.spec.as_ref());
-        let stored = specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
-        let given = self
-            .given
-            .iter()
-            .filter(|(name, _)| *name != node)
-            .flat_map(|(_, cidrs)| cidrs);
-        let taken = UsedNetworks::new(stored.filter_map(|text| text.parse().ok()).chain(given.copied()));
-        let is_usable = |cidrs: &Vec<IpNet>| {
-            let is_listed = |cidr| {
-                ranges
-                    .iter()
-                    .flat_map(PodRange::networks)
-                    .any(|range| range.contains(cidr))
-            };
-            cidrs.iter().all(|cidr| taken.is_free(*cidr) && is_listed(cidr))
+    pub fn take(
+        &mut self,
+        node: &str,
+        ranges: &[PodRange],
+        nodes: impl FnOnce() -> Vec<Arc<Node>>,
+    ) -> Option<Vec<String>> {
+        let texts = |cidrs: &[IpNet]| cidrs.iter().map(IpNet::to_string).collect();
+        let is_listed = |cidr| {
+            ranges
+                .iter()
+                .flat_map(PodRange::networks)
+                .any(|range| range.contains(cidr))
         };
-        let known = self.given.remove(node).filter(is_usable);
-        let cidrs = known.or_else(|| ranges.iter().find_map(|range| taken.first_free(range)))?;
-        let texts = cidrs.iter().map(IpNet::to_string).collect();
-        self.given.insert(node.to_owned(), cidrs);
-        Some(texts)
+        match self.given.get(node) {
+            Some(cidrs) if cidrs.iter().all(is_listed) => return Some(texts(cidrs)),
+            Some(_) => self.release(node),
+            None => {}
+        }
+        let used = self.used.get_or_insert_with(|| {
+            let given = self.given.values().flatten().copied();
+            UsedNetworks::new(nodes().iter().flat_map(|node| stored(node)).chain(given))
+        });
+        let cidrs = ranges.iter().find_map(|range| used.first_free(range))?;
+        cidrs.iter().for_each(|cidr| used.add_free(*cidr));
+        Some(texts(self.given.entry(node.to_owned()).or_insert(cidrs)))
+    }
+
+    /// Takes note of a change of a Node in the cache.
+    pub fn observe(&mut self, old: Option<&Node>, new: Option<&Node>) {
+        let [before, after] = [old, new].map(|node| node.map(stored).unwrap_or_default());
+        let is_ours = new.and_then(|node| self.given.get(node.name())) == Some(&after);
+        if before != after && !(before.is_empty() && is_ours) {
+            // A user's choice wins over one of ours that is yet to be stored.
+            let theirs = UsedNetworks::new(after.into_iter());
+            self.given
+                .retain(|_, cidrs| cidrs.iter().all(|cidr| theirs.is_free(*cidr)));
+            self.used = None;
+        }
     }
 
     /// Frees the podCIDRs of a deleted node.
     pub fn release(&mut self, node: &str) {
-        self.given.remove(node);
+        if self.given.remove(node).is_some() {
+            self.used = None;
+        }
     }
+}
+
+fn stored(node: &Node) -> Vec<IpNet> {
+    let texts = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+    let mut cidrs: Vec<_> = texts.filter_map(|text| text.parse().ok()).collect();
+    cidrs.dedup();
+    cidrs
 }
 
 /// Networks in use, sorted and disjoint. They may have any size, because the mask can change and users can set podCIDRs.
@@ -60,6 +86,14 @@ impl UsedNetworks {
         networks.sort_unstable_by_key(|network| (network.network(), network.prefix_len()));
         networks.dedup_by(|later, earlier| earlier.contains(&*later));
         Self(networks)
+    }
+
+    /// Adds a network that overlaps no other.
+    fn add_free(&mut self, network: IpNet) {
+        let at = self
+            .0
+            .partition_point(|taken| taken.network() < network.network());
+        self.0.insert(at, network);
     }
 
     fn is_free(&self, wanted: IpNet) -> bool {

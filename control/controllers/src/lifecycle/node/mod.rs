@@ -46,7 +46,7 @@ pub struct Controller {
     grace: Duration,
     /// `None` if the settings are invalid.
     first_range: Option<PodRange>,
-    allocator: Mutex<Allocator>,
+    allocator: Arc<Mutex<Allocator>>,
     limiter: Mutex<Limiter>,
     liveness: Mutex<HashMap<String, Liveness>>,
 }
@@ -78,8 +78,10 @@ impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, settings: Settings) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        let q = queue.clone();
+        let allocator = Arc::new(Mutex::new(Allocator::default()));
+        let (q, cidrs) = (queue.clone(), allocator.clone());
         client.caches.nodes.listen(move |old, new| {
+            cidrs.lock().observe(old.map(Arc::as_ref), new.map(Arc::as_ref));
             new.or(old).into_iter().for_each(|n| q.add(n.key()));
         });
         let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
@@ -103,7 +105,7 @@ impl Controller {
             queue,
             grace: settings.grace,
             first_range: first_range.ok(),
-            allocator: Mutex::default(),
+            allocator,
             limiter: Mutex::new(Limiter::new(settings.grace)),
             liveness: Mutex::default(),
         }
@@ -265,7 +267,11 @@ impl Controller {
                 Err(error) => problems.push(error),
             }
         }
-        if let Some(cidrs) = self.allocator.lock().take(node.name(), &all, &caches.nodes.all()) {
+        if let Some(cidrs) = self
+            .allocator
+            .lock()
+            .take(node.name(), &all, || caches.nodes.all())
+        {
             return Some(cidrs);
         }
         let mut by_node = self.liveness.lock();

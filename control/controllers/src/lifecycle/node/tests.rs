@@ -53,20 +53,52 @@ fn every_node_gets_a_range_of_its_own_and_keeps_it() {
     let ranges = [range("10.42.0.0/22", 24), range("10.50.0.0/24", 26)];
     for (name, cidr) in [("a", "1"), ("a", "1"), ("b", "2"), ("c", "3")] {
         assert_eq!(
-            allocator.take(name, &ranges[..1], &known).unwrap(),
+            allocator.take(name, &ranges[..1], || known.to_vec()).unwrap(),
             [format!("10.42.{cidr}.0/24")]
         );
     }
-    assert_eq!(allocator.take("d", &ranges[..1], &known), None);
-    assert_eq!(allocator.take("d", &ranges, &known).unwrap(), ["10.50.0.0/26"]);
+    assert_eq!(allocator.take("d", &ranges[..1], || known.to_vec()), None);
+    assert_eq!(
+        allocator.take("d", &ranges, || known.to_vec()).unwrap(),
+        ["10.50.0.0/26"]
+    );
     allocator.release("b");
-    assert_eq!(allocator.take("e", &ranges, &known).unwrap(), ["10.42.2.0/24"]);
+    assert_eq!(
+        allocator.take("e", &ranges, || known.to_vec()).unwrap(),
+        ["10.42.2.0/24"]
+    );
 
     // The mask was changed from 24 to 26.
     let both = [range("10.42.0.0/22,fd00:42:0:4000::/60", 26)];
     let known = [node(&["10.42.0.0/24", "fd00:42:0:4000::/64"])];
-    let cidrs = Allocator::default().take("a", &both, &known);
+    let cidrs = Allocator::default().take("a", &both, || known.to_vec());
     assert_eq!(cidrs.unwrap(), ["10.42.1.0/26", "fd00:42:0:4001::/64"]);
+}
+
+#[test]
+fn the_nodes_are_read_again_only_after_a_change_that_was_not_an_allocation() {
+    let node = |name: &str, cidr: &str| {
+        let node = json!({"metadata": {"name": name}, "spec": {"podCIDR": cidr, "podCIDRs": [cidr]}});
+        std::sync::Arc::new(serde_json::from_value::<Node>(node).unwrap())
+    };
+    let ranges = [PodRange::new("10.42.0.0/16", 24).unwrap()];
+    let (a, manual) = (node("a", "10.42.0.0/24"), node("manual", "10.42.1.0/25"));
+    let mut allocator = Allocator::default();
+    assert_eq!(allocator.take("a", &ranges, Vec::new).unwrap(), ["10.42.0.0/24"]);
+    allocator.observe(None, Some(&a));
+    assert_eq!(
+        allocator.take("b", &ranges, || panic!("read")).unwrap(),
+        ["10.42.1.0/24"]
+    );
+
+    allocator.observe(None, Some(&manual));
+    let again = allocator.take("b", &ranges, || vec![a.clone(), manual.clone()]);
+    assert_eq!(again.unwrap(), ["10.42.2.0/24"]);
+    allocator.observe(Some(&manual), None);
+    assert_eq!(
+        allocator.take("c", &ranges, || vec![a]).unwrap(),
+        ["10.42.1.0/24"]
+    );
 }
 
 /// Starts a cluster of nodes `n0`, `n1`, ..., and returns their names.
