@@ -1,6 +1,9 @@
 //! A secondary index: the keys under one prefix, by terms found in their values. It is derived from the state and never stored.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::Bound,
+};
 
 use bytes::Bytes;
 
@@ -84,6 +87,14 @@ impl Index {
         // A copy: a slice would keep the whole value in memory.
         let keys = self.keys.entry(Bytes::copy_from_slice(term)).or_default();
         keys.insert(key.clone());
+    }
+
+    /// Returns the first key with this term that is within `start`.
+    pub fn first_key(&self, term: &[u8], start: Bound<&Bytes>) -> Option<&Bytes> {
+        self.keys
+            .get(term)?
+            .range::<Bytes, _>((start, Bound::Unbounded))
+            .next()
     }
 
     /// Returns the keys with this term and prefix, in order.

@@ -1,6 +1,6 @@
 //! The store's handle: commits, reads and watches.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Bound, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLockWriteGuard;
@@ -248,6 +248,22 @@ impl Store {
             entries: keys.filter_map(|key| state.map.get(key).cloned()).collect(),
             remaining: 0,
         }
+    }
+
+    /// Like [`indexed`](Self::indexed), for a search that may stop early. Each entry is read when it is asked for, so together they
+    /// show no single revision.
+    pub fn scan_indexed<'a>(&'a self, prefix: Bytes, term: &'a [u8]) -> impl Iterator<Item = Entry> + 'a {
+        let mut start = Bound::Included(prefix.clone());
+        std::iter::from_fn(move || {
+            let state = self.inner.watched.state.read();
+            let key = state
+                .index
+                .as_ref()?
+                .first_key(term, start.as_ref())
+                .filter(|key| key.starts_with(&prefix))?;
+            start = Bound::Excluded(key.clone());
+            state.map.get(key).cloned()
+        })
     }
 
     /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes before or after which a key has this term of the index.

@@ -65,9 +65,9 @@ impl Storage {
             .filter(move |spec| spec["nodeName"] == node)
     }
 
-    fn entries_on(&self, node: &str, namespace: &str) -> std::vec::IntoIter<Entry> {
+    fn entries_on<'a>(&'a self, node: &'a str, namespace: &str) -> impl Iterator<Item = Entry> + use<'a> {
         let prefix = prefix("", "pods", Some(namespace).filter(|name| !name.is_empty()));
-        self.store().indexed(&prefix, node.as_bytes()).entries.into_iter()
+        self.store().scan_indexed(prefix, node.as_bytes())
     }
 
     /// Returns the pods of a namespace that are bound to a node.
