@@ -271,6 +271,25 @@ async fn an_idle_watch_outlives_the_history_and_its_progress_follows_the_store()
 }
 
 #[tokio::test]
+async fn a_scan_of_the_index_keeps_to_its_prefix_and_lets_writes_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
+    store.set_index(skiff_store::IndexDefinition {
+        prefix: bytes("/"),
+        terms: |value| vec![value],
+    });
+    for key in ["/a/1", "/b/1", "/b/2", "/b/3", "/c/1"] {
+        soon(store.commit(put(key, "x"))).await.unwrap();
+    }
+    let mut keys = store.scan_indexed(bytes("/b/"), b"x").map(|entry| entry.key);
+    assert_eq!(keys.next().unwrap(), "/b/1");
+    for key in ["/b/1", "/b/2"] {
+        soon(store.commit(put(key, "y"))).await.unwrap();
+    }
+    assert_eq!(keys.collect::<Vec<_>>(), ["/b/3"]);
+}
+
+#[tokio::test]
 async fn watches_of_a_key_or_a_filter_are_not_disturbed_by_other_changes() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
