@@ -15,17 +15,17 @@ use libmimalloc_sys as mi;
 static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
 
 /// Serves the small allocations of this process from mimalloc from now on. Earlier ones stay valid.
+///
+/// It also turns transparent huge pages off, which would keep freed memory resident. Child processes inherit that.
 pub fn use_mimalloc() {
-    static SWITCH: std::sync::Once = std::sync::Once::new();
-    SWITCH.call_once(|| {
-        // Huge pages would keep freed memory resident.
-        // SAFETY: options are not thread-safe, but no thread calls mimalloc before the store below.
-        unsafe { mi::mi_option_set(mi::mi_option_allow_thp, 0) };
-        USES_MIMALLOC.store(true, Ordering::Release);
-    });
+    if !USES_MIMALLOC.swap(true, Ordering::AcqRel) {
+        // A failure only costs memory.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
 }
 
-/// Gives mimalloc's free pages back to the kernel. On its own it does so only while the process allocates.
+/// Gives mimalloc's free pages back to the kernel. On its own it does so only while the process allocates. Other threads keep
+/// the pages that they allocate from.
 pub fn purge() {
     if USES_MIMALLOC.load(Ordering::Acquire) {
         // SAFETY: it may be called on any thread at any time.
