@@ -28,6 +28,7 @@ mod simulation;
 pub mod snapshot;
 mod state;
 mod store;
+mod throttle;
 mod topic;
 mod watch;
 

@@ -4,9 +4,6 @@
 //! of watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause
 //! ends before the next one, which is announced at once. A small number of watchers never waits.
 //!
-//! **Throttled** rounds also draw on a token bucket, for topics that every node watches. After a burst they are limited to a steady rate
-//! of deliveries, which would otherwise take all of the CPU in a large cluster.
-//!
 //! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either announces it, finds a round
 //! `scheduled`, or schedules one. A round clears that flag *before* it reads the newest revision. So either it reads this change, or
 //! the flag was clear and this change schedules the next round.
@@ -22,7 +19,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::watch, time::Instant};
 
-use crate::Revision;
+use crate::{Revision, throttle::Throttle};
 
 /// The pause per watcher and change: about the CPU time of one small write.
 const PAUSE_PER_DELIVERY: Duration = Duration::from_micros(5);
@@ -32,13 +29,6 @@ const MAX_COUNTED_CHANGES: u32 = 8;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// The longest pause, so that any number of watchers is notified well within 100 ms.
 const MAX_PAUSE: Duration = Duration::from_millis(40);
-
-/// The steady pause of throttled rounds, per watcher.
-const THROTTLE_PER_DELIVERY: Duration = Duration::from_micros(500);
-/// Its upper bound, so that no watcher falls off the history.
-const MAX_THROTTLE: Duration = Duration::from_secs(2);
-/// The time in which the token bucket fills: 20,000 deliveries.
-const THROTTLE_BURST: Duration = Duration::from_secs(10);
 
 /// The rounds of one topic.
 #[derive(Default)]
@@ -51,8 +41,7 @@ pub(crate) struct Rounds {
     changes: AtomicU32,
     scheduled: AtomicBool,
     not_before: Mutex<Option<Instant>>,
-    /// Of throttled rounds: the time at which their token bucket is full again.
-    refilled_at: Option<Mutex<Instant>>,
+    pub throttle: Option<Throttle>,
     /// The runtime for delayed rounds. Without it no round is delayed.
     runtime: OnceLock<Handle>,
 }
@@ -61,7 +50,7 @@ impl Rounds {
     /// Creates throttled rounds.
     pub fn throttled() -> Self {
         Self {
-            refilled_at: Some(Mutex::new(Instant::now())),
+            throttle: Some(Throttle::new()),
             ..Self::default()
         }
     }
@@ -99,9 +88,12 @@ impl Rounds {
         if let Some(not_before) = not_before {
             tokio::time::sleep_until(not_before).await;
         }
+        if let Some(throttle) = &self.throttle {
+            throttle.admit(self.watchers()).await;
+        }
         self.scheduled.swap(false, Ordering::AcqRel);
         let changes = self.changes.swap(0, Ordering::Relaxed);
-        *self.not_before.lock() = Some(Instant::now() + self.pause(changes).max(self.throttle()));
+        *self.not_before.lock() = Some(Instant::now() + self.pause(changes));
         self.announce(self.newest.load(Ordering::Relaxed));
     }
 
@@ -115,16 +107,6 @@ impl Rounds {
 
     fn watchers(&self) -> u32 {
         u32::try_from(self.announced.receiver_count()).unwrap_or(u32::MAX)
-    }
-
-    /// Takes a round's tokens, and returns the time until the bucket has any again.
-    fn throttle(&self) -> Duration {
-        let Some(mut refilled_at) = self.refilled_at.as_ref().map(Mutex::lock) else {
-            return Duration::ZERO;
-        };
-        let now = Instant::now();
-        *refilled_at = now.max(*refilled_at) + (THROTTLE_PER_DELIVERY * self.watchers()).min(MAX_THROTTLE);
-        refilled_at.saturating_duration_since(now + THROTTLE_BURST)
     }
 
     /// Returns the pause after a round with this many changes.
@@ -186,7 +168,7 @@ mod tests {
                         .all(|wait| wait.abs_diff(steady_ms) <= 1),
                     "{waits:?}"
                 );
-                tokio::time::advance(THROTTLE_BURST + MAX_THROTTLE).await;
+                tokio::time::advance(Duration::from_secs(12)).await;
             }
         }
     }

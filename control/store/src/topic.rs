@@ -180,6 +180,13 @@ impl Topics {
     /// Records a change in its topics, and adds those to be woken once the lock on the state is released.
     pub fn note(&self, note: &Note<'_>, wake: &mut Vec<Arc<Topic>>) {
         let tables = self.0.lock();
+        if !note.is_forgotten {
+            let throttles = tables
+                .filters
+                .values()
+                .flat_map(|(topic, _)| &topic.rounds.throttle);
+            throttles.for_each(|throttle| throttle.note_growth(crate::history::weight(note.event)));
+        }
         let key = &note.event.entry.key;
         let ends = (1..=key.len()).filter(|end| key[end - 1] == b'/');
         let by_prefix = std::iter::once(0).chain(ends);
