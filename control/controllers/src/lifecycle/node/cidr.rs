@@ -1,6 +1,9 @@
 //! Gives each node its podCIDRs.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Node;
@@ -12,6 +15,8 @@ use crate::machinery::Object;
 #[derive(Default)]
 pub struct Allocator {
     given: HashMap<String, Vec<IpNet>>,
+    /// Nodes whose given podCIDRs overlap a user's choice. Those stay reserved until the node asks again: their write may be under way.
+    contested: HashSet<String>,
     /// The given and the stored podCIDRs. Kept between allocations, because building it reads every Node.
     used: Option<UsedNetworks>,
 }
@@ -32,7 +37,9 @@ impl Allocator {
                 .any(|range| range.contains(cidr))
         };
         match self.given.get(node) {
-            Some(cidrs) if cidrs.iter().all(is_listed) => return Some(texts(cidrs)),
+            Some(cidrs) if cidrs.iter().all(is_listed) && !self.contested.contains(node) => {
+                return Some(texts(cidrs));
+            }
             Some(_) => self.release(node),
             None => {}
         }
@@ -50,16 +57,19 @@ impl Allocator {
         let [before, after] = [old, new].map(|node| node.map(stored).unwrap_or_default());
         let is_ours = new.and_then(|node| self.given.get(node.name())) == Some(&after);
         if before != after && !(before.is_empty() && is_ours) {
-            // A user's choice wins over one of ours that is yet to be stored.
             let theirs = UsedNetworks::new(after.into_iter());
-            self.given
-                .retain(|_, cidrs| cidrs.iter().all(|cidr| theirs.is_free(*cidr)));
+            let overlapping = self
+                .given
+                .iter()
+                .filter(|(_, cidrs)| !cidrs.iter().all(|cidr| theirs.is_free(*cidr)));
+            self.contested.extend(overlapping.map(|(node, _)| node.clone()));
             self.used = None;
         }
     }
 
     /// Frees the podCIDRs of a deleted node.
     pub fn release(&mut self, node: &str) {
+        self.contested.remove(node);
         if self.given.remove(node).is_some() {
             self.used = None;
         }

@@ -99,6 +99,11 @@ fn the_nodes_are_read_again_only_after_a_change_that_was_not_an_allocation() {
         allocator.take("c", &ranges, || vec![a]).unwrap(),
         ["10.42.1.0/24"]
     );
+
+    // The write of `c` may still succeed.
+    allocator.observe(None, Some(&manual));
+    allocator.observe(Some(&manual), None);
+    assert_eq!(allocator.take("d", &ranges, Vec::new).unwrap(), ["10.42.3.0/24"]);
 }
 
 /// Starts a cluster of nodes `n0`, `n1`, ..., and returns their names.
