@@ -41,7 +41,7 @@ pub(crate) struct Rounds {
     changes: AtomicU32,
     scheduled: AtomicBool,
     not_before: Mutex<Option<Instant>>,
-    pub throttle: Option<Throttle>,
+    throttle: Option<Throttle>,
     /// The runtime for delayed rounds. Without it no round is delayed.
     runtime: OnceLock<Handle>,
 }

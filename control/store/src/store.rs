@@ -308,7 +308,7 @@ impl Store {
     /// All changes with a revision greater than `after` to keys with `prefix`, in order, without gaps.
     ///
     /// # Errors
-    /// `Compacted` when `after` is older than the history, `Future` when it lies ahead, `Closed`.
+    /// `Compacted` when a change since `after` may have left the history, `Future` when it lies ahead, `Closed`.
     pub fn watch(&self, prefix: &[u8], after: Revision) -> Result<Watch, Error> {
         Watch::begin(&self.inner.watched, prefix, after, false)
     }

@@ -18,7 +18,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::{Event, Revision, rounds::Rounds, state::Note};
+use crate::{Event, Revision, history::weight, rounds::Rounds, state::Note};
+
+/// A filter's topic keeps this weight of changes for each watcher after they have left the history, which a busy server turns over in
+/// seconds. The more watchers there are, the further they lag, and the more it would cost if all of them listed again.
+const KEPT_BYTES_PER_WATCHER: usize = 4 << 10;
 
 /// Selects the changes that matter to many watchers, so that the others wake none of them.
 #[derive(Clone, Debug)]
@@ -51,7 +55,7 @@ pub(crate) struct Topic {
     filter: Option<Arc<Filter>>,
     /// The newest revision that changed a key of the topic.
     last: AtomicU64,
-    /// The newest revision that changed a key of the topic and has left the history: a watcher that has not seen it never will.
+    /// The newest revision that changed a key of the topic and can no longer be read: a watcher that has not seen it never will.
     forgotten: AtomicU64,
     /// Whether it is in the list of topics to wake.
     is_due: AtomicBool,
@@ -66,12 +70,39 @@ pub(crate) struct Changes {
     since: Revision,
     /// The revision of each, and its number in the history.
     numbers: VecDeque<(Revision, u64)>,
+    /// The changes between `Topic::forgotten` and the history.
+    kept: VecDeque<Event>,
+    kept_bytes: usize,
 }
 
 impl Changes {
     fn since(since: Revision) -> Self {
-        let numbers = VecDeque::new();
-        Self { since, numbers }
+        Self {
+            since,
+            numbers: VecDeque::new(),
+            kept: VecDeque::new(),
+            kept_bytes: 0,
+        }
+    }
+
+    /// Keeps a change that leaves the history, within `limit` bytes. Returns the newest revision that is dropped for it.
+    fn keep(&mut self, event: &Event, limit: usize) -> Option<Revision> {
+        self.kept_bytes += weight(event);
+        self.kept.push_back(event.clone());
+        let mut dropped = None;
+        while self.kept_bytes > limit
+            && let Some(oldest) = self.kept.pop_front()
+        {
+            self.kept_bytes -= weight(&oldest);
+            dropped = Some(oldest.revision);
+        }
+        dropped
+    }
+
+    /// Returns the changes after `revision` that precede the history.
+    pub fn kept_after(&self, revision: Revision) -> impl Iterator<Item = &Event> {
+        self.kept
+            .range(self.kept.partition_point(|event| event.revision <= revision)..)
     }
 
     /// Returns the numbers of the changes after `revision`; `None` if the topic did not exist then.
@@ -90,16 +121,22 @@ impl Topic {
         self.forgotten.load(Ordering::Relaxed)
     }
 
-    fn note(self: &Arc<Self>, note: &Note<'_>, wake: &mut Vec<Arc<Self>>) {
+    fn note(self: &Arc<Self>, note: &Note<'_>, watchers: usize, wake: &mut Vec<Arc<Self>>) {
         let revision = note.event.revision;
-        let numbers = &mut self.changes.write().numbers;
+        let mut changes = self.changes.write();
         if note.is_forgotten {
-            self.forgotten.store(revision, Ordering::Relaxed);
-            numbers.pop_front_if(|(_, number)| *number == note.number);
+            let dropped = match self.filter {
+                Some(_) => changes.keep(note.event, watchers * KEPT_BYTES_PER_WATCHER),
+                None => Some(revision),
+            };
+            if let Some(revision) = dropped {
+                self.forgotten.store(revision, Ordering::Relaxed);
+            }
+            changes.numbers.pop_front_if(|(_, number)| *number == note.number);
             return;
         }
         self.last.store(revision, Ordering::Relaxed);
-        numbers.push_back((revision, note.number));
+        changes.numbers.push_back((revision, note.number));
         self.rounds.note();
         if !self.is_due.swap(true, Ordering::Relaxed) {
             wake.push(self.clone());
@@ -180,13 +217,6 @@ impl Topics {
     /// Records a change in its topics, and adds those to be woken once the lock on the state is released.
     pub fn note(&self, note: &Note<'_>, wake: &mut Vec<Arc<Topic>>) {
         let tables = self.0.lock();
-        if !note.is_forgotten {
-            let throttles = tables
-                .filters
-                .values()
-                .flat_map(|(topic, _)| &topic.rounds.throttle);
-            throttles.for_each(|throttle| throttle.note_growth(crate::history::weight(note.event)));
-        }
         let key = &note.event.entry.key;
         let ends = (1..=key.len()).filter(|end| key[end - 1] == b'/');
         let by_prefix = std::iter::once(0).chain(ends);
@@ -199,12 +229,12 @@ impl Topics {
             .filters
             .values()
             .filter(|(topic, _)| topic.filter.as_ref().is_some_and(selects));
-        for (topic, _) in by_prefix
+        for (topic, watchers) in by_prefix
             .chain(by_term)
             .chain(tables.keys.get(key))
             .chain(by_filter)
         {
-            topic.note(note, wake);
+            topic.note(note, *watchers, wake);
         }
     }
 

@@ -6,7 +6,8 @@
 //! Watchers are woken by **topic** (`topic.rs`): their index term, key or filter, or else their prefix up to its last `/`.
 //!
 //! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. It is
-//! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`.
+//! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`. By the same rule a watch may start
+//! before the history, if other watchers have kept its topic.
 //!
 //! A watcher **in rounds** is woken together with the others of its topic, and reads up to the same revision as they do, so that
 //! they can share the work on those events. The pause between rounds grows with their number (see `rounds.rs`).
@@ -141,10 +142,15 @@ impl Watch {
         if let Some(reason) = &state.closed {
             return Err(Error::Closed(reason.clone()));
         }
-        state.check(after)?;
         let topic = watched
             .topics
             .join(&topic_name, state.history.floor, state.revision);
+        if !(topic.forgotten()..=state.revision).contains(&after)
+            && let Err(error) = state.check(after)
+        {
+            watched.topics.leave(&topic_name);
+            return Err(error);
+        }
         let wake = if in_rounds {
             Wake::InRounds {
                 announced: topic.rounds.join(),
@@ -278,7 +284,7 @@ impl Watch {
             .into_iter()
             .flatten()
             .filter_map(|number| state.history.get(number));
-        for event in listed.chain(searched) {
+        for event in changes.kept_after(self.position).chain(listed).chain(searched) {
             if event.revision > seen {
                 break;
             }

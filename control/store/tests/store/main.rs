@@ -333,9 +333,51 @@ async fn watches_of_a_key_or_a_filter_are_not_disturbed_by_other_changes() {
     expect_last(&mut reading).await;
     write(30).await;
     expect_last(&mut reading).await;
-    for mut watch in left_behind {
-        assert!(matches!(soon(watch.next()).await, Err(Error::Compacted { .. })));
+    let [mut of_key, _] = left_behind;
+    assert!(matches!(soon(of_key.next()).await, Err(Error::Compacted { .. })));
+}
+
+#[tokio::test]
+async fn a_watch_resumes_before_the_history_while_its_topic_has_every_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config {
+        history_revisions: 3,
+        ..Config::new(dir.path())
+    };
+    let store = soon(Store::open(config)).await.unwrap();
+    let filter = Filter {
+        name: bytes("all"),
+        prefix: bytes("/a/"),
+        passes: |_| true,
+    };
+    let write = async |count| {
+        for _ in 0..count {
+            soon(store.commit(put("/a/1", "x"))).await.unwrap();
+        }
+    };
+    let is_compacted = |watch| matches!(watch, Err(Error::Compacted { .. }));
+    // These precede the topics.
+    write(2).await;
+    let mut lagging = store.watch_filtered(filter.clone(), 3).unwrap();
+    let _others = [b"/a/", b"/b/"].map(|prefix| store.watch(prefix, 3).unwrap());
+    write(8).await;
+
+    for after in 1..11 {
+        let events = soon(store.watch_filtered(filter.clone(), after).unwrap().next())
+            .await
+            .unwrap();
+        assert!(events.iter().map(|event| event.revision).eq(after + 1..=11));
     }
+    assert!(is_compacted(store.watch(b"/a/", 3)));
+    assert!(is_compacted(store.watch(b"/unwatched/", 3)));
+    let mut quiet = store.watch(b"/b/", 3).unwrap();
+    soon(store.commit(put("/b/1", "x"))).await.unwrap();
+    assert_eq!(soon(quiet.next()).await.unwrap()[0].revision, 12);
+
+    write(30).await;
+    assert!(is_compacted(store.watch_filtered(filter, 3)));
+    assert!(matches!(soon(lagging.next()).await, Err(Error::Compacted { .. })));
+    assert_eq!(store.stats().watches, 4);
 }
 
 #[tokio::test]
