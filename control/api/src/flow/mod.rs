@@ -161,9 +161,22 @@ fn is_always_exempt(call: &Call) -> bool {
     call.user.is_in("system:masters")
         // Raft, joins, wakes and node tunnels.
         || call.info.path.starts_with("/skiff/")
+        // Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue heartbeats behind those lists.
+        || is_heartbeat(call)
         // These last as long as their client wants.
         || crate::images::is_distribution(&call.info.path)
         || matches!(&*call.info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
+}
+
+/// Whether a node renews its own Lease.
+fn is_heartbeat(call: &Call) -> bool {
+    call.user.node() == Some(&*call.info.name)
+        && matches!(call.info.verb, "patch" | "update")
+        && &*call.info.namespace == "kube-node-lease"
+        && call
+            .row
+            .as_ref()
+            .is_some_and(|row| row.is("coordination.k8s.io", "leases"))
 }
 
 /// Estimates the seats of a request by the number of objects that it reads.
