@@ -18,6 +18,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
+use parking_lot::Mutex;
 use skiff_names::{
     endpoint_slice::SERVICE_NAME,
     load_balancer::{EXCLUDED, FROM_POOL, LOWEST_PORT, SERVED},
@@ -50,8 +51,19 @@ impl Controller {
         let caches = &client.caches;
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
         let has_pool = pool.is_some();
+        // Our Services, so that a Node's change decodes none.
+        let balanced: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
+        let keys = balanced.clone();
         caches.services.listen(move |old, new| {
             let ours = |service: &&Arc<Service>| is_ours(service);
+            if let (Some(service), Some(caches)) = (new.filter(ours).or(old.filter(ours)), weak.upgrade()) {
+                // By the cache, because the listeners of two changes may run out of order.
+                let (key, mut keys) = (service.key(), keys.lock());
+                match caches.services.get_key(&key).is_some_and(|now| is_ours(&now)) {
+                    true => keys.insert(key),
+                    false => keys.remove(&key),
+                };
+            }
             new.filter(|s| is_ours(s) || has_condition(s))
                 .into_iter()
                 .for_each(|s| q.add(s.key()));
@@ -59,17 +71,19 @@ impl Controller {
                 |service: Option<&Arc<Service>>| service.filter(ours).and_then(|s| pool::address(s));
             let is_freed = address(old).is_some() && address(old) != address(new);
             if let (true, true, Some(caches)) = (has_pool, is_freed, weak.upgrade()) {
-                let all = caches.services.all();
+                let all: Vec<_> = keys
+                    .lock()
+                    .iter()
+                    .filter_map(|key| caches.services.get_key(key))
+                    .collect();
                 let waiting = all.iter().filter(ours).filter(|s| pool::address(s).is_none());
                 waiting.for_each(|s| q.add(s.key()));
             }
         });
-        let (q, weak) = (queue.clone(), Arc::downgrade(caches));
+        let q = queue.clone();
         caches.nodes.listen(move |old, new| {
-            let changed = old.map(|n| node_inputs(n)) != new.map(|n| node_inputs(n));
-            if let (true, Some(caches)) = (changed, weak.upgrade()) {
-                let ours = caches.services.all().into_iter().filter(|s| is_ours(s));
-                ours.for_each(|s| q.add(s.key()));
+            if old.map(|n| node_inputs(n)) != new.map(|n| node_inputs(n)) {
+                balanced.lock().iter().for_each(|key| q.add(key.clone()));
             }
         });
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
