@@ -51,15 +51,17 @@ impl Controller {
         let caches = &client.caches;
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
         let has_pool = pool.is_some();
-        // Our Services, so that a Node's change decodes none.
-        let balanced: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
-        let keys = balanced.clone();
+        // The Services whose status depends on the Nodes: with a pool, only those that wait for an address.
+        let dependents: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
+        let keys = dependents.clone();
         caches.services.listen(move |old, new| {
             let ours = |service: &&Arc<Service>| is_ours(service);
             if let (Some(service), Some(caches)) = (new.filter(ours).or(old.filter(ours)), weak.upgrade()) {
                 // By the cache, because the listeners of two changes may run out of order.
                 let (key, mut keys) = (service.key(), keys.lock());
-                match caches.services.get_key(&key).is_some_and(|now| is_ours(&now)) {
+                let depends =
+                    |now: Arc<Service>| is_ours(&now) && !(has_pool && pool::address(&now).is_some());
+                match caches.services.get_key(&key).is_some_and(depends) {
                     true => keys.insert(key),
                     false => keys.remove(&key),
                 };
@@ -70,20 +72,14 @@ impl Controller {
             let address =
                 |service: Option<&Arc<Service>>| service.filter(ours).and_then(|s| pool::address(s));
             let is_freed = address(old).is_some() && address(old) != address(new);
-            if let (true, true, Some(caches)) = (has_pool, is_freed, weak.upgrade()) {
-                let all: Vec<_> = keys
-                    .lock()
-                    .iter()
-                    .filter_map(|key| caches.services.get_key(key))
-                    .collect();
-                let waiting = all.iter().filter(ours).filter(|s| pool::address(s).is_none());
-                waiting.for_each(|s| q.add(s.key()));
+            if has_pool && is_freed {
+                keys.lock().iter().for_each(|key| q.add(key.clone()));
             }
         });
         let q = queue.clone();
         caches.nodes.listen(move |old, new| {
             if old.map(|n| node_inputs(n)) != new.map(|n| node_inputs(n)) {
-                balanced.lock().iter().for_each(|key| q.add(key.clone()));
+                dependents.lock().iter().for_each(|key| q.add(key.clone()));
             }
         });
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
