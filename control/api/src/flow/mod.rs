@@ -6,6 +6,7 @@
 //! Source: Kubernetes, "API Priority and Fairness".
 
 mod config;
+mod heartbeat;
 mod metrics;
 mod seats;
 
@@ -43,6 +44,7 @@ pub(crate) struct FlowControl {
     /// When `config` was last compared with the store.
     checked: Mutex<Option<Instant>>,
     sources: config::Sources,
+    heartbeats: heartbeat::Seats,
     seats: Arc<Mutex<Seats>>,
     metrics: OnceLock<Metrics>,
 }
@@ -64,14 +66,19 @@ impl Class {
 }
 
 /// A place in a queue, or the seats of a running request. Dropping it gives them up.
-pub(crate) struct Permit {
-    seats: Arc<Mutex<Seats>>,
-    ticket: Ticket,
+pub(crate) struct Permit(Held);
+
+enum Held {
+    Level(Arc<Mutex<Seats>>, Ticket),
+    Heartbeat(heartbeat::Seats, heartbeat::Seat),
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.seats.lock().leave(&self.ticket);
+        match &self.0 {
+            Held::Level(seats, ticket) => seats.lock().leave(ticket),
+            Held::Heartbeat(seats, seat) => seats.leave(seat),
+        }
     }
 }
 
@@ -121,6 +128,10 @@ impl FlowControl {
             return Ok(None);
         }
         let metrics = self.metrics(storage);
+        if let Some(seat) = self.heartbeats.enter(call) {
+            metrics.dispatched(schema);
+            return Ok(Some(Permit(Held::Heartbeat(self.heartbeats.clone(), seat))));
+        }
         let refuse = |reason| {
             metrics.rejected(schema, reason);
             let message = format!(
@@ -131,10 +142,7 @@ impl FlowControl {
         };
         let (flow, width) = (schema.flow(&call.user, &call.info), width(storage, call));
         let admission = self.seats.lock().enter(&schema.level, flow, width);
-        let permit = |ticket| Permit {
-            seats: self.seats.clone(),
-            ticket,
-        };
+        let permit = |ticket| Permit(Held::Level(self.seats.clone(), ticket));
         let permit = match admission {
             Admission::Exempt => return Ok(None),
             Admission::Refused(reason) => return Err(refuse(reason)),
@@ -161,22 +169,9 @@ fn is_always_exempt(call: &Call) -> bool {
     call.user.is_in("system:masters")
         // Raft, joins, wakes and node tunnels.
         || call.info.path.starts_with("/skiff/")
-        // Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue heartbeats behind those lists.
-        || is_heartbeat(call)
         // These last as long as their client wants.
         || crate::images::is_distribution(&call.info.path)
         || matches!(&*call.info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
-}
-
-/// Whether a node renews its own Lease.
-fn is_heartbeat(call: &Call) -> bool {
-    call.user.node() == Some(&*call.info.name)
-        && matches!(call.info.verb, "patch" | "update")
-        && &*call.info.namespace == "kube-node-lease"
-        && call
-            .row
-            .as_ref()
-            .is_some_and(|row| row.is("coordination.k8s.io", "leases"))
 }
 
 /// Estimates the seats of a request by the number of objects that it reads.

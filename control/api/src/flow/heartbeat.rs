@@ -1,0 +1,39 @@
+//! Seats of each node's own, for its heartbeat. Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue
+//! heartbeats behind those lists.
+
+use std::{collections::HashSet, sync::Arc};
+
+use parking_lot::Mutex;
+
+use crate::request::Call;
+
+/// A seat of the node with this name.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Seat {
+    Lease(String),
+    /// An agent reads its Node before its first renewal, and after a failed one.
+    Node(String),
+}
+
+/// The occupied seats.
+#[derive(Clone, Default)]
+pub(super) struct Seats(Arc<Mutex<HashSet<Seat>>>);
+
+impl Seats {
+    /// Occupies the seat for this request, if there is one and it is free.
+    pub fn enter(&self, call: &Call) -> Option<Seat> {
+        let (info, resource) = (&call.info, call.row.as_ref()?);
+        let node = call.user.node().filter(|node| **node == *info.name)?;
+        let is_lease = resource.is("coordination.k8s.io", "leases") && &*info.namespace == "kube-node-lease";
+        let seat = match info.verb {
+            "get" | "patch" | "update" if is_lease => Seat::Lease(node.to_owned()),
+            "get" if resource.is("", "nodes") => Seat::Node(node.to_owned()),
+            _ => return None,
+        };
+        self.0.lock().insert(seat.clone()).then_some(seat)
+    }
+
+    pub fn leave(&self, seat: &Seat) {
+        self.0.lock().remove(seat);
+    }
+}
