@@ -41,7 +41,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     let now = store.revision();
     // A revision from the future is that of a store which has since been restored.
     let resumed = after
-        .filter(|after| (store.oldest()..=now).contains(after))
+        .filter(|after| *after <= now)
         .and_then(|after| Some((after, store.watch(&prefix, after).ok()?)));
     let (first, watch) = match resumed {
         Some((after, watch)) => (line(after, Some(BTreeSet::new())), watch),

@@ -283,12 +283,16 @@ proptest! {
                 drop(state);
                 let begun = if by_term {
                     Watch::of_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, in_rounds)
+                } else if polls % 16 == 0 {
+                    let prefix = Bytes::from_static(prefixes[prefix]);
+                    let filter = crate::Filter { name: prefix.clone(), prefix: prefix.clone(), passes: |_| true };
+                    Watch::of_topic(&watched, Name::Filter(filter.into()), &prefix, after, in_rounds)
                 } else {
                     Watch::begin(&watched, prefixes[prefix], after, in_rounds)
                 };
                 match begun {
                     Ok(watch) => {
-                        prop_assert!((floor..=now).contains(&after));
+                        prop_assert!(after <= now);
                         watches.push((watch, (prefixes[prefix], by_term), after, vec![]));
                     }
                     Err(Error::Compacted { .. }) => prop_assert!(after < floor),
