@@ -109,3 +109,35 @@ async fn a_flood_gets_429_while_its_neighbours_nodes_and_the_administrator_are_s
     assert_eq!(flood.get(&maps).await?.code, 200);
     shows(r#"current_executing_seats{priority_level="small"} 0"#).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_level_is_full_still_has_one_seat_for_its_heartbeat() -> anyhow::Result<()> {
+    const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/a";
+    let (cluster, admin) = cluster().await?;
+    create(&admin, "/api/v1/nodes", named("a")).await?;
+    create(&admin, LEASE.trim_end_matches("/a"), named("a")).await?;
+    let limited = json!({"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}});
+    let level = json!({"metadata": {"name": "full"}, "spec": {"type": "Limited", "limited": limited}});
+    create(&admin, &format!("{FLOW}/prioritylevelconfigurations"), level).await?;
+    let rule = json!({"subjects": [{"kind": "Group", "group": {"name": "system:nodes"}}],
+        "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"], "clusterScope": true}]});
+    let schema = json!({"metadata": {"name": "nodes"},
+        "spec": {"rules": [rule], "matchingPrecedence": 10, "priorityLevelConfiguration": {"name": "full"}}});
+    create(&admin, &format!("{FLOW}/flowschemas"), schema).await?;
+    let node = cluster.client(Some(&cluster.identity("system:node:a", &["system:nodes"])?))?;
+    let answers = async |path: &str, code| anyhow::Ok(node.get(path).await?.code == code);
+    eventually("lists are refused", async || answers("/api/v1/nodes", 429).await).await?;
+    assert!(answers(LEASE, 200).await? && answers("/api/v1/nodes/a", 200).await?);
+
+    let mut stalled = node.handshake().await?;
+    let head = format!(
+        "PUT {LEASE} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n"
+    );
+    stalled.write_all(head.as_bytes()).await?;
+    stalled.flush().await?;
+    let seated = r#"dispatched_requests_total{flow_schema="nodes",priority_level="full"} 3"#;
+    eventually(seated, async || has_metric(&admin, seated).await).await?;
+    assert!(answers(LEASE, 429).await?);
+    drop(stalled);
+    eventually("the seat is free", async || answers(LEASE, 200).await).await
+}
