@@ -167,3 +167,25 @@ async fn an_address_that_is_given_back_goes_to_the_service_that_waits() {
         "no load balancer any more"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_becomes_a_load_balancer_follows_the_address_of_its_node() {
+    let (mut cluster, limit) = (Cluster::new(), std::time::Duration::from_secs(30));
+    cluster.node("n", "1");
+    cluster.api.put::<Service>(
+        json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"type": "ClusterIP"}}),
+    );
+    cluster.start();
+    cluster.settle(limit).await;
+    cluster.api.change::<Service>("default", "a", |service| {
+        service["spec"]["type"] = json!("LoadBalancer")
+    });
+    for address in ["192.0.2.1", "192.0.2.2"] {
+        cluster.api.change::<Node>("", "n", |node| {
+            node["status"]["addresses"] = json!([{"type": "InternalIP", "address": address}]);
+        });
+        cluster.settle(limit).await;
+        let service: Service = cluster.api.one("default", "a").unwrap();
+        assert_eq!(json!(service.status)["loadBalancer"]["ingress"][0]["ip"], address);
+    }
+}
