@@ -5,11 +5,23 @@
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
+    ffi::c_long,
     ptr,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Once,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use libmimalloc_sys as mi;
+
+/// With the defaults, a server would keep most of a burst's memory.
+const OPTIONS: [(mi::mi_option_t, c_long); 2] = [
+    // In KiB. By default only whole huge pages are returned.
+    (mi::mi_option_arena_purge_min_size, 64),
+    // A page that an idle thread owns cannot be freed, so threads give up their full pages.
+    (mi::mi_option_page_full_retain, 0),
+];
 
 /// Never cleared, so a thread that has been handed a block of mimalloc sees it set.
 static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
@@ -18,10 +30,16 @@ static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
 ///
 /// It also turns transparent huge pages off, which would keep freed memory resident. Child processes inherit that.
 pub fn use_mimalloc() {
-    if !USES_MIMALLOC.swap(true, Ordering::AcqRel) {
+    static SWITCH: Once = Once::new();
+    SWITCH.call_once(|| {
         // A failure only costs memory.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
-    }
+        for (option, value) in OPTIONS {
+            // SAFETY: options are not thread-safe, but no other thread calls mimalloc before the store below.
+            unsafe { mi::mi_option_set(option, value) };
+        }
+        USES_MIMALLOC.store(true, Ordering::Release);
+    });
 }
 
 /// Gives mimalloc's free pages back to the kernel. On its own it does so only while the process allocates. Other threads keep
