@@ -69,10 +69,8 @@ async fn main() -> anyhow::Result<()> {
         .await?;
     let list: serde_json::Value = serde_json::from_slice(&list)?;
     let version = list["metadata"]["resourceVersion"].as_str().context("a list")?;
-    let path = format!(
-        "{pods}?watch=true&resourceVersion={version}&timeoutSeconds={}",
-        u64::from(seconds) + 2 * DRAIN_TIMEOUT.as_secs()
-    );
+    // An overloaded server takes many times `seconds` to accept the changes.
+    let path = format!("{pods}?watch=true&resourceVersion={version}&timeoutSeconds=86400");
 
     let started = Instant::now();
     let sample = SAMPLE.min(watchers);
