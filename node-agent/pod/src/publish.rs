@@ -1,15 +1,19 @@
-//! Publishes a pod's status to the API. The latest status wins, each is sent once, and failures are retried with backoff.
+//! Publishes a pod's status to the API. The latest status wins, and failures are retried with backoff.
+//!
+//! A status is sent again if a later write changes its state. The node controller does that while the node is unreachable. So does a
+//! patch of our own that seemed to fail, when a slow server applies it after its successor.
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kube::{
     Api,
     api::{DeleteParams, Patch, PatchParams, Preconditions},
 };
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skiff_node_client::retry;
-use skiff_pod_spec::pod::{name, namespace, uid};
+use skiff_pod_spec::pod::{ended, name, namespace, uid};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
@@ -22,24 +26,72 @@ pub(crate) struct DesiredStatus {
     pub status: Option<(Arc<Pod>, PodStatus)>,
     /// Delete the object once the status is published.
     pub finalize: bool,
-    /// The resource version in which another client overwrote our status, which is then sent again.
-    pub overruled: Option<String>,
 }
 
-/// Returns whether another client has changed a pod's `Ready` after us, as the node controller does while the node is unreachable. Times
-/// are compared in whole seconds, as on the wire, so an echo of our own update may match too; that costs a no-op patch.
-pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
-    let ready = |status: &PodStatus| {
-        let conditions = status.conditions.as_deref().unwrap_or_default();
-        let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
-        Some((ready.status.clone(), ready.last_transition_time.as_ref()?.0))
-    };
-    let observed = observed.status.as_ref().and_then(ready);
-    observed
-        .zip(ready(status))
-        .is_some_and(|((theirs, at), (ours, ours_at))| {
-            theirs != ours && at.as_second() >= ours_at.as_second()
-        })
+/// The last status that the API accepted.
+struct Sent {
+    /// As JSON text, which takes a tenth of the memory of its tree.
+    status: Box<str>,
+    /// The pod's resource version with that status.
+    version: u64,
+}
+
+impl Sent {
+    /// Returns whether a later write has changed the pod's state. Earlier versions are only the watch's lag.
+    fn is_overwritten(&self, observed: &Pod, status: &PodStatus) -> bool {
+        version(observed) > self.version && differs(observed, status)
+    }
+}
+
+/// Returns whether the API shows another phase, readiness, address or container state than `status`. A pod that has ended there never
+/// differs, because its phase is final.
+pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
+    fn pod_state(status: &PodStatus) -> impl PartialEq {
+        let mut conditions = status.conditions.iter().flatten();
+        let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let containers = [
+            &status.init_container_statuses,
+            &status.container_statuses,
+            &status.ephemeral_container_statuses,
+        ];
+        let containers: Vec<_> = containers
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(container_state)
+            .collect();
+        (&status.phase, is_ready, &status.pod_ip, containers)
+    }
+
+    // Without times, which lose their fraction on the wire.
+    fn container_state(status: &ContainerStatus) -> impl PartialEq {
+        let state = status.state.as_ref();
+        let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.as_ref());
+        let exit_code = state.and_then(|state| Some(state.terminated.as_ref()?.exit_code));
+        (status.ready, status.restart_count, waiting, exit_code)
+    }
+
+    ended(observed).is_none() && observed.status.as_ref().map(pod_state) != Some(pod_state(status))
+}
+
+fn version(pod: &Pod) -> u64 {
+    let text = pod.metadata.resource_version.as_deref();
+    text.and_then(|text| text.parse().ok()).unwrap_or_default()
+}
+
+/// Reads the resource version from a response, and skips the rest.
+fn version_in(response: &str) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Metadata {
+        resource_version: String,
+    }
+    let object: Object = serde_json::from_str(response).ok()?;
+    object.metadata.resource_version.parse().ok()
 }
 
 /// How long the status is held back after a container's image has changed. The kubelet replaces a container within one sync and sees
@@ -93,9 +145,7 @@ impl DesiredStatus {
 pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     let (sender, mut receiver) = watch::channel(DesiredStatus::default());
     tokio::spawn(async move {
-        // As JSON text, which takes a tenth of the memory of its tree.
-        let mut sent: Option<Box<str>> = None;
-        let mut overruled = None;
+        let mut sent: Option<Sent> = None;
         let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
@@ -118,10 +168,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                if overruled != wanted.overruled {
-                    overruled = wanted.overruled;
-                    sent = None;
-                }
+                sent.take_if(|sent| sent.is_overwritten(&pod, &status));
                 // Boxed, so that the task is small while it waits.
                 match Box::pin(send(&context, &pod, &status, &mut sent, wanted.finalize)).await {
                     Ok(()) => {
@@ -143,14 +190,16 @@ async fn send(
     context: &Context,
     pod: &Pod,
     status: &PodStatus,
-    sent: &mut Option<Box<str>>,
+    sent: &mut Option<Sent>,
     finalize: bool,
 ) -> Result<(), kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.node.client.clone(), namespace(pod));
     let wanted = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
     let observed = serde_json::to_value(&pod.status).unwrap_or_default();
     let is_shown = shows(&observed, &wanted) && stale_conditions(&observed, &wanted).is_empty();
-    let previous: Option<Value> = sent.as_ref().and_then(|text| serde_json::from_str(text).ok());
+    let previous: Option<Value> = sent
+        .as_ref()
+        .and_then(|sent| serde_json::from_str(&sent.status).ok());
     if previous.as_ref() != Some(&wanted) && (previous.is_some() || !is_shown) {
         let before = previous.as_ref().unwrap_or(&observed);
         let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch(before, &wanted) });
@@ -162,17 +211,21 @@ async fn send(
                 &Patch::Strategic(body),
             )
             .map_err(kube::Error::BuildRequest)?;
-        // The answer is not parsed, because the watch brings the same.
-        match context.node.client.request_text(request).await {
-            Ok(_) => debug!(
-                pod = name(pod),
-                phase = status.phase.as_deref(),
-                "status published"
-            ),
-            Err(kube::Error::Api(answer)) if answer.code == 404 || is_other_uid(&answer) => {}
+        let version = match context.node.client.request_text(request).await {
+            Ok(response) => {
+                debug!(
+                    pod = name(pod),
+                    phase = status.phase.as_deref(),
+                    "status published"
+                );
+                version_in(&response).unwrap_or_else(|| version(pod))
+            }
+            // The pod is gone, so there is nothing to correct.
+            Err(kube::Error::Api(answer)) if answer.code == 404 || is_other_uid(&answer) => u64::MAX,
             Err(error) => return Err(error),
-        }
-        *sent = Some(wanted.to_string().into());
+        };
+        let status = wanted.to_string().into();
+        *sent = Some(Sent { status, version });
     }
     if finalize {
         let parameters = DeleteParams {
@@ -303,27 +356,75 @@ mod tests {
         );
     }
 
+    fn running() -> Value {
+        json!({
+            "phase": "Running", "podIP": "10.0.0.1", "message": "ours",
+            "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:05Z"}],
+            "containerStatuses": [{"name": "c", "ready": true, "restartCount": 1,
+                "state": {"running": {"startedAt": "2026-01-01T00:00:05.7Z"}}}]
+        })
+    }
+
+    /// Whether `running`, sent in version 9, is overwritten by a version with one other field.
+    fn is_overwritten(version: u64, field: &str, value: Value) -> bool {
+        let mut observed = running();
+        *observed.pointer_mut(field).unwrap() = value;
+        let pod = json!({"metadata": {"resourceVersion": version.to_string()}, "status": observed});
+        let sent = Sent {
+            status: running().to_string().into(),
+            version: 9,
+        };
+        let ours = serde_json::from_value(running()).unwrap();
+        sent.is_overwritten(&serde_json::from_value(pod).unwrap(), &ours)
+    }
+
     #[test]
-    fn only_a_later_change_by_somebody_else_overrules_a_status() {
-        let at = |ready: &str, second: u8| {
-            json!({"conditions": [{"type": "Ready", "status": ready,
-                "lastTransitionTime": format!("2026-01-01T00:00:0{second}Z")}]})
-        };
-        // Before it is sent, our time has a fraction of a second.
-        let mut ours: PodStatus = serde_json::from_value(at("True", 5)).expect("status");
-        for condition in ours.conditions.iter_mut().flatten() {
-            let time = condition.last_transition_time.as_mut().expect("time");
-            time.0 += std::time::Duration::from_millis(700);
+    fn only_a_later_write_of_another_state_overwrites_a_status() {
+        let unready =
+            json!({"type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T00:00:01Z"});
+        for (field, value) in [
+            ("/phase", json!("Pending")),
+            ("/podIP", Value::Null),
+            ("/conditions/0", unready),
+            ("/containerStatuses/0/ready", json!(false)),
+            ("/containerStatuses/0/restartCount", json!(0)),
+            (
+                "/containerStatuses/0/state",
+                json!({"waiting": {"reason": "ContainerCreating"}}),
+            ),
+            (
+                "/containerStatuses/0/state",
+                json!({"terminated": {"exitCode": 0}}),
+            ),
+        ] {
+            assert!(is_overwritten(10, field, value.clone()), "{field}");
+            assert!(
+                !is_overwritten(9, field, value.clone()),
+                "{field} in our own write"
+            );
+            assert!(!is_overwritten(8, field, value), "{field} before it");
         }
-        let overruled = |observed: Value| {
-            let pod = json!({"metadata": {"name": "p"}, "status": observed});
-            is_overruled(&serde_json::from_value(pod).expect("pod"), &ours)
-        };
-        assert!(overruled(at("False", 6)));
-        assert!(overruled(at("False", 5)), "in the same second");
-        assert!(!overruled(at("False", 4)));
-        assert!(!overruled(at("True", 6)));
-        assert!(!overruled(Value::Null));
+    }
+
+    #[test]
+    fn times_messages_and_a_final_phase_overwrite_nothing() {
+        for (field, value) in [
+            (
+                "/containerStatuses/0/state/running/startedAt",
+                "2026-01-01T00:00:05Z",
+            ),
+            ("/message", "theirs"),
+            ("/phase", "Failed"),
+        ] {
+            assert!(!is_overwritten(10, field, json!(value)), "{field}");
+        }
+    }
+
+    #[test]
+    fn the_version_of_a_write_is_read_from_its_response() {
+        let response = r#"{"kind": "Pod", "metadata": {"name": "p", "resourceVersion": "12"}, "spec": {}}"#;
+        assert_eq!(version_in(response), Some(12));
+        assert_eq!(version_in("{}"), None);
     }
 
     #[test]

@@ -79,7 +79,6 @@ pub(crate) fn start(
         object_cache: Arc::default(),
         leaving: CancellationToken::new(),
         saved: None,
-        shown_phase: None,
         sender: sender.clone(),
         publisher,
         shared: Arc::clone(&shared),
@@ -142,8 +141,6 @@ struct Worker {
     leaving: CancellationToken,
     /// The hash of the view in the state file, while that has the current pod.
     saved: Option<u64>,
-    /// The last phase of ours that the API has shown.
-    shown_phase: Option<String>,
     sender: mpsc::UnboundedSender<Msg>,
     publisher: watch::Sender<DesiredStatus>,
     shared: Arc<PodState>,
@@ -391,21 +388,10 @@ impl Worker {
             )
         };
         let finalize = plan.actions.contains(&Action::Finalize);
-        if self
-            .pod
-            .status
-            .as_ref()
-            .is_some_and(|shown| shown.phase == status.phase)
-        {
-            self.shown_phase.clone_from(&status.phase);
-        }
-        // Until then the patch with the phase is on its way, and sets `Ready` too.
-        let overruled = (self.shown_phase == status.phase && publish::is_overruled(&self.pod, &status))
-            .then(|| self.pod.metadata.resource_version.clone())
-            .flatten();
+        // The publisher knows whether that is only the watch's lag.
+        let differs = publish::differs(&self.pod, &status);
         self.publisher.send_if_modified(|wanted| {
             let same = wanted.finalize == finalize
-                && (overruled.is_none() || wanted.overruled == overruled)
                 && wanted
                     .status
                     .as_ref()
@@ -413,12 +399,11 @@ impl Worker {
             if !same {
                 wanted.status = Some((Arc::clone(&self.pod), status));
                 wanted.finalize = finalize;
-                wanted.overruled = overruled.or(wanted.overruled.take());
             } else if let Some((pod, _)) = &mut wanted.status {
                 // Frees the earlier version.
                 *pod = Arc::clone(&self.pod);
             }
-            !same
+            !same || differs
         });
     }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use skiff_tests::{Cluster, User, container_status, eventually, is_ready, pod, shell_pod};
 
@@ -10,6 +11,7 @@ use crate::{has, same};
 skiff_tests::cases! {
     shared:
         readiness_decides_who_is_behind_the_service,
+        a_status_that_arrives_late_is_corrected,
         liveness_restarts_a_container,
         a_failing_container_is_restarted_with_back_off,
         exit_codes_make_the_phase,
@@ -61,6 +63,29 @@ fn readiness_decides_who_is_behind_the_service(cluster: &Cluster) -> Result<()> 
             &["Unhealthy", "Readiness probe failed"],
         )
     })
+}
+
+/// After a failover, the previous server may still apply a patch that the agent has given up.
+fn a_status_that_arrives_late_is_corrected(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    ns.apply(&[shell_pod("p", &cluster.image("v1")?, "sleep 1000")])?;
+    let before = json!(ns.wait_ready("p")?.status);
+    let mut creating = before["containerStatuses"].clone();
+    creating[0]["ready"] = json!(false);
+    creating[0]["state"] = json!({"waiting": {"reason": "ContainerCreating"}});
+    let unready = json!([{"type": "Ready", "status": "False", "lastTransitionTime": "2020-01-01T00:00:00Z"}]);
+    for late in [
+        json!({"phase": "Pending", "conditions": unready, "containerStatuses": creating}),
+        json!({"conditions": unready}),
+    ] {
+        let patch = Patch::Strategic(json!({"status": late}));
+        let written = cluster.block_on(ns.api::<Pod>().patch_status("p", &PatchParams::default(), &patch))?;
+        ensure!(!is_ready(&written), "the patch had no effect");
+        let after = json!(ns.wait_ready("p")?.status);
+        same(&after["phase"], &before["phase"])?;
+        same(&after["containerStatuses"], &before["containerStatuses"])?;
+    }
+    Ok(())
 }
 
 fn liveness_restarts_a_container(cluster: &Cluster) -> Result<()> {
