@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::{FuturesUnordered, Stream, StreamExt as _};
 use http::{Request, StatusCode, header};
 use http_body_util::Empty;
 use hyper::client::conn::http1::SendRequest;
@@ -11,6 +11,7 @@ use rustls::pki_types::ServerName;
 use tokio::{
     net::TcpStream,
     sync::{Notify, watch::Sender},
+    time::Instant,
 };
 use tokio_rustls::TlsConnector;
 
@@ -26,6 +27,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for the first healthy response when all servers are probed.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The current server stays unless it is this many times slower than the fastest. When all servers are overloaded, or this node is,
+/// a failover only adds handshakes and watches to the load.
+const FAILOVER_SLOWDOWN: u32 = 5;
 /// How often the server on this machine is probed while another one is in use.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -55,39 +59,51 @@ pub(super) async fn run(servers: Arc<Servers>) {
                 continue;
             }
         }
-        // The first server to respond wins. The current one is probed first, and stays if it is merely slow.
-        let mut race: FuturesUnordered<_> = servers
+        let answers: FuturesUnordered<_> = servers
             .all()
             .into_iter()
             .map(|server| {
                 let settings = &servers.probe;
                 async move {
-                    let mut connection = connect(&server, settings).await?;
-                    Some((readiness(&mut connection).await?, server))
+                    let status = async { readiness(&mut connect(&server, settings).await?).await }.await;
+                    (server, status)
                 }
             })
             .collect();
-        let mut refusing = Vec::new();
-        let first = async {
-            while let Some(answer) = race.next().await {
-                match answer {
-                    Some((StatusCode::OK, server)) => return Some(server),
-                    Some((StatusCode::UNAUTHORIZED, server)) => refusing.push(server),
-                    _ => {}
-                }
-            }
-            None
-        };
-        let ready = tokio::time::timeout(FAILOVER_TIMEOUT, first).await.ok().flatten();
-        if let Some(server) = ready.or_else(|| last_resort(refusing, &current))
+        if let Some(server) = choose(&current, answers).await
             && server != current
         {
             servers.disconnect(&current);
             servers.use_server(&server);
         }
-        drop(race);
         tokio::time::sleep(PROBE_TIMEOUT / 4).await;
     }
+}
+
+/// Chooses a server from the answers to concurrent probes: `current` if it is merely slow, or else the first that is ready.
+async fn choose(
+    current: &str,
+    mut answers: impl Stream<Item = (String, Option<StatusCode>)> + Unpin,
+) -> Option<String> {
+    let begun = Instant::now();
+    let mut deadline = begun + FAILOVER_TIMEOUT;
+    let (mut fastest, mut refusing, mut has_current_failed) = (None, Vec::new(), false);
+    while let Ok(Some((server, status))) = tokio::time::timeout_at(deadline, answers.next()).await {
+        has_current_failed |= server == current;
+        match status {
+            Some(StatusCode::OK) if server == current => return Some(server),
+            Some(StatusCode::OK) if fastest.is_none() => {
+                deadline = deadline.min(begun + begun.elapsed() * FAILOVER_SLOWDOWN);
+                fastest = Some(server);
+            }
+            Some(StatusCode::UNAUTHORIZED) => refusing.push(server),
+            _ => {}
+        }
+        if has_current_failed && fastest.is_some() {
+            break;
+        }
+    }
+    fastest.or_else(|| last_resort(refusing, current))
 }
 
 /// Picks one of the servers that refuse this node's certificate, preferring `current`. They still renew one that is not valid yet.
@@ -183,6 +199,45 @@ async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const READY: Option<StatusCode> = Some(StatusCode::OK);
+    const SILENT: (u64, Option<StatusCode>) = (3_600_000, None);
+
+    /// Returns the choice between two servers that answer after some milliseconds, and how many it took.
+    async fn race(
+        current: (u64, Option<StatusCode>),
+        other: (u64, Option<StatusCode>),
+    ) -> (Option<String>, u128) {
+        let begun = Instant::now();
+        let answers: FuturesUnordered<_> = [("current", current), ("other", other)]
+            .into_iter()
+            .map(|(server, (delay, status))| async move {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+                (server.to_owned(), status)
+            })
+            .collect();
+        (choose("current", answers).await, begun.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_stays_when_the_others_are_slow_too() {
+        assert_eq!(
+            race((1500, READY), (500, READY)).await,
+            (Some("current".into()), 1500)
+        );
+        assert_eq!(race((1500, READY), (10, READY)).await, (Some("other".into()), 50));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_server_is_left_at_once_and_a_silent_one_in_time() {
+        let other = || Some("other".to_owned());
+        let unready = Some(StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(race((1, None), (500, READY)).await, (other(), 500));
+        assert_eq!(race((600, unready), (500, READY)).await, (other(), 600));
+        assert_eq!(race(SILENT, (4, READY)).await, (other(), 20));
+        assert_eq!(race(SILENT, (900, READY)).await, (other(), 2000));
+        assert_eq!(race(SILENT, SILENT).await, (None, 2000));
+    }
 
     #[test]
     fn a_node_that_all_servers_refuse_leaves_only_a_failed_one() {
