@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the growth of skiff and Kubernetes as SVG, from the `figure` lines of tests/bench/scale for the shape `many`.
 
-    tests/bench/chart.py scale.txt >docs/growth.svg
+    tests/bench/chart.py scale.txt >docs/images/growth.svg
 """
 
 import argparse
@@ -39,7 +39,7 @@ def text(x: float, y: float, content: str, anchor: str = "middle", colour: str =
 
 
 def number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 10 else f"{value:.2g}"
+    return f"{value:,.0f}" if value >= 10 else f"{value:#.2g}"
 
 
 def panel(title: str, series: Series) -> Iterator[str]:
