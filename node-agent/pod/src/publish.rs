@@ -97,6 +97,8 @@ fn version_in(response: &str) -> Option<u64> {
 /// How long the status is held back after a container's image has changed. The kubelet replaces a container within one sync and sees
 /// the result at its next relist, a second later, so a pod without a readiness probe stays ready through a quick replacement.
 const REPLACEMENT_DEBOUNCE: Duration = Duration::from_secs(1);
+/// The pause after a correction, which limits the writes of a fight with a client that insists on another status.
+const CORRECTION_PAUSE: Duration = Duration::from_secs(1);
 
 impl DesiredStatus {
     /// Returns the images that the pod's spec names.
@@ -168,11 +170,14 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                sent.take_if(|sent| sent.is_overwritten(&pod, &status));
+                let is_correction = sent.take_if(|sent| sent.is_overwritten(&pod, &status)).is_some();
                 // Boxed, so that the task is small while it waits.
                 match Box::pin(send(&context, &pod, &status, &mut sent, wanted.finalize)).await {
                     Ok(()) => {
                         backoff.reset();
+                        if is_correction {
+                            tokio::time::sleep(CORRECTION_PAUSE).await;
+                        }
                         break;
                     }
                     Err(error) => {

@@ -388,8 +388,6 @@ impl Worker {
             )
         };
         let finalize = plan.actions.contains(&Action::Finalize);
-        // The publisher knows whether that is only the watch's lag.
-        let differs = publish::differs(&self.pod, &status);
         self.publisher.send_if_modified(|wanted| {
             let same = wanted.finalize == finalize
                 && wanted
@@ -399,11 +397,13 @@ impl Worker {
             if !same {
                 wanted.status = Some((Arc::clone(&self.pod), status));
                 wanted.finalize = finalize;
-            } else if let Some((pod, _)) = &mut wanted.status {
-                // Frees the earlier version.
-                *pod = Arc::clone(&self.pod);
+                return true;
             }
-            !same || differs
+            wanted.status.as_mut().is_some_and(|(pod, status)| {
+                let earlier = std::mem::replace(pod, Arc::clone(&self.pod));
+                // The publisher knows whether a difference is only the watch's lag.
+                !Arc::ptr_eq(&earlier, pod) && publish::differs(pod, status)
+            })
         });
     }
 
