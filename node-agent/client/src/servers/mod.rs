@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! kubectl ──127.0.0.1:6440──────────┬─► forwarder ──TLS, end to end──► the current server
-//! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► on failure: the first server that responds
+//! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► on failure: a server that is ready
 //! EndpointSlices of the service `kubernetes` ──► the server list, saved for the next start; the cluster's CAs
 //! ```
 //! When a server stops responding, its connections are closed, and their clients reconnect to another server. A server on
