@@ -38,8 +38,9 @@ struct Sent {
 
 impl Sent {
     /// Returns whether a later write has changed the pod's state. Earlier versions are only the watch's lag.
-    fn is_overwritten(&self, observed: &Pod, status: &PodStatus) -> bool {
-        version(observed) > self.version && differs(observed, status)
+    fn is_overwritten(&self, observed: &Pod) -> bool {
+        version(observed) > self.version
+            && serde_json::from_str(&self.status).is_ok_and(|status| differs(observed, &status))
     }
 }
 
@@ -170,7 +171,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                let is_correction = sent.take_if(|sent| sent.is_overwritten(&pod, &status)).is_some();
+                let is_correction = sent.take_if(|sent| sent.is_overwritten(&pod)).is_some();
                 // Boxed, so that the task is small while it waits.
                 match Box::pin(send(&context, &pod, &status, &mut sent, wanted.finalize)).await {
                     Ok(()) => {
@@ -379,8 +380,7 @@ mod tests {
             status: running().to_string().into(),
             version: 9,
         };
-        let ours = serde_json::from_value(running()).unwrap();
-        sent.is_overwritten(&serde_json::from_value(pod).unwrap(), &ours)
+        sent.is_overwritten(&serde_json::from_value(pod).unwrap())
     }
 
     #[test]
