@@ -44,12 +44,15 @@ impl Sent {
     }
 }
 
-/// Returns whether the API shows another phase, readiness, address or container state than `status`. A pod that has ended there never
-/// differs, because its phase is final.
+/// Returns whether the API shows another phase, readiness, address, resize or container state than `status`. A pod that has ended there
+/// never differs, because its phase is final.
 pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     fn pod_state(status: &PodStatus) -> impl PartialEq {
-        let mut conditions = status.conditions.iter().flatten();
-        let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let holds = |kind: &str| {
+            let mut conditions = status.conditions.iter().flatten();
+            conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+        };
+        let conditions = ["Ready", RESIZE_PENDING, status::RESIZE_IN_PROGRESS].map(holds);
         let containers = [
             &status.init_container_statuses,
             &status.container_statuses,
@@ -61,7 +64,7 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
             .flatten()
             .map(container_state)
             .collect();
-        (&status.phase, is_ready, &status.pod_ip, containers)
+        (&status.phase, conditions, &status.pod_ip, containers)
     }
 
     // Without times, which lose their fraction on the wire.
@@ -152,6 +155,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
         let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
+            let mut is_correction = false;
             loop {
                 if receiver.borrow_and_update().is_starting() {
                     // The policies of other nodes refuse the pod until they learn its address.
@@ -171,7 +175,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                let is_correction = sent.take_if(|sent| sent.is_overwritten(&pod)).is_some();
+                is_correction |= sent.take_if(|sent| sent.is_overwritten(&pod)).is_some();
                 // Boxed, so that the task is small while it waits.
                 match Box::pin(send(&context, &pod, &status, &mut sent, wanted.finalize)).await {
                     Ok(()) => {
@@ -387,10 +391,13 @@ mod tests {
     fn only_a_later_write_of_another_state_overwrites_a_status() {
         let unready =
             json!({"type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T00:00:01Z"});
+        let ready_and = |kind| json!([running()["conditions"][0], {"type": kind, "status": "True"}]);
         for (field, value) in [
             ("/phase", json!("Pending")),
             ("/podIP", Value::Null),
             ("/conditions/0", unready),
+            ("/conditions", ready_and(RESIZE_PENDING)),
+            ("/conditions", ready_and(status::RESIZE_IN_PROGRESS)),
             ("/containerStatuses/0/ready", json!(false)),
             ("/containerStatuses/0/restartCount", json!(0)),
             (
