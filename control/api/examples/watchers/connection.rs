@@ -1,8 +1,8 @@
 //! Connections to the server, as Go's clients make them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, client::conn::http1};
@@ -13,8 +13,11 @@ use rustls::{
     crypto::ring::{cipher_suite, default_provider},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::client::TlsStream;
+
+/// The timeout for the headers of a response. An overloaded server takes over a minute.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The server's address and the client's credentials.
 #[derive(Clone)]
@@ -87,7 +90,9 @@ impl Connection {
             .header("accept-encoding", encoding)
             .body(Full::new(Bytes::from(body)))?;
         self.sender.ready().await?;
-        let response = self.sender.send_request(request).await?;
+        let response = timeout(RESPONSE_TIMEOUT, self.sender.send_request(request))
+            .await
+            .with_context(|| format!("{method} {path}"))??;
         let status = response.status();
         ensure!(status.is_success() || status == 409, "{method} {path}: {status}");
         Ok(response)
