@@ -13,6 +13,7 @@ mod connector;
 mod forward;
 mod identity;
 mod probe;
+mod timeout;
 mod tls_source;
 
 use std::{
@@ -59,6 +60,7 @@ pub(crate) struct Servers {
     /// By server. Each connection holds a receiver, and is closed when the sender is dropped.
     connections: Mutex<HashMap<String, watch::Sender<()>>>,
     probe: probe::TlsSettings,
+    probe_timeout: timeout::ProbeTimeout,
     /// The CAs to trust, as the cluster announces them.
     authorities: watch::Sender<Option<String>>,
     /// Notified when a connection attempt fails, to probe the current server at once.
@@ -96,6 +98,7 @@ impl Servers {
                 tls,
                 name: ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?,
             },
+            probe_timeout: timeout::ProbeTimeout::default(),
             authorities: watch::Sender::new(None),
             probe_now: Notify::new(),
             list_changed: Notify::new(),

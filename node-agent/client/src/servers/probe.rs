@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Servers, TlsSource};
+use super::{Servers, TlsSource, timeout};
 
 /// The shortest interval between two probes of a healthy server.
 const MIN_INTERVAL: Duration = Duration::from_millis(300);
@@ -23,8 +23,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(300);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 /// Failover must leave time to renew the node's lease.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a probe may take before all servers are probed. That includes the current one, which may only be slow.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// The pause after all servers have been probed.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for the first healthy response when all servers are probed.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The current server stays unless it is this many times slower than the fastest. When all servers are overloaded, or this node is,
@@ -70,13 +70,14 @@ pub(super) async fn run(servers: Arc<Servers>) {
                 }
             })
             .collect();
-        if let Some(server) = choose(&current, answers).await
-            && server != current
-        {
-            servers.disconnect(&current);
-            servers.use_server(&server);
+        if let Some(server) = choose(&current, answers).await {
+            servers.probe_timeout.back_off();
+            if server != current {
+                servers.disconnect(&current);
+                servers.use_server(&server);
+            }
         }
-        tokio::time::sleep(PROBE_TIMEOUT / 4).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -135,7 +136,7 @@ async fn wait_for_local<'a>(servers: &'a Servers, current: &str) -> &'a str {
                 .await
                 .then_some(())
         };
-        if let Ok(Some(())) = tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+        if let Ok(Some(())) = tokio::time::timeout(timeout::MIN, probe).await {
             return local;
         }
     }
@@ -143,17 +144,17 @@ async fn wait_for_local<'a>(servers: &'a Servers, current: &str) -> &'a str {
 
 /// Returns when a server times out or is not ready. A notification of `probe_now` triggers a probe at once.
 async fn wait_for_failure(servers: &Servers, server: &str, probe_now: &Notify) {
-    let connecting = tokio::time::timeout(PROBE_TIMEOUT, connect(server, &servers.probe));
+    let timeout = &servers.probe_timeout;
+    let connecting = tokio::time::timeout(timeout.get(), connect(server, &servers.probe));
     let Ok(Some(mut connection)) = connecting.await else {
         return;
     };
     loop {
-        if !matches!(
-            tokio::time::timeout(PROBE_TIMEOUT, is_ready(&mut connection)).await,
-            Ok(true)
-        ) {
+        let begun = Instant::now();
+        if tokio::time::timeout(timeout.get(), is_ready(&mut connection)).await != Ok(true) {
             return;
         }
+        timeout.record(begun.elapsed());
         let interval = INTERVAL_PER_NODE * *servers.node_count.borrow();
         tokio::select! {
             () = tokio::time::sleep(interval.clamp(MIN_INTERVAL, MAX_INTERVAL)) => {}
