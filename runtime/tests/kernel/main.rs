@@ -11,6 +11,8 @@ mod commands;
 mod crashes;
 mod hostile;
 mod keyrings;
+#[path = "../../../tests/src/memory.rs"]
+mod memory;
 mod mounts;
 mod oci;
 #[path = "../../../tests/src/user/ordinary.rs"]

@@ -10,7 +10,7 @@ use skiff_runtime::{
     supervisor::{Pod, Sandbox},
 };
 
-use crate::{Outcome, Test, world::World};
+use crate::{Outcome, Test, memory::writable_memory, world::World};
 
 pub const TESTS: &[Test] = &[
     ("spawner_forked_hides_the_arguments_of_its_owner", forked),
@@ -56,31 +56,14 @@ fn forked(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Whether the writable memory of a process contains `needle`.
-fn memory_contains(pid: u32, needle: &str) -> anyhow::Result<bool> {
-    let memory = fs::File::open(format!("/proc/{pid}/mem"))?;
-    for line in fs::read_to_string(format!("/proc/{pid}/maps"))?.lines() {
-        let Some((range, _)) = line.split_once(" rw") else {
-            continue;
-        };
-        let (start, end) = range.split_once('-').context("an address range")?;
-        let (start, end) = (u64::from_str_radix(start, 16)?, u64::from_str_radix(end, 16)?);
-        let mut bytes = vec![0; usize::try_from(end - start)?];
-        std::os::unix::fs::FileExt::read_exact_at(&memory, &mut bytes, start)?;
-        if String::from_utf8_lossy(&bytes).contains(needle) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 fn launched(world: &World) -> Outcome {
     let secret = format!("secret-on-the-heap-of-{}", std::process::id());
     for (spawner, is_copy) in [(Spawner::start()?, true), (Spawner::launch()?.join(&[])?, false)] {
         let pod = shared_pid_pod(world, &spawner)?;
         // Everything of ours that the pod can see is a fork of the supervisor. The mark is in our environment.
+        let memory = writable_memory(pod.pid().try_into()?)?;
         for needle in [&secret, &world.mark] {
-            let found = memory_contains(pod.pid(), needle)?;
+            let found = memory.contains(needle);
             ensure!(found == is_copy, "{needle}: found {found}, forked {is_copy}");
         }
         pod.stop()?;

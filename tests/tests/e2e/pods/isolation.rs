@@ -1,10 +1,10 @@
 //! Pods cannot learn the agent's secrets from the processes that they see.
 
-use std::{fs, os::unix::fs::FileExt};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use skiff_tests::{Lan, Role, User, shell_pod};
+use skiff_tests::{Lan, Role, User, shell_pod, writable_memory};
 
 use crate::{has, same};
 
@@ -21,23 +21,6 @@ const INSPECT: &str = r#"
     grep -q stack maps 2>/dev/null && echo "traceable: yes" || echo "traceable: no"
     (true >>exe || chmod u+x exe) 2>/dev/null && echo "binary: writable" || echo "binary: protected"
 "#;
-
-/// The writable memory of a process, which includes its arguments and environment.
-fn memory(pid: i32) -> Result<String> {
-    let file = fs::File::open(format!("/proc/{pid}/mem"))?;
-    let mut text = String::new();
-    for line in fs::read_to_string(format!("/proc/{pid}/maps"))?.lines() {
-        let Some((range, _)) = line.split_once(" rw") else {
-            continue;
-        };
-        let (start, end) = range.split_once('-').context("an address range")?;
-        let (start, end) = (u64::from_str_radix(start, 16)?, u64::from_str_radix(end, 16)?);
-        let mut bytes = vec![0; usize::try_from(end - start)?];
-        file.read_exact_at(&mut bytes, start)?;
-        text.push_str(&String::from_utf8_lossy(&bytes));
-    }
-    Ok(text)
-}
 
 fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user: User) -> Result<()> {
     let lan = Lan::new()?;
@@ -91,7 +74,7 @@ fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user
     for supervisor in supervisors {
         same(supervisor.command.as_str(), "skiff-pod")?;
         same(fs::read(format!("/proc/{}/environ", supervisor.pid))?, Vec::new())?;
-        let memory = memory(supervisor.pid)?;
+        let memory = writable_memory(supervisor.pid)?;
         ensure!(memory.contains("skiff-pod"), "the memory was not read");
         for secret in [token.trim(), "--token", "NOTIFY_SOCKET="] {
             ensure!(
