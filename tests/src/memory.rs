@@ -1,5 +1,5 @@
 //! Reads the memory of another process. The runtime's kernel tests, which are below this package, include this module too, so it
-//! uses only the standard library, `nix` and `anyhow`.
+//! uses only the standard library, `rustix` and `anyhow`.
 
 use std::{
     fs,
@@ -8,10 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -21,10 +18,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// # Errors
 /// If the process has exited, or the caller may not trace it.
 pub fn writable_memory(pid: i32) -> Result<String> {
-    let pid = Pid::from_raw(pid);
-    kill(pid, Signal::SIGSTOP)?;
+    let pid = Pid::from_raw(pid).context("a process ID")?;
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    pidfd_send_signal(&process, Signal::STOP)?;
     let memory = wait_until_stopped(pid).and_then(|()| read(pid));
-    kill(pid, Signal::SIGCONT)?;
+    pidfd_send_signal(&process, Signal::CONT)?;
     memory
 }
 
