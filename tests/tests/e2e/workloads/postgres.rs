@@ -18,7 +18,10 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/postgres")
 pub const IMAGE: &str = "localhost/postgres:v1";
 
 pub fn image() -> Result<ImageArchive> {
-    need("pg_ctlcluster").map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
+    // Only the first is in `PATH` where the package is installed, and only the second where it is unpacked.
+    need("pg_ctlcluster")
+        .or_else(|_| need("postgres"))
+        .map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
     ImageArchive::build(&Path::new(CHART).join("build-image.sh"), &[])
 }
 

@@ -1,0 +1,218 @@
+# shellcheck shell=bash
+# Provides Debian and Ubuntu packages without adding, starting or restarting a service. Sourced by packages.sh.
+#
+# A package that ships a systemd unit, an init script or a cron job is unpacked into a private directory instead of being
+# installed, and so is every package that depends on it. dpkg never learns of these packages, so none of their scripts can run,
+# not even when a later `apt-get` completes an interrupted installation. All other packages are installed.
+
+# unpacked_dir: prints the directory of the unpacked packages. It holds their files in root/ and their programs in bin/.
+unpacked_dir() {
+    local dir parent
+    dir=$(target_dir)/unpacked
+    # Root runs some tests as another user, who must be able to reach the programs.
+    parent=$dir
+    while [ "$(id -u)" -eq 0 ] && [ -n "$parent" ]; do
+        if [ -d "$parent" ] && [[ $(stat -c %A "$parent") != *[xt] ]]; then
+            dir=/var/cache/skiff-unpacked
+            break
+        fi
+        parent=${parent%/*}
+    done
+    echo "$dir/$(os_release ID)-$(os_release VERSION_ID)"
+}
+
+# use_unpacked_programs: appends the unpacked programs to PATH, behind the machine's own.
+use_unpacked_programs() {
+    local dir
+    for dir in /usr/sbin /sbin "$(unpacked_dir)/bin"; do
+        [[ :$PATH: == *":$dir:"* ]] || PATH+=:$dir
+    done
+    export PATH
+}
+
+# missing_debian_packages PACKAGE...: prints those that are neither installed nor unpacked.
+missing_debian_packages() {
+    local package installed dir
+    dir=$(unpacked_dir)
+    installed=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' "$@" 2>/dev/null) || true
+    for package; do
+        [[ $'\n'$installed$'\n' == *$'\n'"installed $package"$'\n'* ]] || [ -e "$dir/complete/$package" ] || echo "$package"
+    done
+}
+
+# ships_service ARCHIVE: succeeds if the package has a systemd unit, an init script or a cron job.
+ships_service() {
+    local files
+    # The control files list the contents, and are much quicker to read than the contents.
+    files=$(dpkg-deb --info "$1" md5sums 2>/dev/null) || files=$(dpkg-deb --contents "$1")
+    files+=$'\n'$(dpkg-deb --info "$1" conffiles 2>/dev/null) || true
+    grep -qE '[ /](lib|etc)/systemd/(system|user)/.|[ /]etc/(init\.d|cron\.[a-z]+)/.' <<<"$files"
+}
+
+# packages_to_unpack ARCHIVE...: prints the names of the packages that must not be installed.
+packages_to_unpack() {
+    local archive
+    for archive; do
+        if ships_service "$archive"; then printf 'service\t'; else printf 'plain\t'; fi
+        dpkg-deb --show --showformat '${Package}\t${Source}\t${Provides}\t${Pre-Depends},${Depends}\n' "$archive"
+    done | awk -F '\t' '
+        function names(list, into) { gsub(/\([^)]*\)|:any| /, "", list); return split(list, into, /[,|]/) }
+        function unpack(package,    provided, i) {
+            unpacked[package] = absent[package] = unpacked_source[source[package]] = changed = 1
+            for (i = names(provides[package], provided); i > 0; i--) absent[provided[i]] = 1
+            print package
+        }
+        { sub(/ .*/, "", $3); kind[$2] = $1; source[$2] = $3 == "" ? $2 : $3; provides[$2] = $4; depends[$2] = $5 }
+        END {
+            do {
+                changed = 0
+                for (package in kind) {
+                    if (package in unpacked) continue
+                    # Programs and data from one source, such as chromium and chromium-common, look for each other side by side.
+                    must = kind[package] == "service" || (source[package] in unpacked_source && package !~ /^lib/)
+                    for (i = names(depends[package], needed); i > 0; i--) if (needed[i] in absent) must = 1
+                    if (must) unpack(package)
+                }
+            } while (changed)
+        }'
+}
+
+# planned_packages APT_ARGUMENT...: prints the packages that `apt-get install` would install or upgrade.
+planned_packages() {
+    local plan
+    plan=$(LC_ALL=C apt-get --simulate --no-install-recommends install "$@") || return 1
+    awk '$1 == "Inst" {print $2}' <<<"$plan"
+}
+
+# with_package_lists COMMAND...: runs the command, and if it fails, once more with fresh package lists.
+# The command passes "${apt_lists[@]}" to apt. An ordinary user gets private lists, which need no sudo.
+with_package_lists() {
+    local apt_lists=() lists
+    lists=$(unpacked_dir)/lists
+    if [ "$(id -u)" -ne 0 ] && [ -d "$lists" ]; then
+        apt_lists=(-o "Dir::State::lists=$lists" -o "Dir::Cache=$lists/cache")
+    fi
+    if "$@" 2>/dev/null; then return 0; fi
+    if [ "$(id -u)" -ne 0 ]; then
+        mkdir -p "$lists/partial" "$lists/cache" || return 1
+        apt_lists=(-o "Dir::State::lists=$lists" -o "Dir::Cache=$lists/cache")
+    fi
+    # One unreachable source fails the update, but the others may have all that is needed.
+    apt-get -qq "${apt_lists[@]}" update || true
+    lists_are_fresh=true "$@"
+}
+
+# download_archives DIR PACKAGE...: downloads into DIR. Called through with_package_lists.
+download_archives() {
+    (cd "$1" && apt-get -qq "${apt_lists[@]}" -o "APT::Sandbox::User=$(id -un)" download "${@:2}")
+}
+
+# download_plan DIR PACKAGE...: downloads the packages and their missing dependencies. Called through with_package_lists.
+# Sets `planned` to their names, and `available` to those of the arguments that this distribution has.
+download_plan() {
+    local names archive
+    names=$(LC_ALL=C apt-cache "${apt_lists[@]}" policy "${@:2}" |
+        awk '/^[^ ]/ {name = substr($1, 1, length($1) - 1)} $1 == "Candidate:" && $2 != "(none)" {print name}')
+    mapfile -t available < <(printf '%s' "$names")
+    planned=()
+    if [ ${#available[@]} -lt $(($# - 1)) ] && [ -z "${lists_are_fresh:-}" ]; then return 1; fi
+    [ ${#available[@]} -gt 0 ] || return 0
+    names=$(planned_packages "${apt_lists[@]}" "${available[@]}") || return 1
+    mapfile -t planned < <(printf '%s' "$names")
+    download_archives "$1" "${planned[@]}" || return 1
+    # An interrupted run may have left archives of other packages or versions.
+    names=$(cd / && apt-get -qq "${apt_lists[@]}" --print-uris download "${planned[@]}") || return 1
+    for archive in "$1"/*.deb; do
+        [[ $names == *" ${archive##*/} "* ]] || rm -f "$archive"
+    done
+}
+
+# link_programs ARCHIVE DIR: makes the programs of an unpacked package available in DIR/bin.
+link_programs() {
+    local file name program libraries
+    libraries=$2/root/usr/lib/$(uname -m)-linux-gnu:$2/root/lib/$(uname -m)-linux-gnu
+    while read -r file; do
+        name=${file##*/} program=$2/root/${file#./}
+        # A launcher script, such as Chromium's, names the absolute path of the real program.
+        [ ! -f "$2/root/usr/lib/$name/$name" ] || program=$2/root/usr/lib/$name/$name
+        [ -x "$program" ] || continue
+        rm -f "$2/bin/$name"
+        if [[ $(ldd "$program" 2>&1) == *'not found'* ]]; then
+            printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$program" >"$2/bin/$name"
+            chmod 755 "$2/bin/$name"
+        else
+            ln -s "$program" "$2/bin/$name"
+        fi || return 1
+    done < <(dpkg-deb --fsys-tarfile "$1" | tar --list | grep -E '^\./(usr/)?s?bin/[^/]+$')
+}
+
+# provide_debian_packages PACKAGE...: installs or unpacks the missing ones. Says why if it fails.
+provide_debian_packages() {
+    local dir
+    use_unpacked_programs
+    [ -n "$(missing_debian_packages "$@")" ] || return 0
+    dir=$(unpacked_dir)
+    (
+        umask 022
+        mkdir -p "$dir"/{archives,bin,complete,root} || exit 1
+        # `./test --all` runs several scripts at once.
+        exec 9>"$dir/lock" && flock 9 || exit 1
+        mapfile -t missing < <(missing_debian_packages "$@")
+        [ ${#missing[@]} -eq 0 ] || install_or_unpack "$dir" "${missing[@]}" 9>&-
+    )
+}
+
+# install_or_unpack DIR PACKAGE...: does the work of provide_debian_packages, which holds the lock.
+install_or_unpack() {
+    local dir=$1 available planned unpack=() install=() package changed
+    shift
+    echo "downloading $*" >&2
+    with_package_lists download_plan "$dir/archives" "$@" || return 1
+    [ ${#planned[@]} -eq 0 ] || mapfile -t unpack < <(packages_to_unpack "$dir"/archives/*.deb)
+    # Packages that are only upgraded are left out, so that apt upgrades one only if an installed package requires it.
+    while read -r package; do
+        [[ " ${unpack[*]} " == *" $package "* ]] || install+=("$package")
+    done < <([ ${#planned[@]} -eq 0 ] || missing_debian_packages "${planned[@]}")
+
+    if [ ${#install[@]} -gt 0 ]; then
+        may_install "sudo apt-get update && sudo apt-get install -y --no-install-recommends ${install[*]}" || return 1
+        [ "$(id -u)" -eq 0 ] || as_root apt-get -qq update || true
+        changed=$(planned_packages "${install[@]}") || return 1
+        for package in $changed; do
+            [[ " ${unpack[*]} " == *" $package "* ]] || continue
+            echo "Installing these packages would also upgrade $package, which may restart a service." >&2
+            echo "Bring the machine up to date first: sudo apt-get update && sudo apt-get upgrade" >&2
+            return 1
+        done
+        echo "installing ${install[*]}" >&2
+        # Ubuntu's needrestart would restart every service that uses an upgraded library.
+        as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -o DPkg::Lock::Timeout=300 \
+            -o "Dir::Cache::archives=$dir/archives" install -y --no-install-recommends "${install[@]}" >/dev/null || return 1
+    fi
+
+    [ ${#unpack[@]} -eq 0 ] || echo "unpacking into $dir, so that no service starts: ${unpack[*]}" >&2
+    for package in "${unpack[@]}"; do
+        dpkg-deb --extract "$dir/archives/${package}_"*.deb "$dir/root" || return 1
+    done
+    for package in "${available[@]}"; do
+        [[ " ${unpack[*]} " == *" $package "* ]] || continue
+        link_programs "$dir/archives/${package}_"*.deb "$dir" && touch "$dir/complete/$package" || return 1
+    done
+    rm -f "$dir"/archives/*.deb
+    [ ${#available[@]} -lt $# ] || return 0
+    echo "apt finds no package named $(missing_debian_packages "$@" | paste -sd ' ')" >&2
+    return 1
+}
+
+# unpack_alone DIR PACKAGE...: unpacks packages into a new DIR, without their dependencies and without sudo.
+unpack_alone() (
+    [ ! -d "$1" ] || exit 0
+    umask 022
+    mkdir -p "${1%/*}" && work=$(mktemp -d "$1.XXXXXX") || exit 1
+    trap 'rm -rf "$work"' EXIT
+    with_package_lists download_archives "$work" "${@:2}" || exit 1
+    for archive in "$work"/*.deb; do
+        dpkg-deb --extract "$archive" "$work/root" || exit 1
+    done
+    mv -T "$work/root" "$1" 2>/dev/null || [ -d "$1" ]
+)
