@@ -37,7 +37,7 @@ missing_debian_packages() {
     installed=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' "$@" 2>/dev/null) || true
     for package; do
         [[ $'\n'$installed$'\n' == *$'\n'"installed $package"$'\n'* ]] || [ -e "$dir/complete/$package" ] || echo "$package"
-    done
+    done | sort -u
 }
 
 # ships_service ARCHIVE: succeeds if the package has a systemd unit, an init script or a cron job.
@@ -49,79 +49,86 @@ ships_service() {
     grep -qE '[ /](lib|etc)/systemd/(system|user)/.|[ /]etc/(init\.d|cron\.[a-z]+)/.' <<<"$files"
 }
 
-# packages_to_unpack ARCHIVE...: prints the names of the packages that must not be installed.
-packages_to_unpack() {
+# classify_packages DIR PACKAGE...: sorts the archives in DIR, which are these packages and their missing dependencies.
+# Prints "unpack NAME" for those that must not be installed, and "install NAME" for those that apt is to be asked for.
+classify_packages() {
     local archive
-    for archive; do
+    for archive in "$1"/*.deb; do
+        [ -e "$archive" ] || continue
         if ships_service "$archive"; then printf 'service\t'; else printf 'plain\t'; fi
+        # shellcheck disable=SC2016 # dpkg-deb expands the fields.
         dpkg-deb --show --showformat '${Package}\t${Source}\t${Provides}\t${Pre-Depends},${Depends}\n' "$archive"
-    done | awk -F '\t' '
+    done | awk -F '\t' -v requested=" ${*:2} " '
         function names(list, into) { gsub(/\([^)]*\)|:any| /, "", list); return split(list, into, /[,|]/) }
-        function unpack(package,    provided, i) {
-            unpacked[package] = absent[package] = unpacked_source[source[package]] = changed = 1
-            for (i = names(provides[package], provided); i > 0; i--) absent[provided[i]] = 1
-            print package
-        }
-        { sub(/ .*/, "", $3); kind[$2] = $1; source[$2] = $3 == "" ? $2 : $3; provides[$2] = $4; depends[$2] = $5 }
+        function add(list, set,    each, i) { for (i = names(list, each); i > 0; i--) if (each[i] != "") set[each[i]] = 1 }
+        function any(list, set,    each, i) { for (i = names(list, each); i > 0; i--) if (each[i] in set) return 1; return 0 }
+        function is_requested(package) { return index(requested, " " package " ") }
+        { sub(/ .*/, "", $3); kind[$2] = $1; source[$2] = $3 == "" ? $2 : $3; provides[$2] = $2 "," $4; depends[$2] = $5 }
         END {
             do {
                 changed = 0
                 for (package in kind) {
                     if (package in unpacked) continue
                     # Programs and data from one source, such as chromium and chromium-common, look for each other side by side.
-                    must = kind[package] == "service" || (source[package] in unpacked_source && package !~ /^lib/)
-                    for (i = names(depends[package], needed); i > 0; i--) if (needed[i] in absent) must = 1
-                    if (must) unpack(package)
+                    is_sibling = source[package] in unpacked_sources && package !~ /^lib/
+                    if (kind[package] == "plain" && !is_sibling && !any(depends[package], absent)) continue
+                    unpacked[package] = unpacked_sources[source[package]] = changed = 1
+                    add(provides[package], absent)
+                    # A service that is merely a dependency never runs, so it can do without its own dependencies.
+                    if (kind[package] == "plain" || is_requested(package)) add(depends[package], needed)
                 }
             } while (changed)
-        }'
+            for (package in kind) {
+                if (package in unpacked) print "unpack", package
+                else if (is_requested(package) || any(provides[package], needed)) print "install", package
+            }
+        }' | sort
 }
 
-# planned_packages APT_ARGUMENT...: prints the packages that `apt-get install` would install or upgrade.
+# update_package_lists: fetches apt's lists. An ordinary user gets private ones, which need no sudo.
+update_package_lists() {
+    [ "$(id -u)" -eq 0 ] || mkdir -p "$(unpacked_dir)/apt/lists/partial" || return 1
+    # One unreachable source fails the update, but the others may have all that is needed.
+    with_lists apt-get -qq update || true
+}
+
+# with_lists APT_PROGRAM ARGUMENT...: runs apt-get or apt-cache with the lists of update_package_lists.
+with_lists() {
+    local dir options=()
+    dir=$(unpacked_dir)/apt
+    [ "$(id -u)" -eq 0 ] || options=(-o "Dir::State::lists=$dir/lists" -o "Dir::Cache=$dir")
+    LC_ALL=C "$1" "${options[@]}" "${@:2}"
+}
+
+# planned_packages PACKAGE...: prints the packages that `apt-get install` would install or upgrade.
 planned_packages() {
     local plan
-    plan=$(LC_ALL=C apt-get --simulate --no-install-recommends install "$@") || return 1
+    plan=$(with_lists apt-get --simulate --no-install-recommends install "$@") || return 1
     awk '$1 == "Inst" {print $2}' <<<"$plan"
 }
 
-# with_package_lists COMMAND...: runs the command, and if it fails, once more with fresh package lists.
-# The command passes "${apt_lists[@]}" to apt. An ordinary user gets private lists, which need no sudo.
-with_package_lists() {
-    local apt_lists=() lists
-    lists=$(unpacked_dir)/lists
-    if [ "$(id -u)" -ne 0 ] && [ -d "$lists" ]; then
-        apt_lists=(-o "Dir::State::lists=$lists" -o "Dir::Cache=$lists/cache")
-    fi
-    if "$@" 2>/dev/null; then return 0; fi
-    if [ "$(id -u)" -ne 0 ]; then
-        mkdir -p "$lists/partial" "$lists/cache" || return 1
-        apt_lists=(-o "Dir::State::lists=$lists" -o "Dir::Cache=$lists/cache")
-    fi
-    # One unreachable source fails the update, but the others may have all that is needed.
-    apt-get -qq "${apt_lists[@]}" update || true
-    lists_are_fresh=true "$@"
-}
-
-# download_archives DIR PACKAGE...: downloads into DIR. Called through with_package_lists.
+# download_archives DIR PACKAGE...: downloads into DIR.
 download_archives() {
-    (cd "$1" && apt-get -qq "${apt_lists[@]}" -o "APT::Sandbox::User=$(id -un)" download "${@:2}")
+    (cd "$1" && with_lists apt-get -qq -o "APT::Sandbox::User=$(id -un)" download "${@:2}")
 }
 
-# download_plan DIR PACKAGE...: downloads the packages and their missing dependencies. Called through with_package_lists.
+# download_plan DIR PACKAGE...: downloads the packages and their missing dependencies.
 # Sets `planned` to their names, and `available` to those of the arguments that this distribution has.
 download_plan() {
     local names archive
-    names=$(LC_ALL=C apt-cache "${apt_lists[@]}" policy "${@:2}" |
+    names=$(with_lists apt-cache policy "${@:2}" |
         awk '/^[^ ]/ {name = substr($1, 1, length($1) - 1)} $1 == "Candidate:" && $2 != "(none)" {print name}')
     mapfile -t available < <(printf '%s' "$names")
     planned=()
-    if [ ${#available[@]} -lt $(($# - 1)) ] && [ -z "${lists_are_fresh:-}" ]; then return 1; fi
-    [ ${#available[@]} -gt 0 ] || return 0
-    names=$(planned_packages "${apt_lists[@]}" "${available[@]}") || return 1
+    if [ ${#available[@]} -eq 0 ]; then
+        rm -f "$1"/*.deb
+        return 0
+    fi
+    names=$(planned_packages "${available[@]}") || return 1
     mapfile -t planned < <(printf '%s' "$names")
     download_archives "$1" "${planned[@]}" || return 1
     # An interrupted run may have left archives of other packages or versions.
-    names=$(cd / && apt-get -qq "${apt_lists[@]}" --print-uris download "${planned[@]}") || return 1
+    names=$(cd / && with_lists apt-get -qq --print-uris download "${planned[@]}") || return 1
     for archive in "$1"/*.deb; do
         [[ $names == *" ${archive##*/} "* ]] || rm -f "$archive"
     done
@@ -162,28 +169,33 @@ provide_debian_packages() {
     )
 }
 
+# check_plan PACKAGE...: fails if installing these would touch a package other than `planned`, or one of `unpack`.
+check_plan() {
+    local package changed
+    changed=$(planned_packages "$@") || return 1
+    for package in $changed; do
+        [[ " ${planned[*]} " != *" $package "* || " ${unpack[*]} " == *" $package "* ]] || continue
+        echo "Installing the missing packages would also install or upgrade $package, which may start or restart a service." >&2
+        echo "Bring the machine up to date first: sudo apt-get update && sudo apt-get upgrade" >&2
+        return 1
+    done
+}
+
 # install_or_unpack DIR PACKAGE...: does the work of provide_debian_packages, which holds the lock.
 install_or_unpack() {
-    local dir=$1 available planned unpack=() install=() package changed
+    local dir=$1 available planned unpack install package classes
     shift
     echo "downloading $*" >&2
-    with_package_lists download_plan "$dir/archives" "$@" || return 1
-    [ ${#planned[@]} -eq 0 ] || mapfile -t unpack < <(packages_to_unpack "$dir"/archives/*.deb)
-    # Packages that are only upgraded are left out, so that apt upgrades one only if an installed package requires it.
-    while read -r package; do
-        [[ " ${unpack[*]} " == *" $package "* ]] || install+=("$package")
-    done < <([ ${#planned[@]} -eq 0 ] || missing_debian_packages "${planned[@]}")
+    update_package_lists && download_plan "$dir/archives" "$@" || return 1
+    classes=$(classify_packages "$dir/archives" "$@") || return 1
+    mapfile -t unpack < <(sed -n 's/^unpack //p' <<<"$classes")
+    mapfile -t install < <(sed -n 's/^install //p' <<<"$classes")
+    # apt upgrades an installed package only where another one requires that.
+    [ ${#install[@]} -eq 0 ] || mapfile -t install < <(missing_debian_packages "${install[@]}")
 
     if [ ${#install[@]} -gt 0 ]; then
-        may_install "sudo apt-get update && sudo apt-get install -y --no-install-recommends ${install[*]}" || return 1
+        check_plan "${install[@]}" && may_install "${install[@]}" || return 1
         [ "$(id -u)" -eq 0 ] || as_root apt-get -qq update || true
-        changed=$(planned_packages "${install[@]}") || return 1
-        for package in $changed; do
-            [[ " ${unpack[*]} " == *" $package "* ]] || continue
-            echo "Installing these packages would also upgrade $package, which may restart a service." >&2
-            echo "Bring the machine up to date first: sudo apt-get update && sudo apt-get upgrade" >&2
-            return 1
-        done
         echo "installing ${install[*]}" >&2
         # Ubuntu's needrestart would restart every service that uses an upgraded library.
         as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -o DPkg::Lock::Timeout=300 \
@@ -210,7 +222,7 @@ unpack_alone() (
     umask 022
     mkdir -p "${1%/*}" && work=$(mktemp -d "$1.XXXXXX") || exit 1
     trap 'rm -rf "$work"' EXIT
-    with_package_lists download_archives "$work" "${@:2}" || exit 1
+    update_package_lists && download_archives "$work" "${@:2}" || exit 1
     for archive in "$work"/*.deb; do
         dpkg-deb --extract "$archive" "$work/root" || exit 1
     done

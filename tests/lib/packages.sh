@@ -40,10 +40,20 @@ as_root() {
     if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo "$@"; fi
 }
 
-# may_install COMMAND: succeeds for root. Shows an ordinary user the command that installs packages, and asks.
+# install_command PACKAGE...: prints the command with which a user installs packages.
+install_command() {
+    case $(distribution) in
+        debian) echo "sudo apt-get update && sudo apt-get install -y --no-install-recommends $*" ;;
+        fedora) echo "sudo dnf install $*" ;;
+        arch) echo "sudo pacman -S --needed $*" ;;
+        *) echo "Install this distribution's equivalents of these Debian packages: $*" ;;
+    esac
+}
+
+# may_install PACKAGE...: succeeds for root. Shows an ordinary user the command that installs the packages, and asks.
 may_install() {
     [ "$(id -u)" -ne 0 ] || return 0
-    printf 'Some packages are missing. This installs them:\n  %s\n' "$1" >&2
+    printf 'Some packages are missing. This installs them:\n  %s\n' "$(install_command "$@")" >&2
     command -v sudo >/dev/null && confirm "Run it now?"
 }
 
@@ -54,7 +64,7 @@ need_packages() {
         dpkg-query -W -f '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
     done
     [ ${#missing[@]} -eq 0 ] && return 0
-    may_install "sudo apt-get update && sudo apt-get install -y --no-install-recommends ${missing[*]}" || exit 1
+    may_install "${missing[@]}" || exit 1
     echo "installing ${missing[*]}"
     "${apt[@]}" update
     "${apt[@]}" install -y --no-install-recommends "${missing[@]}" >/dev/null
@@ -66,10 +76,10 @@ provide_packages() {
     case $(distribution) in
         debian) provide_debian_packages "$@" ;;
         # packages_for names no package with a service for Fedora and Arch.
-        fedora) may_install "sudo dnf install $*" && as_root dnf install -y "$@" ;;
-        arch) may_install "sudo pacman -S --needed $*" && as_root pacman -S --needed --noconfirm "$@" ;;
+        fedora) may_install "$@" && as_root dnf install -y "$@" ;;
+        arch) may_install "$@" && as_root pacman -S --needed --noconfirm "$@" ;;
         *)
-            echo "Install this distribution's equivalents of these Debian packages: $*" >&2
+            install_command "$@" >&2
             return 1
             ;;
     esac
@@ -80,6 +90,7 @@ has_feature() {
     case $1 in
         compiler) echo '#include <stdio.h>' | cc -E -xc - ;;
         libseccomp) pkg-config --exists libseccomp ;;
+        busybox) [[ $'\n'$(busybox --list) == *$'\nhttpd\n'* ]] ;;
         curl) command -v curl && compgen -G '/etc/ssl/certs/*' ;;
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
@@ -189,6 +200,7 @@ lint_packages=(shellcheck python3-venv)
 
 # need_test_packages [--all]: provides everything that the tests of ./test use, and exports PATH.
 # --all adds the packages of the other suites of `./test --all`, which would otherwise each call apt.
+# shellcheck disable=SC2120 # The argument is optional.
 need_test_packages() {
     local build dir packages=(uidmap busybox-static umoci skopeo docker-registry curl ca-certificates iproute2 iptables
         nftables libfaketime passt postgresql sqlite3 python3 python3-pip openssl age pebble acl attr btrfs-progs e2fsprogs

@@ -27,6 +27,13 @@ apparmor_restricts_namespaces() {
     [ "$(id -u)" -ne 0 ] && kernel_setting_is kernel.apparmor_restrict_unprivileged_userns 1
 }
 
+# check_kernel: checks the version of Linux.
+check_kernel() {
+    if ! printf '%s\n' 5.13 "$(uname -r)" | sort --version-sort --check=quiet; then
+        problem "Linux $(uname -r) is too old: skiff needs 5.13." "Install a newer kernel."
+    fi
+}
+
 # check_namespaces: tries to create the namespaces of a node. The caller deals with AppArmor's restriction.
 check_namespaces() {
     local setting='' error
@@ -90,11 +97,30 @@ has_range() {
     grep -qxF -e "$2" -e "$(id -u)" < <(cut -d: -f1 "$1" 2>/dev/null)
 }
 
+# nearest_dir PATH: prints the path, or else its nearest ancestor that exists.
+nearest_dir() {
+    if [ -d "$1" ]; then echo "$1"; else nearest_dir "$(dirname -- "$1")"; fi
+}
+
+# check_data_dir DIR: checks that a cluster can keep its data there.
+check_data_dir() {
+    local existing type size free remedy="Choose another directory: ./quickstart --data-dir DIR"
+    existing=$(nearest_dir "$1")
+    read -r type size free < <(df --output=fstype,size,avail --block-size=1M -- "$existing" | tail -n 1)
+    if [ ! -w "$existing" ]; then
+        problem "You cannot write to $existing, where the cluster's data would go." "$remedy"
+    elif [[ $type =~ ^(overlay|nfs4?|ecryptfs)$ ]]; then
+        problem "$1 is on $type, which cannot hold the files of containers." "$remedy"
+    # An import of an image must leave a tenth of the disk free, or 2 GiB if that is less.
+    elif [ "$free" -lt $((size / 10)) ] && [ "$free" -lt 2048 ]; then
+        problem "The disk of $1 has $free MiB free, which is too little for a node to accept images." "Free some space." "$remedy"
+    fi
+}
+
 # check_disk_space DIR GIGABYTES: checks that DIR can grow to this size. What it holds already counts towards that.
 check_disk_space() {
-    local existing=$1 free used=0 needed=$(($2 * 1000))
-    while [ ! -d "$existing" ]; do existing=$(dirname "$existing"); done
-    free=$(df --output=avail --block-size=1MB "$existing" | tail -n 1)
+    local free used=0 needed=$(($2 * 1000))
+    free=$(df --output=avail --block-size=1MB "$(nearest_dir "$1")" | tail -n 1)
     [ "$free" -lt "$needed" ] || return 0
     [ ! -d "$1" ] || used=$(du --summarize --block-size=1MB "$1" 2>/dev/null | cut -f1) || true
     [ $((free + used)) -lt "$needed" ] || return 0
