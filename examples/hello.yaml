@@ -1,5 +1,5 @@
-# Three replicas of a small web server behind one service. The image is made by ./quickstart from Debian's busybox.
-# Without a registry, run hello-image.sh on every node.
+# Three replicas of a small web server behind one service. ./quickstart and hello-image.sh make the image from busybox and
+# import it, which needs no registry. A cluster without that import pulls the image from a registry on the node's port 5000.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
