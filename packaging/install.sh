@@ -5,12 +5,15 @@
 #     curl -fsSL "$SKIFF_RELEASE_URL/install.sh" | sh
 #
 # SKIFF_RELEASE_URL  the directory with SHA256SUMS and the tarballs: https, file, or http on loopback
+#                    (default: the release that this copy of the script is a part of, if it knows its address)
 # SKIFF_INSTALL_DIR  where the binaries go (default: /usr/local/bin for root, otherwise ~/.local/bin)
 # SKIFF_SHA256       the checksum that the tarball must have, whatever the server says
 
 # The shell runs nothing before it has read the closing brace, so a truncated script has no effect.
 {
     set -eu
+    # `./package -u` fills this in.
+    published_url=''
 
     die() {
         printf 'install.sh: %s\n' "$*" >&2
@@ -19,7 +22,7 @@
 
     read_settings() {
         [ $# -eq 0 ] || die "takes no arguments: set SKIFF_RELEASE_URL, and optionally SKIFF_INSTALL_DIR and SKIFF_SHA256"
-        url=${SKIFF_RELEASE_URL:-}
+        url=${SKIFF_RELEASE_URL:-$published_url}
         [ -n "$url" ] || die "set SKIFF_RELEASE_URL to the directory that has the release's SHA256SUMS"
         # Whoever can alter a plain HTTP download can alter its checksum too.
         printf '%s\n' "$url" | grep -Eq '^(https://|file://|http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]+)?(/|$))' ||
