@@ -5,6 +5,8 @@
 # As under Vagrant, every guest has the NAT address 10.0.2.15 on its default route. The guests n1, n2... have 10.77.0.11, 10.77.0.12...
 # on a private network, and COMMAND has 10.77.0.1. It controls them with `guest`, which is in its PATH. Everything runs in network, mount
 # and PID namespaces of its own, with no route out. Exits with the command's code. Needs root.
+#
+# VMCPUS is the number of each guest's processors (default 1). VMDISK is a raw image, which a single guest gets as /dev/vdb.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 # shellcheck source=tests/lib/qemu.sh
