@@ -10,6 +10,11 @@ use std::{path::Path, process::Command};
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rustc-env=SKIFF_COMMIT={}", commit().unwrap_or_default());
+    // The compiler has no `cfg` for the optimisation level, and `debug_assertions` can be set independently of it.
+    println!("cargo:rustc-check-cfg=cfg(unoptimized)");
+    if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+        println!("cargo:rustc-cfg=unoptimized");
+    }
     let is = |name: &str, what: &str| std::env::var(name).is_ok_and(|value| value.contains(what));
     // Folding identical functions saves 2.5% of the binary. Only lld and similar linkers support it.
     if is("PROFILE", "release") && linker_accepts("-Wl,--icf=all") {

@@ -166,6 +166,7 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
         if has_agent {
             super::check::warn_of_single_id();
         }
+        super::check::warn_if_unoptimized();
     }
     if let Some(start) = install::start_command(paths) {
         let stopped = services

@@ -125,6 +125,16 @@ pub fn warn_of_single_id() {
     }
 }
 
+/// Warns if this binary is the quick build, for `skiff status` and `skiff install`.
+pub fn warn_if_unoptimized() {
+    if cfg!(unoptimized) {
+        eprintln!(
+            "skiff: warning: this binary is not optimised, so it is slow and needs more memory; for lasting use, \
+             install a package or run ./build"
+        );
+    }
+}
+
 /// Fails with the finding and its remedy if an essential requirement is missing.
 pub fn essentials() -> Result<()> {
     for finding in [kernel(), namespaces::check()] {

@@ -71,6 +71,7 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
         .map(|node| cluster::node_name(node.node_name.as_deref(), paths))
         .transpose()?;
     check::warn_about_label();
+    check::warn_if_unoptimized();
     if plan.args.dry_run {
         return describe(&plan, &units);
     }
