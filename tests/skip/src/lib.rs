@@ -1,10 +1,10 @@
-//! Reports skipped tests by name.
+//! Reports skipped tests by name, and the times that tests have measured.
 //!
 //! libtest cannot skip at run time: a test that returns early counts as passed, and its output is hidden. These functions
 //! print past that capture and append to the file `SKIFF_SKIP_LOG`, which `./test` lists when it finishes.
 //! `tests/lib/skip.sh` does the same for scripts.
 
-use std::{fmt::Display, fs::OpenOptions, io::Write};
+use std::{fmt::Display, fs::OpenOptions, io::Write, time::Duration};
 
 /// Whether `CI=true` is set.
 pub fn is_ci() -> bool {
@@ -36,9 +36,24 @@ pub fn report(test: &str, reason: impl Display) {
     std::io::stderr()
         .write_all(line.as_bytes())
         .expect("write to stderr");
-    if let Some(path) = std::env::var_os("SKIFF_SKIP_LOG") {
+    append("SKIFF_SKIP_LOG", &line);
+}
+
+/// Records how long something took, beside its goal. It never fails the test, because tests share the cores: `tests/bench/latencies`
+/// runs them one at a time, and judges the lines that this appends to the file `SKIFF_TIME_LOG`.
+///
+/// # Panics
+/// If the line cannot be written.
+pub fn record_time(name: &str, took: Duration, goal: Duration) {
+    let (took, goal) = (took.as_secs_f64(), goal.as_secs_f64());
+    append("SKIFF_TIME_LOG", &format!("{name} {took} {goal}\n"));
+}
+
+/// Appends a line to the file that an environment variable names, if it is set.
+fn append(variable: &str, line: &str) {
+    if let Some(path) = std::env::var_os(variable) {
         let log = OpenOptions::new().append(true).open(path);
         log.and_then(|mut log| log.write_all(line.as_bytes()))
-            .expect("append to SKIFF_SKIP_LOG");
+            .unwrap_or_else(|error| panic!("append to {variable}: {error}"));
     }
 }

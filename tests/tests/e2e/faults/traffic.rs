@@ -19,7 +19,7 @@ skiff_tests::cases! {
         a_rolling_update_of_servers_that_end_at_once_fails_no_request,
         a_thousand_dropped_connections_leave_no_descriptor;
     own: only_requests_a_replica_had_when_it_was_killed_fail,
-        a_killed_container_runs_again_within_a_second,
+        a_killed_container_runs_again_without_a_back_off,
         a_pods_connection_to_a_service_outlives_the_agent,
         a_node_port_takes_connections_while_no_agent_runs;
 }
@@ -255,7 +255,7 @@ fn only_failed_at_a_kill(outcome: &Outcome, kills: &[(Instant, Instant)]) -> Res
     Ok(())
 }
 
-fn a_killed_container_runs_again_within_a_second(user: User) -> Result<()> {
+fn a_killed_container_runs_again_without_a_back_off(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
     let space = cluster.namespace()?;
     serve(&space)?;
@@ -268,10 +268,13 @@ fn a_killed_container_runs_again_within_a_second(user: User) -> Result<()> {
         Ok(())
     };
     eventually("the container", again)?;
-    let took = killed.elapsed();
-    println!("runs again after {took:?}");
-    // A loaded machine takes longer; waiting for a back-off would be ten seconds.
-    ensure!(took < Duration::from_secs(9), "{took:?}");
+    skiff_test_skip::record_time(
+        "killed-container-restarts",
+        killed.elapsed(),
+        Duration::from_secs(1),
+    );
+    let events = space.kubectl("get events").ok()?;
+    ensure!(!events.contains("BackOff"), "{events}");
     Ok(())
 }
 

@@ -271,8 +271,13 @@ fn delete_keeps_the_grace_and_cascades_as_asked(cluster: &Cluster) -> Result<()>
         &ns.kubectl("delete pod stubborn --grace-period=2").ok()?,
         &["pod \"stubborn\" deleted"],
     )?;
-    let took = begin.elapsed().as_secs_f64();
-    ensure!((1.9..20.0).contains(&took), "it took {took:.1} s");
+    let took = begin.elapsed();
+    ensure!(took.as_secs_f64() >= 1.9, "it took only {took:?}");
+    skiff_test_skip::record_time(
+        "delete-with-short-grace",
+        took,
+        std::time::Duration::from_secs(20),
+    );
     ns.wait_gone::<Pod>("stubborn")?;
     ns.wait_rolled_out("kept")?;
     ns.kubectl("delete deployment kept --cascade=orphan").ok()?;

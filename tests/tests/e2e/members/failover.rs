@@ -24,8 +24,7 @@ skiff_tests::cases! {
         a_leader_that_ends_hands_over;
 }
 
-/// Elections take at most 1.4 s; the rest is for a machine that runs other tests meanwhile. The figure of a quiet one is
-/// printed by `tests/bench/failover`.
+/// The goal for a pause of writes. Elections take at most 1.4 s; the rest is for an unoptimized binary.
 pub const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
 fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
@@ -38,7 +37,7 @@ fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
     let killed = Instant::now();
     let gap = writers.gap(killed)?;
     println!("writes again {gap:?} after the leader was killed");
-    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
+    skiff_test_skip::record_time("writes-after-leader-kill", gap, MAX_OUTAGE);
     ensure!(members.leader(others[0])? != leader);
     // It returns during writes, and catches up.
     members.launch(leader, "")?;
@@ -91,7 +90,7 @@ fn controllers_and_scheduler_move_with_the_leader() -> Result<()> {
     is_looked_at("after")?;
     let took = killed.elapsed();
     println!("controllers and scheduler go on {took:?} after the leader was killed");
-    ensure!(took < MAX_OUTAGE, "{took:?}");
+    skiff_test_skip::record_time("controllers-after-leader-kill", took, MAX_OUTAGE);
     Ok(())
 }
 
@@ -104,7 +103,7 @@ fn a_hanging_leader_is_replaced_and_follows_when_it_wakes() -> Result<()> {
     members.signal(leader, Signal::STOP);
     let stopped = Instant::now();
     let gap = writers.gap(stopped)?;
-    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
+    skiff_test_skip::record_time("writes-after-leader-hang", gap, MAX_OUTAGE);
     writers.more(20)?;
     members.signal(leader, Signal::CONT);
     // After waking up it serves no stale data, because reads consult the quorum.
