@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU16, AtomicU32, Ordering},
     },
 };
@@ -26,6 +26,7 @@ use tokio::runtime::Runtime;
 
 use crate::{
     Background, Clock, Namespace, Output, Process, Registry, Role, User, Words,
+    kept::Kept,
     leftovers::{self, Traces},
     need, need_disk,
     netns::Netns,
@@ -35,6 +36,9 @@ use crate::{
 
 /// File name of the binary that [`Cluster::install`] puts into a cluster's folder.
 const INSTALLED: &str = "skiff";
+
+static SHARED_ROOT: Kept<Cluster> = Kept::new();
+static SHARED_ORDINARY: Kept<Cluster> = Kept::new();
 
 /// A cluster with its own directories and port. Dropping it runs `skiff down --purge`, and panics if anything is left.
 pub struct Cluster {
@@ -82,17 +86,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns this user's cluster that concurrent tests share; it stops with the last of them.
+    /// Returns this user's cluster that all tests share. It starts on first use, and stops after the last test.
     pub fn shared(user: User) -> Result<Arc<Self>> {
-        static ROOT: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
-        static ORDINARY: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
-        let mut shared = locked(if user == User::Root { &ROOT } else { &ORDINARY });
-        if let Some(cluster) = shared.upgrade() {
-            return Ok(cluster);
-        }
-        let cluster = Arc::new(Self::start(user)?);
-        *shared = Arc::downgrade(&cluster);
-        Ok(cluster)
+        let shared = match user {
+            User::Root => &SHARED_ROOT,
+            User::Ordinary => &SHARED_ORDINARY,
+        };
+        shared.get_or_start(|| Self::start(user))
+    }
+
+    /// Removes the shared clusters, for the caller to drop.
+    pub(crate) fn take_shared() -> [Option<Arc<Self>>; 2] {
+        [SHARED_ROOT.take(), SHARED_ORDINARY.take()]
     }
 
     /// Allocates directories and a port, and starts nothing: see [`Self::up`].
@@ -279,9 +284,16 @@ impl Cluster {
 
     /// [`Self::kubectl`] as a command that is not started yet.
     pub fn kubectl_command(&self, words: impl Words) -> Command {
-        let mut command = self.in_its_network(Command::new(&self.kubectl));
+        self.command_of_kubectl(&self.kubectl, words)
+    }
+
+    /// [`Self::kubectl_command`] with a given kubectl binary.
+    pub(crate) fn command_of_kubectl(&self, program: &Path, words: impl Words) -> Command {
+        let mut command = self.in_its_network(Command::new(program));
         command
             .args(words.words())
+            // A short-lived kubectl spends much of its CPU time on collecting garbage.
+            .env("GOGC", "800")
             .env("KUBECONFIG", self.kubeconfig())
             .env("HOME", self.home())
             .current_dir(self.home());

@@ -12,13 +12,13 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Resource,
-    api::{DeleteParams, ObjectMeta, PostParams},
+    api::{DeleteParams, ListParams, ObjectMeta, PostParams},
     runtime::wait::await_condition,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{Background, Cluster, DEADLINE, Output, Words, cluster::finished, is_ready};
+use crate::{Background, Cluster, DEADLINE, Output, Words, cluster::finished, create::create, is_ready};
 
 /// A namespace of a test on a cluster that may have others; deleted when dropped.
 #[derive(Debug)]
@@ -89,14 +89,10 @@ impl<'c> Namespace<'c> {
 
     /// [`Self::kubectl`] as a command that is not started yet.
     pub fn kubectl_command(&self, words: impl Words) -> Command {
-        let mut command = self.cluster.in_its_network(Command::new(&self.kubectl));
-        let home = self.cluster.home();
-        command
-            .args(["--namespace", &self.name])
-            .args(words.words())
-            .env("KUBECONFIG", self.cluster.kubeconfig())
-            .env("HOME", &home)
-            .current_dir(home);
+        let mut command = self
+            .cluster
+            .command_of_kubectl(&self.kubectl, ["--namespace", &self.name]);
+        command.args(words.words());
         command
     }
 
@@ -105,8 +101,23 @@ impl<'c> Namespace<'c> {
         Background::start(&mut self.kubectl_command(words))
     }
 
-    /// `kubectl apply -f -` of objects.
+    /// Applies objects, and returns what `kubectl apply` prints. The API client creates the new ones. From the first one that it cannot
+    /// create, kubectl takes over, so updates and error messages are kubectl's own.
     pub fn apply(&self, objects: &[Value]) -> Result<String> {
+        let (client, mut printed) = (self.cluster.client(), String::new());
+        for (index, object) in objects.iter().enumerate() {
+            let created = self.cluster.block_on(async {
+                tokio::time::timeout(DEADLINE, create(&client, &self.name, object)).await
+            });
+            match created {
+                Ok(Ok(line)) => printed.push_str(&line),
+                _ => return Ok(printed + &self.apply_with_kubectl(&objects[index..])?),
+            }
+        }
+        Ok(printed)
+    }
+
+    fn apply_with_kubectl(&self, objects: &[Value]) -> Result<String> {
         let list = serde_json::json!({"apiVersion": "v1", "kind": "List", "items": objects});
         self.kubectl_with_input("apply -f -", list.to_string()).ok()
     }
@@ -254,11 +265,9 @@ impl<'c> Namespace<'c> {
 
     /// Names of the pods with this label selector, sorted.
     pub fn pods(&self, selector: &str) -> Result<Vec<String>> {
-        let names = self.kubectl(["get", "pods", "-l", selector, "-o", "name"]).ok()?;
-        let mut names: Vec<String> = names
-            .lines()
-            .map(|name| name.trim_start_matches("pod/").to_owned())
-            .collect();
+        let selected = ListParams::default().labels(selector);
+        let pods = self.cluster.block_on(self.api::<Pod>().list(&selected))?;
+        let mut names: Vec<String> = pods.into_iter().filter_map(|pod| pod.metadata.name).collect();
         names.sort();
         Ok(names)
     }

@@ -6,14 +6,14 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::Arc,
 };
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Netns, cluster::free_port, eventually, need, user::target_dir};
+use crate::{Netns, cluster::free_port, eventually, kept::Kept, need, user::target_dir};
 
-/// A `docker-registry` on loopback; it stops with its last user.
+/// A `docker-registry` on loopback; it stops when it is dropped.
 #[derive(Debug)]
 pub struct Registry {
     process: Child,
@@ -22,6 +22,8 @@ pub struct Registry {
     address: SocketAddr,
     _dir: tempfile::TempDir,
 }
+
+static SHARED: Kept<Registry> = Kept::new();
 
 /// The script that builds the images, which are rebuilt when it changes.
 const RECIPE: &str = include_str!("../lib/hello-image.sh");
@@ -48,14 +50,12 @@ impl Registry {
     /// # Errors
     /// [`UnmetNeed`](crate::UnmetNeed) if a required program is not installed.
     pub fn shared() -> Result<Arc<Self>> {
-        static SHARED: Mutex<Weak<Registry>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(registry) = shared.upgrade() {
-            return Ok(registry);
-        }
-        let registry = Arc::new(Self::start(false, None, loopback()?)?);
-        *shared = Arc::downgrade(&registry);
-        Ok(registry)
+        SHARED.get_or_start(|| Self::start(false, None, loopback()?))
+    }
+
+    /// Removes the shared registry, for the caller to drop.
+    pub(crate) fn take_shared() -> Option<Arc<Self>> {
+        SHARED.take()
     }
 
     fn start(private: bool, netns: Option<Netns>, address: SocketAddr) -> Result<Self> {

@@ -213,7 +213,9 @@ fn leftovers(mark: &str) -> Vec<String> {
         }
     }
     if let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") {
-        let ours = mounts.lines().filter(|l| l.contains("/skiff-r"));
+        let ours = mounts
+            .lines()
+            .filter(|l| l.contains("/skiff-rt-") || l.contains("/skiff-runtime-"));
         found.extend(ours.map(|l| format!("mount {l}")));
     }
     for hierarchy in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {

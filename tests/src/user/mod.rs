@@ -8,13 +8,13 @@ use std::{
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, Mutex, Weak},
+    sync::Arc,
 };
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::geteuid;
 
-use crate::{UnmetNeed, need};
+use crate::{UnmetNeed, kept::Kept, need};
 
 /// The user that owns a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +88,10 @@ impl User {
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     path: PathBuf,
-    _copy: Option<Arc<tempfile::TempDir>>,
 }
+
+/// The folder with the copy for a user who cannot access the original.
+static COPY: Kept<tempfile::TempDir> = Kept::new();
 
 impl Program {
     /// Returns `$SKIFF_BIN` or the debug build, or a copy if this user cannot access it.
@@ -108,25 +110,24 @@ impl Program {
             .context("run test")?
             .success();
         if reachable {
-            return Ok(Self { path, _copy: None });
+            return Ok(Self { path });
         }
-        static COPY: Mutex<Weak<tempfile::TempDir>> = Mutex::new(Weak::new());
-        let mut shared = COPY.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let copy = match shared.upgrade() {
-            Some(copy) => copy,
-            None => {
-                let copy = tempfile::Builder::new().prefix("skiff-bin-").tempdir()?;
-                fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;
-                fs::copy(&path, copy.path().join("skiff")).context("copy the program")?;
-                let copy = Arc::new(copy);
-                *shared = Arc::downgrade(&copy);
-                copy
-            }
-        };
+        let copy = COPY.get_or_start(|| {
+            let copy = tempfile::Builder::new().prefix("skiff-bin-").tempdir()?;
+            fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;
+            // In a child: a program cannot be executed while another thread's fork still has it open for writing.
+            let mut install = Command::new("install");
+            crate::run(install.arg(&path).arg(copy.path().join("skiff")))?.ok()?;
+            Ok(copy)
+        })?;
         Ok(Self {
             path: copy.path().join("skiff"),
-            _copy: Some(copy),
         })
+    }
+
+    /// Removes the folder with the copy, for the caller to drop.
+    pub fn take_copy() -> Option<Arc<tempfile::TempDir>> {
+        COPY.take()
     }
 
     /// Returns its path.

@@ -14,7 +14,8 @@ pub fn name() -> Option<String> {
     let name = NAME.get_or_init(|| {
         let ranges = fs::read_to_string("/etc/subuid").unwrap_or_default();
         let names = ranges.lines().filter_map(|line| line.split(':').next());
-        let known = names.filter(|name| *name != TEST_USER).find(|name| {
+        // Other tests create and remove users with this prefix meanwhile.
+        let known = names.filter(|name| !name.starts_with("skiff")).find(|name| {
             nix::unistd::User::from_name(name).is_ok_and(|user| user.is_some_and(|user| !user.uid.is_root()))
         });
         known.map(str::to_owned).or_else(|| make_user().ok())
@@ -25,19 +26,18 @@ pub fn name() -> Option<String> {
 /// Every process that needs the user holds a shared lock on this file; removing the user waits for the last of them.
 const LOCK: &str = "/run/lock/skiff-test-user";
 
+/// Test binaries run beside each other, and the one that creates the user holds this lock meanwhile.
+const CREATION_LOCK: &str = "/run/lock/skiff-test-user-creation";
+
 /// Creates the user, or reuses the one that a killed test run left.
 fn make_user() -> Result<String> {
     static HELD: OnceLock<fs::File> = OnceLock::new();
     let lock = fs::File::create(LOCK).with_context(|| format!("make {LOCK}"))?;
-    // Downgrading the lock is not atomic: another run may end and remove the user in between.
-    loop {
-        lock.lock()?;
-        add_user()?;
-        lock.lock_shared()?;
-        if nix::unistd::User::from_name(TEST_USER)?.is_some() {
-            break;
-        }
-    }
+    lock.lock_shared()?;
+    let creation = fs::File::create(CREATION_LOCK).with_context(|| format!("make {CREATION_LOCK}"))?;
+    creation.lock()?;
+    add_user()?;
+    creation.unlock()?;
     let _ = HELD.set(lock);
     // This process outlives every test, so a detached one removes the user once the lock is free.
     Command::new("setsid")

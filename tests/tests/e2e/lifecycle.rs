@@ -53,8 +53,13 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
         &cluster.up("--max-pods 7").fails(1)?,
         &["without --max-pods=7", "skiff down"],
     )?;
+    let status = cluster.skiff("status");
+    // Only the debug build beside this test is known to be unoptimized.
+    if skiff_tests::skiff_binary().ends_with("debug/skiff") {
+        has(&status.stderr, &["this binary is not optimised"])?;
+    }
     has(
-        &cluster.skiff("status").ok()?,
+        &status.ok()?,
         &[
             "monitor  running",
             "server   running",

@@ -259,8 +259,12 @@ fn a_dry_run_prints_the_units_and_writes_nothing(user: User) -> Result<()> {
     );
     let said = run(cluster
         .skiff_command(line.as_str())?
-        .env_remove("XDG_CONFIG_HOME"))?
-    .ok()?;
+        .env_remove("XDG_CONFIG_HOME"))?;
+    // Only the debug build beside this test is known to be unoptimized.
+    if skiff_tests::skiff_binary().ends_with("debug/skiff") {
+        has(&said.stderr, &["this binary is not optimised"])?;
+    }
+    let said = said.ok()?;
     let flags = format!("--config={config} server --port=7443\n");
     has(
         &said,

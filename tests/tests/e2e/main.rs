@@ -1,4 +1,5 @@
-//! End-to-end tests of the behaviour that users rely on.
+//! End-to-end tests of the behaviour that users rely on. Declare them with `cases!`: this binary has its own `main`, so it
+//! would leave out a `#[test]` function.
 
 mod autoscaling;
 mod backups;
@@ -18,11 +19,22 @@ mod operators;
 mod pods;
 mod safety;
 mod scale;
+mod selection;
 mod sleep;
 mod storage;
 mod support_bundle;
 mod upgrade;
 mod workloads;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    if let Ok(task) = std::env::var(faults::load::LOAD_VARIABLE) {
+        faults::load::act_as_client(&task);
+        return ExitCode::SUCCESS;
+    }
+    skiff_tests::run_cases(&selection::SELECTION)
+}
 
 /// Fails unless the text has all these parts.
 fn has(text: &str, parts: &[&str]) -> anyhow::Result<()> {

@@ -136,9 +136,7 @@ fn request(target: SocketAddr) -> Result<String, String> {
 }
 
 /// The environment variable that configures the client in a pod: `ADDRESS THREADS REQUESTS`.
-const LOAD_VARIABLE: &str = "SKIFF_TEST_LOAD";
-/// The test that acts as the client in a pod.
-const CLIENT: &str = "faults::load::the_client_inside_a_pod";
+pub const LOAD_VARIABLE: &str = "SKIFF_TEST_LOAD";
 
 /// Sends `requests` requests from a pod, which runs this test binary and its loaded libraries from a host directory.
 pub fn from_a_pod(
@@ -148,7 +146,7 @@ pub fn from_a_pod(
     requests: u64,
 ) -> Result<Outcome> {
     let cluster = space.cluster();
-    let dir = cluster.home().join("load");
+    let dir = cluster.home().join(format!("load-{}", space.name()));
     fs::create_dir_all(&dir)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
     let maps = fs::read_to_string("/proc/self/maps")?;
@@ -176,7 +174,7 @@ pub fn from_a_pod(
     let mount = json!([{"name": "load", "mountPath": "/load", "readOnly": true}]);
     let container = json!({
         "name": "client", "image": cluster.image("v1")?, "volumeMounts": mount,
-        "command": [format!("/load/{loader}"), "--library-path", "/load", "/load/client", "--exact", CLIENT, "--ignored", "--nocapture"],
+        "command": [format!("/load/{loader}"), "--library-path", "/load", "/load/client"],
         "env": [{"name": LOAD_VARIABLE, "value": format!("{target} {threads} {requests}")}],
     });
     let volumes = json!([{"name": "load", "hostPath": {"path": dir}}]);
@@ -202,17 +200,12 @@ pub fn from_a_pod(
     Ok(outcome)
 }
 
-#[test]
-#[ignore = "run inside a pod, by other tests"]
-fn the_client_inside_a_pod() {
-    let Ok(task) = std::env::var(LOAD_VARIABLE) else {
-        return;
-    };
+/// Sends the requests that the value of [`LOAD_VARIABLE`] describes, and prints the outcome for [`from_a_pod`].
+pub fn act_as_client(task: &str) {
     let words: Vec<&str> = task.split(' ').collect();
     let number = |index: usize| words[index].parse::<u64>().expect("a number");
     let target = words[0].parse().expect("an address");
     let outcome = start(target, number(1) as usize, number(2)).finish();
-    println!();
     for (name, count) in &outcome.answers {
         println!("ANSWERS {name} {count}");
     }

@@ -1,7 +1,7 @@
 //! A cluster under load, and with killed or missing parts.
 
 mod disk;
-mod load;
+pub mod load;
 mod machine;
 mod rounds;
 mod traffic;

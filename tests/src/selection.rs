@@ -1,0 +1,158 @@
+//! Decides which runs of the end-to-end tests each test command includes.
+
+use std::{collections::BTreeSet, str::FromStr};
+
+use crate::case::Run;
+
+/// The variable that names the [`Set`] to run.
+pub(crate) const SET_VARIABLE: &str = "SKIFF_TEST_SET";
+
+/// A set of runs. `Ci` and `Repeats` do not overlap, and together they are `Everything`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Set {
+    /// A test of every feature, for `./test`.
+    Features,
+    /// Every test function, for `./test --all`.
+    Ci,
+    /// The root runs that take the same path as their rootless ones, for `./test --repeats`.
+    Repeats,
+    /// The default, so that a filter finds any run.
+    Everything,
+}
+
+/// A mistake in the choice of tests.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SelectionError {
+    #[error("{SET_VARIABLE} is {0:?}; it takes features, ci, repeats or everything")]
+    UnknownSet(String),
+    #[error("the selection names {0}, which matches no test that it could apply to")]
+    StaleEntry(&'static str),
+    #[error("the selection has no test of {0} among its features")]
+    UncoveredModule(&'static str),
+}
+
+impl FromStr for Set {
+    type Err = SelectionError;
+
+    fn from_str(text: &str) -> Result<Self, SelectionError> {
+        match text {
+            "features" => Ok(Self::Features),
+            "ci" => Ok(Self::Ci),
+            "repeats" => Ok(Self::Repeats),
+            "everything" => Ok(Self::Everything),
+            _ => Err(SelectionError::UnknownSet(text.to_owned())),
+        }
+    }
+}
+
+/// Lists of tests. An entry is a module with its children, such as `pods::life`, or one function, such as
+/// `pods::life::exit_codes_make_the_phase`.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection {
+    /// The tests that `./test` runs, once each. Every top-level module needs one.
+    pub features: &'static [&'static str],
+    /// The tests that CI runs as root too, because root takes another path through skiff.
+    pub root_differs: &'static [&'static str],
+}
+
+impl Selection {
+    /// Whether a set includes a run.
+    pub(crate) fn includes(&self, set: Set, run: Run) -> bool {
+        let is_in = |list: &[&str]| list.iter().any(|entry| names(entry, run));
+        let is_repeat = run.is_second_run() && !is_in(self.root_differs);
+        match set {
+            Set::Features => is_in(self.features) && !run.is_second_run(),
+            Set::Ci => !is_repeat,
+            Set::Repeats => is_repeat,
+            Set::Everything => true,
+        }
+    }
+
+    /// Checks that no entry was left behind by a rename, and that `./test` covers every top-level module.
+    pub(crate) fn check(&self, runs: &[Run]) -> Result<(), SelectionError> {
+        for entry in self.features {
+            if !runs.iter().any(|run| names(entry, *run)) {
+                return Err(SelectionError::StaleEntry(entry));
+            }
+        }
+        for entry in self.root_differs {
+            if !runs.iter().any(|run| run.is_second_run() && names(entry, *run)) {
+                return Err(SelectionError::StaleEntry(entry));
+            }
+        }
+        let covered: BTreeSet<&str> = self.features.iter().map(|entry| top_level(entry)).collect();
+        let mut modules = runs.iter().map(|run| top_level(run.module()));
+        match modules.find(|module| !covered.contains(module)) {
+            Some(module) => Err(SelectionError::UncoveredModule(module)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Whether an entry names the function of a run, or a module that contains it.
+fn names(entry: &str, run: Run) -> bool {
+    let path = format!("{}::{}::", run.module(), run.case.name);
+    path.starts_with(&format!("{entry}::"))
+}
+
+fn top_level(path: &str) -> &str {
+    path.split_once("::").map_or(path, |(first, _)| first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    mod pods {
+        crate::cases! { shared: limits, limits_of_logs; root: users; }
+
+        fn limits(_: &crate::Cluster) -> crate::Outcome {
+            Ok(())
+        }
+        fn limits_of_logs(_: &crate::Cluster) -> crate::Outcome {
+            Ok(())
+        }
+        fn users(_: crate::User) -> crate::Outcome {
+            Ok(())
+        }
+    }
+
+    const SELECTION: Selection = Selection {
+        features: &["selection::tests::pods::limits"],
+        root_differs: &["selection::tests::pods::limits"],
+    };
+
+    fn chosen(set: Set) -> BTreeSet<String> {
+        let runs = Run::all().into_iter().filter(|run| SELECTION.includes(set, *run));
+        runs.map(|run| run.name().replace("selection::tests::pods::", ""))
+            .collect()
+    }
+
+    #[test]
+    fn ci_runs_every_function_and_leaves_only_repeats() {
+        let names = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
+        assert_eq!(chosen(Set::Features), names(&["as_an_ordinary_user::limits"]));
+        assert_eq!(chosen(Set::Repeats), names(&["as_root::limits_of_logs"]));
+        assert_eq!(chosen(Set::Ci), &chosen(Set::Everything) - &chosen(Set::Repeats));
+        assert_eq!(chosen(Set::Everything).len(), 5);
+    }
+
+    #[test]
+    fn stale_entries_and_uncovered_modules_are_refused() {
+        let check = |features, root_differs| {
+            Selection {
+                features,
+                root_differs,
+            }
+            .check(&Run::all())
+        };
+        assert_eq!(check(&["selection"], &[]), Ok(()));
+        assert_eq!(check(&[], &[]), Err(SelectionError::UncoveredModule("selection")));
+        assert_eq!(check(&["select"], &[]), Err(SelectionError::StaleEntry("select")));
+        let root_only = "selection::tests::pods::users";
+        assert_eq!(
+            check(&["selection"], &["selection::tests::pods::users"]),
+            Err(SelectionError::StaleEntry(root_only))
+        );
+    }
+}
