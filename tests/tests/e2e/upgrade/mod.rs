@@ -3,6 +3,7 @@
 //! `SKIFF_OLD_BIN` names that release's binary; `tests/upgrade` sets it. Without it, the tests that need one start from a copy of
 //! the binary under test, which still checks rolling restarts, and report the upgrade itself as skipped.
 
+mod cluster_files;
 mod inventory;
 mod node_files;
 mod rolling;
@@ -38,6 +39,12 @@ impl Releases {
     /// Whether the old release has persistent volumes, which came with 0.2.0.
     fn old_has_volumes(&self) -> Result<bool> {
         Ok(run(Command::new(&self.old).arg("--version"))?.ok()?.trim() != "skiff 0.1.0")
+    }
+
+    /// Whether the old release has `skiff up --nodes`, which came with 0.3.0.
+    fn old_has_local_nodes(&self) -> Result<bool> {
+        let version = run(Command::new(&self.old).arg("--version"))?.ok()?;
+        Ok(!matches!(version.trim(), "skiff 0.1.0" | "skiff 0.2.0-dev"))
     }
 
     fn copy() -> Result<Self> {

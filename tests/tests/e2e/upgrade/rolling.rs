@@ -12,7 +12,9 @@ use crate::{has, members::writers::Writers, same};
 
 skiff_tests::cases! {
     own: skiff_up_upgrades_in_place;
-    ordinary: three_servers_and_two_nodes_are_upgraded_one_at_a_time;
+    ordinary:
+        three_servers_and_two_nodes_are_upgraded_one_at_a_time,
+        local_nodes_are_upgraded_in_place;
 }
 
 fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
@@ -44,6 +46,36 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
     workload.check()?;
     before.survives_in(&Inventory::take(&host)?)?;
     volumes.check_still_managed()?;
+    workload.check_still_managed()
+}
+
+fn local_nodes_are_upgraded_in_place(user: User) -> Result<()> {
+    let releases = Releases::copy()?;
+    if !releases.old_has_local_nodes()? {
+        skiff_test_skip::unavailable("the older release has no local nodes");
+        return Ok(());
+    }
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.install(&releases.old)?;
+    host.up(format!(
+        "--nodes 2 --insecure-registry {}",
+        host.registry()?.address()
+    ))
+    .ok()?;
+    let workload = Workload::start(&host, &["node-1", "node-2"])?;
+    let daemons = [Role::Switch, Role::Server, Role::Agent].map(|role| host.processes_with(role));
+    same(daemons.each_ref().map(Vec::len), [1, 1, 2])?;
+
+    host.install(&releases.new)?;
+    host.up("").ok()?;
+    // One that drains has another role.
+    let now = host.processes();
+    ensure!(
+        !daemons.iter().flatten().any(|daemon| now.contains(daemon)),
+        "{daemons:?}"
+    );
+    workload.check()?;
     workload.check_still_managed()
 }
 
