@@ -89,11 +89,11 @@ fn nodes(app: &App) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
         .filter_map(|entry| app.registry.parse(&entry).ok()))
 }
 
-/// Whether a node runs a release without cluster images.
+/// Whether a node runs a release without cluster images. The binary of 0.2.0 reports `0.2.0-dev`.
 fn is_outdated(node: &Value) -> bool {
     matches!(
         meta::text(node, "status.nodeInfo.containerRuntimeVersion"),
-        "skiff://0.1.0" | "skiff://0.2.0"
+        "skiff://0.1.0" | "skiff://0.2.0" | "skiff://0.2.0-dev"
     )
 }
 
@@ -265,4 +265,20 @@ async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<http
     let (sender, connection) = http1::handshake(hyper::upgrade::on(response).await?).await?;
     tokio::spawn(connection);
     Ok(Some(sender))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn releases_are_recognized_by_the_versions_that_their_binaries_report() {
+        for (version, expected) in [("0.1.0", true), ("0.2.0-dev", true), ("0.3.0-dev", false)] {
+            let node =
+                json!({"status": {"nodeInfo": {"containerRuntimeVersion": format!("skiff://{version}")}}});
+            assert_eq!(is_outdated(&node), expected, "{version}");
+        }
+    }
 }
