@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::{
-    Background, Clock, Namespace, Output, Process, Registry, Role, User, Words,
+    Background, Clock, DEADLINE, Namespace, Output, Process, Registry, Role, User, Words,
     kept::Kept,
     leftovers::{self, Traces},
     need, need_disk,
@@ -326,6 +326,17 @@ impl Cluster {
             config.default_retry = false;
             Ok(Client::try_from(config)?)
         })
+    }
+
+    /// Returns the body of a path of the API, as `kubectl get --raw` does without starting a process.
+    pub fn get_raw(&self, path: &str) -> Result<String> {
+        let (client, request) = (
+            self.client_that_asks_once()?,
+            http::Request::get(path).body(Vec::new())?,
+        );
+        let answer =
+            self.block_on(async { tokio::time::timeout(DEADLINE, client.request_text(request)).await });
+        answer?.with_context(|| format!("get {path}"))
     }
 
     async fn connect(&self) -> Result<Client> {

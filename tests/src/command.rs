@@ -13,7 +13,7 @@ use rustix::{
 };
 
 /// Longer than any command may take.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of a finished program.
 #[derive(Clone, Debug)]

@@ -18,7 +18,10 @@ use kube::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{Background, Cluster, DEADLINE, Output, Words, cluster::finished, create::create, is_ready};
+use crate::{
+    Background, Cluster, DEADLINE, Output, Words, cluster::finished, command, create::create, exec::exec,
+    is_ready,
+};
 
 /// A namespace of a test on a cluster that may have others; deleted when dropped.
 #[derive(Debug)]
@@ -77,6 +80,19 @@ impl<'c> Namespace<'c> {
             &mut self.kubectl_command(words),
             input.as_ref(),
         ))
+    }
+
+    /// Runs a command in a container, by default the pod's first, and returns its standard output. It uses the API client.
+    ///
+    /// # Errors
+    /// With all its output, unless the command exits with 0.
+    pub fn exec(&self, pod: &str, container: Option<&str>, words: &[&str]) -> Result<String> {
+        let pods = Api::namespaced(self.cluster.client_that_asks_once()?, &self.name);
+        let ended =
+            async { tokio::time::timeout(command::TIMEOUT, exec(pods, pod, container, words)).await? };
+        self.cluster
+            .block_on(ended)
+            .with_context(|| format!("run {words:?} in {pod}"))
     }
 
     /// Runs a `kubectl exec` whose command makes its container exit, which may kill the command first.

@@ -167,7 +167,7 @@ pub fn from_a_pod(
         .iter()
         .find_map(|file| file.rsplit('/').next().filter(|name| name.starts_with("ld-")));
     let loader = loader.context("the dynamic loader is among the loaded files")?;
-    fs::copy(std::env::current_exe()?, dir.join("client"))?;
+    fs::copy("/proc/self/exe", dir.join("client"))?;
     fs::set_permissions(dir.join("client"), fs::Permissions::from_mode(0o755))?;
     fs::set_permissions(dir.join(loader), fs::Permissions::from_mode(0o755))?;
 

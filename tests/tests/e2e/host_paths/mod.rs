@@ -44,7 +44,7 @@ fn on_host(script: &str) -> Result<String> {
 }
 
 fn in_pod(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
-    ns.kubectl(["exec", pod, "--", "sh", "-ec", script]).ok()
+    ns.exec(pod, None, &["sh", "-ec", script])
 }
 
 /// A privileged pod with host paths: the path, its `mountPath` and its `mountPropagation`.

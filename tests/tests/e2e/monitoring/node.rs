@@ -41,10 +41,7 @@ fn usage(ns: &Namespace<'_>) -> Result<()> {
     )])?;
     ns.wait_ready("load")?;
 
-    let get = |path: &str| {
-        ns.kubectl(["get", "--raw", &format!("/api/v1/nodes/n1/proxy/{path}")])
-            .ok()
-    };
+    let get = |path: &str| ns.cluster().get_raw(&format!("/api/v1/nodes/n1/proxy/{path}"));
     let summary = || Ok::<Value, anyhow::Error>(serde_json::from_str(&get("stats/summary")?)?);
     let number = |summary: &Value, path: &str| {
         let found = summary.pointer(path).and_then(Value::as_u64);

@@ -157,7 +157,7 @@ pub(crate) fn address_of(ns: &Namespace<'_>, name: &str) -> Result<String> {
 
 /// Runs a script inside a pod and returns its output.
 pub(crate) fn inside(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
-    ns.kubectl(["exec", pod, "--", "sh", "-c", script]).ok()
+    ns.exec(pod, None, &["sh", "-c", script])
 }
 
 fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Result<()> {

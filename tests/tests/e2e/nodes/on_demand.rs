@@ -27,8 +27,8 @@ fn service(name: &str, app: &str, mut spec: Value) -> Value {
 /// Returns the names of the Services in a node's proxy that have backends, or of those that have none.
 fn proxied(ns: &Namespace<'_>, node: &Host, has_backends: bool) -> Result<String> {
     let report = ns
-        .kubectl(format!("get --raw /api/v1/nodes/{}/proxy/services", node.name()))
-        .ok()?;
+        .cluster()
+        .get_raw(&format!("/api/v1/nodes/{}/proxy/services", node.name()))?;
     let (report, prefix) = (serde_json::from_str::<Value>(&report)?, format!("{}/", ns.name()));
     let ports = report["ports"]
         .as_array()

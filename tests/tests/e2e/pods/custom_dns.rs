@@ -22,11 +22,7 @@ fn custom_names_outlast_a_broken_edit_and_an_agent_restart(user: User) -> Result
     let resolves = |name: &str, to: &str| {
         let script = format!("nslookup -type=a {name}. 2>&1; echo");
         eventually(name, || {
-            has(
-                &ns.kubectl(["exec", "client", "--", "sh", "-c", script.as_str()])
-                    .ok()?,
-                &[to],
-            )
+            has(&ns.exec("client", None, &["sh", "-c", &script])?, &[to])
         })
     };
     let write = |data: Value, reason: &str| {

@@ -68,7 +68,7 @@ fn enforced(ns: &Namespace<'_>, quota: u32, bytes: u32) -> Result<()> {
         return Ok(());
     }
     let script = "cd /sys/fs/cgroup; cat cpu.max memory.max 2>/dev/null || cat cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes";
-    let words = ns.kubectl(["exec", "p", "--", "sh", "-c", script]).ok()?;
+    let words = ns.exec("p", None, &["sh", "-c", script])?;
     let numbers: Vec<&str> = words
         .split_whitespace()
         .filter(|word| *word != "100000")

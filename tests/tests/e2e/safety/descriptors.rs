@@ -57,10 +57,7 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
     eventually("the Ingress and the node port", are_served)?;
 
     limit_agent(&host, LIMIT)?;
-    let metrics = || {
-        host.kubectl(format!("get --raw /api/v1/nodes/{}/proxy/metrics", host.name()))
-            .ok()
-    };
+    let metrics = || host.get_raw(&format!("/api/v1/nodes/{}/proxy/metrics", host.name()));
     has(&metrics()?, &["skiff_descriptors_budget 768\n"])?;
     let ports = (1..=LIMIT).map(|port| json!({"name": format!("p{port}"), "port": port, "targetPort": 8080}));
     tenant.apply(&[service("wide", "ClusterIP", ports.collect())])?;

@@ -170,10 +170,7 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
 
     ns.kubectl("create ingress shop --rule shop.test/*=web:80").ok()?;
     wait_refused(&tenant, "external", "the built-in Ingress")?;
-    let listeners = || {
-        host.kubectl(format!("get --raw /api/v1/nodes/{}/proxy/ingress", host.name()))
-            .ok()
-    };
+    let listeners = || host.get_raw(&format!("/api/v1/nodes/{}/proxy/ingress", host.name()));
     eventually("the HTTPS port", || has(&listeners()?, &[":8443"]))?;
     has(
         &get(host.link().netns(), (host.address(), 8080).into())?,

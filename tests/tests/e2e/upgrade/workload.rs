@@ -123,8 +123,7 @@ fn ready_pod(ns: &Namespace<'_>, deployment: &str) -> Result<String> {
 }
 
 fn shell(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
-    ns.kubectl(["exec", pod, "-c", "state", "--", "sh", "-c", script])
-        .ok()
+    ns.exec(pod, Some("state"), &["sh", "-c", script])
 }
 
 /// Restarts of both containers together.

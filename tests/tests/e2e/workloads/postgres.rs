@@ -63,7 +63,7 @@ fn writer() -> Value {
 }
 
 fn in_writer(ns: &Namespace<'_>, script: &str) -> Result<String> {
-    ns.kubectl(["exec", "writer", "--", "sh", "-ec", script]).ok()
+    ns.exec("writer", None, &["sh", "-ec", script])
 }
 
 fn ids(ns: &Namespace<'_>, script: &str) -> Result<BTreeSet<u64>> {

@@ -80,7 +80,7 @@ fn pods_have_stable_names_in_dns(cluster: &Cluster) -> Result<()> {
                  "ports": [{"name": "http", "port": 8080}]}});
     ns.apply(&[service, set])?;
     let domain = format!("peers.{}.svc.cluster.local", ns.name());
-    let inside = |script: &str| ns.kubectl(["exec", "web-0", "--", "sh", "-c", script]).ok();
+    let inside = |script: &str| ns.exec("web-0", None, &["sh", "-c", script]);
     let reaches_peer = || {
         eventually("web-1 to answer", || {
             has(&inside("wget -qO- web-1.peers:8080")?, &["Hello from web-1"])

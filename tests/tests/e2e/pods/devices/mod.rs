@@ -166,9 +166,7 @@ impl Machine {
 fn prints(ns: &Namespace<'_>, pod: &str, script: &str, expected: &str) -> Result<()> {
     ns.wait_ready(pod)?;
     same(
-        ns.kubectl(["exec", pod, "-c", "main", "--", "sh", "-c", script])
-            .ok()?
-            .trim(),
+        ns.exec(pod, Some("main"), &["sh", "-c", script])?.trim(),
         expected,
     )
 }

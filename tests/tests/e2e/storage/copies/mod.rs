@@ -145,7 +145,7 @@ fn wait_writer(ns: &Namespace<'_>, node: &str) -> Result<Pod> {
 }
 
 fn in_writer(ns: &Namespace<'_>, script: &str) -> Result<String> {
-    ns.kubectl(["exec", "db-0", "--", "sh", "-ec", script]).ok()
+    ns.exec("db-0", None, &["sh", "-ec", script])
 }
 
 /// Checks that a log of [`WRITER`] lacks no row, and returns its starts and stops.
