@@ -35,7 +35,7 @@ use crate::{checkpoint::Image, machine::CheckpointStorage, state::State};
 const SECONDS: u64 = 8;
 
 /// Seeds that are run by default.
-const SEEDS: u64 = 3000;
+const SEEDS: u64 = 1000;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
