@@ -203,7 +203,7 @@ lint_packages=(shellcheck python3-venv)
 # shellcheck disable=SC2120 # The argument is optional.
 need_test_packages() {
     local build dir packages=(uidmap busybox-static umoci skopeo docker-registry curl ca-certificates iproute2 iptables
-        nftables libfaketime passt postgresql sqlite3 python3 python3-pip openssl age pebble acl attr btrfs-progs e2fsprogs
+        nftables libfaketime passt postgresql sqlite3 python3 python3-pip python3-venv openssl age pebble acl attr btrfs-progs e2fsprogs
         xfsprogs restic python3-grpcio chromium chromium-driver git gpg gpg-agent gpgconf rpm)
     if [ "${1:-}" = --all ]; then
         packages+=("${lint_packages[@]}")

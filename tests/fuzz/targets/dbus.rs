@@ -1,5 +1,5 @@
 //! D-Bus: the input as systemd's messages, and as a string in a well-formed reply.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../runtime/src/cgroup/bus.rs"]
 mod bus;
@@ -50,3 +50,6 @@ fn reply(text: &str) -> Vec<u8> {
     ];
     [header.as_flattened(), &body].concat()
 }
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}

@@ -1,5 +1,5 @@
 //! The four kinds of patch. The input is a Pod and a patch, each as one line of JSON.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use serde_json::{Value, json};
 use skiff_schema::{
@@ -60,3 +60,6 @@ fn check_apply(first: &Value, second: &Value, pod: Type) {
         );
     }
 }
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}

@@ -1,5 +1,5 @@
 //! Kubernetes protobuf. The first byte chooses a kind; the rest is read as a whole body and as the object inside one.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../control/api/src/request/protobuf/mod.rs"]
 mod protobuf;
@@ -44,3 +44,6 @@ fn check_round_trip(object: &serde_json::Value) {
         assert_eq!(protobuf::decode(&bytes, "", ""), Ok(object));
     }
 }
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}

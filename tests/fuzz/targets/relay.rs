@@ -1,5 +1,5 @@
 //! Frames between agents: the input as the other agent's bytes, and as data that must arrive.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../node-agent/traffic/src/relay/wire/mod.rs"]
 mod wire;
@@ -75,3 +75,6 @@ async fn check_round_trip(data: &[u8]) {
     let sent = writes().flat_map(|bytes| bytes.iter().map(move |byte| (*byte, bytes.len() == 1)));
     assert_eq!(tokio::join!(write, read).1, sent.collect::<Vec<_>>());
 }
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}

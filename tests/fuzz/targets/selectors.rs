@@ -1,5 +1,5 @@
 //! Label and field selectors in their text form.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use skiff_resources::selector::{FieldSelector, LabelSelector};
 
@@ -13,3 +13,6 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         assert_eq!(FieldSelector::parse(&selector.to_string()), Ok(selector));
     }
 });
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}

@@ -1,5 +1,5 @@
 //! SPDY: the input as a client's bytes, as an uncompressed header block, and as headers and data that must arrive.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../node-agent/streaming/src"]
 mod streaming {
@@ -86,3 +86,6 @@ fn syn_stream(id: u32, block: &[u8]) -> Vec<u8> {
     let length = (10 + block.len() as u32).to_be_bytes();
     [&[0x80, 3, 0, 1][..], &length, &id.to_be_bytes(), &[0; 6], block].concat()
 }
+
+#[cfg(not(feature = "libfuzzer"))]
+fn main() {}
