@@ -100,10 +100,16 @@ with_lists() {
     LC_ALL=C "$1" "${options[@]}" "${@:2}"
 }
 
-# planned_packages PACKAGE...: prints the packages that `apt-get install` would install or upgrade.
+# planned_packages PACKAGE...: prints the packages that `apt-get install` would install or upgrade. Fails if it would remove one.
 planned_packages() {
-    local plan
+    local plan removed
     plan=$(with_lists apt-get --simulate --no-install-recommends install "$@") || return 1
+    # busybox-static is the same program as the busybox that it replaces.
+    removed=$(awk '$1 == "Remv" && $2 != "busybox" {print $2}' <<<"$plan" | paste -sd ' ')
+    if [ -n "$removed" ]; then
+        echo "Installing the missing packages would remove $removed." >&2
+        return 1
+    fi
     awk '$1 == "Inst" {print $2}' <<<"$plan"
 }
 
@@ -137,18 +143,21 @@ download_plan() {
 # link_programs ARCHIVE DIR: makes the programs of an unpacked package available in DIR/bin.
 link_programs() {
     local file name program libraries
-    libraries=$2/root/usr/lib/$(uname -m)-linux-gnu:$2/root/lib/$(uname -m)-linux-gnu
+    libraries=lib/$(uname -m)-linux-gnu
     while read -r file; do
         name=${file##*/} program=$2/root/${file#./}
         # A launcher script, such as Chromium's, names the absolute path of the real program.
         [ ! -f "$2/root/usr/lib/$name/$name" ] || program=$2/root/usr/lib/$name/$name
         [ -x "$program" ] || continue
         rm -f "$2/bin/$name"
+        # The paths are relative, so that the checkout can be moved.
         if [[ $(ldd "$program" 2>&1) == *'not found'* ]]; then
-            printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$program" >"$2/bin/$name"
+            # shellcheck disable=SC2016 # The launcher expands its own variables.
+            printf '#!/bin/bash\nroot=${0%%/*}/../root\nLD_LIBRARY_PATH=$root/usr/%s:$root/%s exec "$root"/%q "$@"\n' \
+                "$libraries" "$libraries" "${program#"$2/root/"}" >"$2/bin/$name"
             chmod 755 "$2/bin/$name"
         else
-            ln -s "$program" "$2/bin/$name"
+            ln -s "../${program#"$2/"}" "$2/bin/$name"
         fi || return 1
     done < <(dpkg-deb --fsys-tarfile "$1" | tar --list | grep -E '^\./(usr/)?s?bin/[^/]+$')
 }
@@ -181,9 +190,23 @@ check_plan() {
     done
 }
 
+# install_planned ARCHIVES PACKAGE...: installs packages from the directory ARCHIVES, if their plan is safe and the user agrees.
+install_planned() {
+    local status=0
+    check_plan "${@:2}" && may_install "${@:2}" || return 1
+    [ "$(id -u)" -eq 0 ] || as_root apt-get -qq update || true
+    echo "installing ${*:2}" >&2
+    # Ubuntu's needrestart would restart every service that uses an upgraded library.
+    as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -o DPkg::Lock::Timeout=300 \
+        -o "Dir::Cache::archives=$1" install -y --no-install-recommends "${@:2}" >/dev/null || status=1
+    # apt leaves a directory that only root can read, on which `cargo clean` would fail.
+    rmdir "$1/partial" 2>/dev/null || true
+    return $status
+}
+
 # install_or_unpack DIR PACKAGE...: does the work of provide_debian_packages, which holds the lock.
 install_or_unpack() {
-    local dir=$1 available planned unpack install package classes
+    local dir=$1 available planned unpack install package classes is_installed=true
     shift
     echo "downloading $*" >&2
     update_package_lists && download_plan "$dir/archives" "$@" || return 1
@@ -193,14 +216,8 @@ install_or_unpack() {
     # apt upgrades an installed package only where another one requires that.
     [ ${#install[@]} -eq 0 ] || mapfile -t install < <(missing_debian_packages "${install[@]}")
 
-    if [ ${#install[@]} -gt 0 ]; then
-        check_plan "${install[@]}" && may_install "${install[@]}" || return 1
-        [ "$(id -u)" -eq 0 ] || as_root apt-get -qq update || true
-        echo "installing ${install[*]}" >&2
-        # Ubuntu's needrestart would restart every service that uses an upgraded library.
-        as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -o DPkg::Lock::Timeout=300 \
-            -o "Dir::Cache::archives=$dir/archives" install -y --no-install-recommends "${install[@]}" >/dev/null || return 1
-    fi
+    # Unpacking needs no sudo, so it goes on without the installation, and most tests can still run.
+    [ ${#install[@]} -eq 0 ] || install_planned "$dir/archives" "${install[@]}" || is_installed=false
 
     [ ${#unpack[@]} -eq 0 ] || echo "unpacking into $dir, so that no service starts: ${unpack[*]}" >&2
     for package in "${unpack[@]}"; do
@@ -208,8 +225,11 @@ install_or_unpack() {
     done
     for package in "${available[@]}"; do
         [[ " ${unpack[*]} " == *" $package "* ]] || continue
-        link_programs "$dir/archives/${package}_"*.deb "$dir" && touch "$dir/complete/$package" || return 1
+        link_programs "$dir/archives/${package}_"*.deb "$dir" || return 1
+        # An unpacked package is complete only with its installed dependencies.
+        ! $is_installed || touch "$dir/complete/$package" || return 1
     done
+    $is_installed || return 1
     rm -f "$dir"/archives/*.deb
     [ ${#available[@]} -lt $# ] || return 0
     echo "apt finds no package named $(missing_debian_packages "$@" | paste -sd ' ')" >&2

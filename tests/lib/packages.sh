@@ -207,6 +207,7 @@ need_test_packages() {
         xfsprogs restic python3-grpcio chromium chromium-driver git gpg gpg-agent gpgconf rpm)
     if [ "${1:-}" = --all ]; then
         packages+=("${lint_packages[@]}")
+        command -v npm >/dev/null || packages+=(npm)
         [ "$(id -u)" -ne 0 ] || packages+=("${engine_packages[@]}" "${crun_suite_packages[@]}")
     fi
     mapfile -t build < <(packages_for compiler libseccomp)
@@ -230,6 +231,8 @@ need_test_packages() {
     provide_kubectl || without_test_package kubectl
     # Debian has no Helm.
     conda_program helm kubernetes-helm || without_test_package "Helm, which is fetched with micromamba if that is installed"
+    # With this file, the end-to-end tests find these programs under a plain `cargo test` too.
+    mkdir -p "$(target_dir)" && printf '%s\n' "$PATH" >"$(target_dir)/test-path"
     export PATH
 }
 

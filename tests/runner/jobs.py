@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+import threading
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,10 @@ DURATION = re.compile(r"[<(]([\d.]+) ?(ms|s)\b")
 END_TO_END_RESULT = re.compile(r"\bended (\S+) \.\.\. (ok|FAILED|skipped)( <.*)$", re.MULTILINE)
 # The number of lines that are shown of a failed script's log.
 LOG_TAIL = 150
+
+# The jobs that are running, by name, for reports of progress.
+running: set[str] = set()
+printing = threading.Lock()
 
 
 @dataclass
@@ -29,7 +34,7 @@ class Job:
 
 @dataclass
 class Result:
-    """What a job has done."""
+    """The exit code, times and verdicts of a job that has ended."""
 
     name: str
     log: Path
@@ -67,7 +72,7 @@ def log_of(job: Job, logs: Path) -> Path:
 
 
 def run(job: Job, logs: Path) -> Result:
-    """Runs a job to its end, and prints one line about it."""
+    """Runs a job to its end, and prints one line about it, with the reason if it has failed."""
     log, begun = log_of(job, logs), time.monotonic()
     # A file, not a pipe: a process that a failed test leaves behind would keep a pipe open.
     with log.open("wb") as output:
@@ -79,11 +84,18 @@ def run(job: Job, logs: Path) -> Result:
             stdout=output,
             stderr=output,
         )
+        running.add(job.name)
         _, status, usage = os.wait4(process.pid, 0)
+        running.remove(job.name)
         process.returncode = os.waitstatus_to_exitcode(status)
     seconds, cpu_seconds = time.monotonic() - begun, usage.ru_utime + usage.ru_stime
     passed, failed, test_seconds = read_results(log.read_text(errors="replace"))
     verdict = "ok" if process.returncode == 0 else "FAILED"
     count = f"{len(passed) + len(failed)} tests, " if passed or failed else ""
-    print(f"{verdict:7}{job.name} ({count}{seconds:.0f} s, {cpu_seconds:.0f} s of CPU)", flush=True)
-    return Result(job.name, log, process.returncode, seconds, cpu_seconds, passed, failed, test_seconds)
+    result = Result(job.name, log, process.returncode, seconds, cpu_seconds, passed, failed, test_seconds)
+    with printing:
+        print(f"{verdict:7}{job.name} ({count}{seconds:.0f} s, {cpu_seconds:.0f} s of CPU)", flush=True)
+        # The summary repeats this, but a run that is cut short has no summary.
+        if process.returncode != 0:
+            print(result.failure_report(), flush=True)
+    return result

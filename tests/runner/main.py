@@ -1,9 +1,9 @@
 """Builds and runs the tests. `./test` calls this after it has installed what they need."""
 
 import argparse
+import fcntl
 import os
 import re
-import shutil
 import sys
 import tempfile
 import threading
@@ -25,7 +25,9 @@ CHECKS = [
     Job("dependencies", [".ci/deny"]),
     Job("runner", [sys.executable, "-m", "unittest", "discover", "--start-directory", "tests/runner"]),
 ]
-SCRIPTS = ["tests/oci/engines", "tests/oci/crun-suite", "tests/packages", "tests/first-run"]
+SCRIPTS = ["tests/oci/crun-suite", "tests/packages", "tests/first-run"]
+# This script adds a user. That replaces /etc/subuid, which would undo the bind mounts that end-to-end tests have on that file.
+AFTER_END_TO_END = "tests/oci/engines"
 NOT_IN_CI = {
     "tests/oci/v2": "needs a guest: run tests/vm/all",
     "tests/oci/systemd": "needs a guest: run tests/vm/all",
@@ -34,7 +36,7 @@ NOT_IN_CI = {
     "tests/compare": "needs a Kubernetes to compare with: run tests/compare/differential",
 }
 CORES = len(os.sched_getaffinity(0))
-# Seconds between two reports of the end-to-end tests' progress.
+# Seconds between two reports of progress.
 PROGRESS_INTERVAL = 60
 
 
@@ -109,7 +111,9 @@ def run_tests(binaries: list[cargo.TestBinary], arguments: argparse.Namespace, l
             futures = [first.submit(jobs.run, end_to_end, logs)]
             futures[0].add_done_callback(lambda _: slots.release(concurrency(arguments)))
             futures += [others.submit(run_in_slot, job) for job in other_jobs(binaries, arguments)]
-            while wait(futures[:1], PROGRESS_INTERVAL).not_done:
+            if arguments.all and not arguments.filter:
+                futures.append(first.submit(run_in_slot, Job(AFTER_END_TO_END, [AFTER_END_TO_END])))
+            while wait(futures, PROGRESS_INTERVAL).not_done:
                 print_progress(jobs.log_of(end_to_end, logs))
             return [future.result() for future in futures]
         finally:
@@ -118,10 +122,14 @@ def run_tests(binaries: list[cargo.TestBinary], arguments: argparse.Namespace, l
 
 
 def print_progress(log: Path) -> None:
+    """Names the running jobs, and tells from their log how far the end-to-end tests are."""
     text = log.read_text(errors="replace")
     _, failed, ended = jobs.read_results(text)
-    if total := re.search(r"^running (\d+) test", text, re.MULTILINE):
-        print(f"       {END_TO_END}: {len(ended)} of {total[1]} have ended, {len(failed)} failed", flush=True)
+    line = f"{'':7}running {', '.join(sorted(jobs.running))}"
+    if END_TO_END in jobs.running and (total := re.search(r"^running (\d+) test", text, re.MULTILINE)):
+        line += f"; {len(ended)} of {total[1]} end-to-end tests have ended"
+    with jobs.printing:
+        print(line, *(f"{'':7}FAILED {name}" for name in failed), sep="\n", flush=True)
 
 
 def build(arguments: argparse.Namespace, logs: Path) -> tuple[list[cargo.TestBinary], list[Result]]:
@@ -143,15 +151,22 @@ def left_out(arguments: argparse.Namespace) -> dict[str, str]:
         return {}
     if arguments.all:
         return NOT_IN_CI
-    return dict.fromkeys(["the linters", "most end-to-end tests", *SCRIPTS], "run ./test --all")
+    parts = ["the linters", "most end-to-end tests", "the runtime's kernel tests as root", *SCRIPTS, AFTER_END_TO_END]
+    return dict.fromkeys(parts, "run ./test --all")
 
 
 def main() -> int:
     arguments = parse_arguments()
     target = Path(os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
     logs = target / "test-logs"
-    shutil.rmtree(logs, ignore_errors=True)
-    logs.mkdir(parents=True)
+    logs.mkdir(parents=True, exist_ok=True)
+    try:
+        # The descriptor stays open, and the lock held, until this process ends.
+        fcntl.flock(os.open(logs, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        sys.exit(f"another ./test is running with {target}")
+    for log in logs.glob("*.log"):
+        log.unlink()
     os.environ["CARGO_TARGET_DIR"] = str(target)
     os.environ.setdefault("SKIFF_BIN", str(target / "debug/skiff"))
     # `./build --quick` has the same default, and the two share their build only if they agree.

@@ -1,6 +1,12 @@
 //! The `main` of the end-to-end tests. It takes libtest's arguments.
 
-use std::{process::ExitCode, thread, time::Instant};
+use std::{
+    env, fs, io,
+    os::unix::process::CommandExt,
+    process::{Command, ExitCode},
+    thread,
+    time::Instant,
+};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
@@ -8,6 +14,7 @@ use crate::{
     Cluster, Registry, Selection, UnmetNeed, User,
     case::Run,
     selection::{SET_VARIABLE, SelectionError, Set},
+    target_dir,
     user::Program,
 };
 
@@ -16,9 +23,13 @@ use crate::{
 /// # Panics
 /// If a shared cluster leaves anything on the machine.
 pub fn run_cases(selection: &Selection) -> ExitCode {
+    if let Err(error) = adopt_path_of_test_script() {
+        eprintln!("error: cannot restart with the PATH of ./test: {error}");
+        return ExitCode::FAILURE;
+    }
     let mut arguments = Arguments::from_args();
     if arguments.test_threads.is_none() {
-        let threads = std::env::var("RUST_TEST_THREADS").ok();
+        let threads = env::var("RUST_TEST_THREADS").ok();
         arguments.test_threads = threads.and_then(|threads| threads.parse().ok());
     }
     let runs = match choose(selection) {
@@ -39,9 +50,29 @@ pub fn run_cases(selection: &Selection) -> ExitCode {
     conclusion.exit_code()
 }
 
+/// Restarts this program if its `PATH` lacks directories that `./test` has recorded. They hold the servers that `./test` unpacks
+/// instead of installing them, and without them a plain `cargo test` would skip most tests.
+fn adopt_path_of_test_script() -> io::Result<()> {
+    let recorded = fs::read_to_string(target_dir().join("test-path")).unwrap_or_default();
+    let own = env::var_os("PATH").unwrap_or_default();
+    let mut folders: Vec<_> = env::split_paths(&own).collect();
+    let known = folders.len();
+    for folder in env::split_paths(recorded.trim_end()) {
+        if folder.is_absolute() && !folders.contains(&folder) {
+            folders.push(folder);
+        }
+    }
+    if folders.len() == known {
+        return Ok(());
+    }
+    let path = env::join_paths(folders).map_err(io::Error::other)?;
+    let mut restart = Command::new(env::current_exe()?);
+    Err(restart.args(env::args_os().skip(1)).env("PATH", path).exec())
+}
+
 /// Returns the chosen runs in the order in which they start.
 fn choose(selection: &Selection) -> Result<Vec<Run>, SelectionError> {
-    let set = std::env::var(SET_VARIABLE).map_or(Ok(Set::Everything), |set| set.parse())?;
+    let set = env::var(SET_VARIABLE).map_or(Ok(Set::Everything), |set| set.parse())?;
     let mut runs = Run::all();
     selection.check(&runs)?;
     runs.retain(|run| selection.includes(set, *run));

@@ -625,7 +625,7 @@ async fn a_slow_disk_slows_writes_and_nothing_else() {
     let leadership = store.leadership();
     assert!(leadership.borrow().is_leader);
     let before = leadership.borrow().clone();
-    store.disk().slow_syncs(Duration::from_millis(400));
+    store.disk().slow_syncs(Duration::from_secs(3));
     let write = tokio::spawn({
         let store = store.clone();
         async move { store.commit(put("/a", "v")).await }
@@ -637,6 +637,7 @@ async fn a_slow_disk_slows_writes_and_nothing_else() {
         started.elapsed(),
         Duration::from_millis(300),
     );
+    assert!(store.get(b"/a").is_none(), "the read has waited for the write");
     soon(write).await.unwrap().unwrap();
     assert_eq!(*leadership.borrow(), before);
     assert!(!leadership.has_changed().unwrap());

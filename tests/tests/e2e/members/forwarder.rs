@@ -133,8 +133,11 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         eventually("another server", || {
             has(&second.last_words(), &["using another API server"])
         })?;
+        eventually("an answer through the forwarder", || {
+            second.kubectl("get --raw /readyz --request-timeout=2s").ok()
+        })?;
         drop(stop);
-        Ok(asking.join().unwrap_or(Duration::MAX))
+        asking.join().ok().context("the thread that asks has panicked")
     })?;
     println!("the longest time without an answer was {longest:?}");
     skiff_test_skip::record_time("forwarder-after-server-kill", longest, MAX_OUTAGE);

@@ -157,6 +157,14 @@ pub fn a_failed_wake_ends_in_time_and_names_its_cause(site: &Site) -> Result<()>
             let begun = Instant::now();
             together(app.routes()?, |route| {
                 let error = route.get().err().context("a response")?;
+                let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+                ensure!(
+                    !matches!(
+                        kind,
+                        Some(std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut)
+                    ),
+                    "the client gave up before the node did: {error:#}"
+                );
                 has(
                     &format!("{error:#}"),
                     if route.to == ingress.to {
