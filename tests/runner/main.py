@@ -6,8 +6,8 @@ import os
 import re
 import sys
 import tempfile
-import threading
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections import deque
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 import cargo
@@ -96,29 +96,38 @@ def other_jobs(binaries: list[cargo.TestBinary], arguments: argparse.Namespace) 
 def run_tests(binaries: list[cargo.TestBinary], arguments: argparse.Namespace, logs: Path) -> list[Result]:
     """Runs the end-to-end tests in one process, where they share clusters, and the other jobs beside it."""
     (end_to_end,) = [job_of(binary, arguments) for binary in binaries if binary.name == END_TO_END]
-    # Only one other job runs beside the end-to-end tests: a starved cluster cannot keep its leader.
-    slots = threading.Semaphore(0 if arguments.serial else 1)
-    is_interrupted = threading.Event()
+    waiting = deque(other_jobs(binaries, arguments))
 
-    def run_in_slot(job: Job) -> Result:
-        with slots:
-            if is_interrupted.is_set():
-                raise KeyboardInterrupt
-            return jobs.run(job, logs)
+    def take_jobs(after: list[Future]) -> list[Result]:
+        wait(after)
+        results = []
+        while True:
+            try:
+                job = waiting.popleft()
+            except IndexError:
+                return results
+            results.append(jobs.run(job, logs))
 
-    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(concurrency(arguments)) as others:
+    def run_end_to_end() -> list[Result]:
+        result = jobs.run(end_to_end, logs)
+        if arguments.all and not arguments.filter and not is_interrupted:
+            waiting.appendleft(Job(AFTER_END_TO_END, [AFTER_END_TO_END]))
+        return [result]
+
+    is_interrupted = False
+    with ThreadPoolExecutor(concurrency(arguments) + 2) as pool:
         try:
-            futures = [first.submit(jobs.run, end_to_end, logs)]
-            futures[0].add_done_callback(lambda _: slots.release(concurrency(arguments)))
-            futures += [others.submit(run_in_slot, job) for job in other_jobs(binaries, arguments)]
-            if arguments.all and not arguments.filter:
-                futures.append(first.submit(run_in_slot, Job(AFTER_END_TO_END, [AFTER_END_TO_END])))
-            while wait(futures, PROGRESS_INTERVAL).not_done:
+            first = pool.submit(run_end_to_end)
+            # Only one other job runs beside the end-to-end tests: a starved cluster cannot keep its leader.
+            workers = [first] if arguments.serial else [first, pool.submit(take_jobs, [])]
+            workers += [pool.submit(take_jobs, [first]) for _ in range(max(concurrency(arguments) - 1, 1))]
+            while wait(workers, PROGRESS_INTERVAL).not_done:
                 print_progress(jobs.log_of(end_to_end, logs))
-            return [future.result() for future in futures]
+            return [result for worker in workers for result in worker.result()]
         finally:
             # After Ctrl-C, which the running jobs get too, no further one starts.
-            is_interrupted.set()
+            is_interrupted = True
+            waiting.clear()
 
 
 def print_progress(log: Path) -> None:
