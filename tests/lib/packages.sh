@@ -231,8 +231,6 @@ need_test_packages() {
     provide_kubectl || without_test_package kubectl
     # Debian has no Helm.
     conda_program helm kubernetes-helm || without_test_package "Helm, which is fetched with micromamba if that is installed"
-    # With this file, the end-to-end tests find these programs under a plain `cargo test` too.
-    mkdir -p "$(target_dir)" && printf '%s\n' "$PATH" >"$(target_dir)/test-path"
     export PATH
 }
 
