@@ -12,6 +12,13 @@ use skiff_runtime::{
 
 use crate::{Outcome, Test, memory::writable_memory, world::World};
 
+pub const BINARY_TEST: &str = "spawner_launched_keeps_the_binary_from_being_written";
+
+thread_local! {
+    /// The spawner of [`BINARY_TEST`], which the harness launches outside the test's user namespace.
+    pub static LAUNCHED_EARLY: std::cell::Cell<Option<skiff_runtime::spawner::Launched>> = const { std::cell::Cell::new(None) };
+}
+
 pub const TESTS: &[Test] = &[
     ("spawner_forked_hides_the_arguments_of_its_owner", forked),
     (
@@ -22,7 +29,7 @@ pub const TESTS: &[Test] = &[
         "spawner_launched_keeps_only_the_descriptors_it_is_to_hold",
         descriptors,
     ),
-    ("spawner_launched_keeps_the_binary_from_being_written", binary),
+    (BINARY_TEST, binary),
 ];
 
 fn shared_pid_pod(world: &World, spawner: &Spawner) -> anyhow::Result<Pod> {
@@ -89,7 +96,8 @@ fn descriptors(_: &World) -> Outcome {
 }
 
 fn binary(world: &World) -> Outcome {
-    let spawner = Spawner::launch()?.join(&[])?;
+    let launched = LAUNCHED_EARLY.take().expect("the harness has launched a spawner");
+    let spawner = launched.join(&[])?;
     let pod = shared_pid_pod(world, &spawner)?;
     // Neither command would change the file if it succeeded.
     let script = "true >>/proc/1/exe && echo opened; chmod u+x /proc/1/exe && echo changed; echo done";

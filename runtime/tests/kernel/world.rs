@@ -36,6 +36,11 @@ pub fn run_one(all: &[Test], args: &[OsString]) -> ExitCode {
     let name = args[1].to_string_lossy();
     let (_, test) = all.iter().find(|(n, _)| *n == name).expect("a known test");
     let rootless = mode == "rootless";
+    // The agent launches its spawner before it enters its user namespace, and the protection of the binary depends on that.
+    if name == crate::spawner::BINARY_TEST {
+        let launched = skiff_runtime::spawner::Spawner::launch().expect("launch a spawner");
+        crate::spawner::LAUNCHED_EARLY.set(Some(launched));
+    }
     if rootless && !name.starts_with("oci") {
         return in_user_namespace(|| run_here(*test, true));
     }
@@ -95,6 +100,8 @@ fn in_user_namespace(test: impl FnOnce() -> ExitCode) -> ExitCode {
             })
         }
         Forked::Parent(child) => {
+            // The spawner exits when the last copy of its socket is closed.
+            drop(crate::spawner::LAUNCHED_EARLY.take());
             let range = |file: &str, own: u32| -> Vec<IdRange> {
                 let name = nix::unistd::User::from_uid(nix::unistd::getuid())
                     .expect("a user")
