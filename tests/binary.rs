@@ -13,6 +13,21 @@ fn is_position_independent() {
     assert_eq!(u16::from_ne_bytes([header[16], header[17]]), ET_DYN);
 }
 
+/// `.cargo/config.toml` asks rustc for partial RELRO, and relies on the linker for the rest.
+#[test]
+fn has_full_relro() {
+    let mut readelf = Command::new("readelf");
+    let output = readelf
+        .args(["--segments", "--dynamic", BINARY])
+        .output()
+        .unwrap();
+    let headers = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        headers.contains("GNU_RELRO") && headers.contains("BIND_NOW"),
+        "{headers}"
+    );
+}
+
 #[test]
 fn contains_the_oci_runtime() {
     for (name, args, expected) in [

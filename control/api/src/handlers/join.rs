@@ -6,7 +6,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use http::{Method, Response};
+use http::Response;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -58,7 +58,6 @@ pub(crate) fn is_renewal(info: &RequestInfo) -> bool {
 }
 
 pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
-    debug_assert_eq!(call.request.method(), Method::POST);
     let join = app
         .join
         .clone()

@@ -40,7 +40,8 @@ impl<'a> Reader<'a> {
     }
 
     fn raw(&self, name: &str) -> Option<&'a str> {
-        debug_assert!(nginx::names().any(|known| known == name), "{name}");
+        #[cfg(test)]
+        assert!(nginx::names().any(|known| known == name), "{name}");
         let mut all = self.all.iter();
         let (_, value) = all.find(|(key, _)| key.strip_prefix(nginx::PREFIX) == Some(name))?;
         Some(value.trim()).filter(|value| !value.is_empty())
