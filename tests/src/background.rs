@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::DEADLINE;
+use crate::deadline;
 
 /// A program whose output is read line by line; killed when dropped.
 #[derive(Debug)]
@@ -55,9 +55,9 @@ impl Background {
     /// Returns the next line that matches a predicate.
     ///
     /// # Errors
-    /// If the program exits first, or no line matches within [`DEADLINE`].
+    /// If the program exits first, or no line matches within the [`deadline`].
     pub fn line(&mut self, is_it: impl Fn(&str) -> bool) -> Result<String> {
-        let end = Instant::now() + DEADLINE;
+        let end = Instant::now() + deadline();
         loop {
             match self
                 .lines
@@ -86,9 +86,9 @@ impl Background {
     /// Waits for the program to exit, and returns its exit code and all its lines.
     ///
     /// # Errors
-    /// If it does not exit within [`DEADLINE`].
+    /// If it does not exit within the [`deadline`].
     pub fn end(mut self) -> Result<(i32, String)> {
-        let end = Instant::now() + DEADLINE;
+        let end = Instant::now() + deadline();
         loop {
             match self
                 .lines

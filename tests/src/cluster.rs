@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::{
-    Background, Clock, DEADLINE, Namespace, Output, Process, Registry, Role, User, Words,
+    Background, Clock, Namespace, Output, Process, Registry, Role, User, Words, deadline,
     kept::Kept,
     leftovers::{self, Traces},
     need, need_disk,
@@ -335,7 +335,7 @@ impl Cluster {
             http::Request::get(path).body(Vec::new())?,
         );
         let answer =
-            self.block_on(async { tokio::time::timeout(DEADLINE, client.request_text(request)).await });
+            self.block_on(async { tokio::time::timeout(deadline(), client.request_text(request)).await });
         answer?.with_context(|| format!("get {path}"))
     }
 

@@ -12,8 +12,10 @@ use rustix::{
     process::{Pid, PidfdFlags, pidfd_open},
 };
 
-/// Longer than any command may take.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// Returns the time after which a command is killed. A command that waits for something can report its own timeout before that.
+pub(crate) fn timeout() -> Duration {
+    2 * crate::deadline()
+}
 
 /// The result of a finished program.
 #[derive(Clone, Debug)]
@@ -63,7 +65,7 @@ impl std::fmt::Display for Output {
 /// Runs a command to completion, without input.
 ///
 /// # Errors
-/// If it cannot be started, or takes longer than two minutes and is killed.
+/// If it cannot be started, or takes longer than twice the [`deadline`](crate::deadline) and is killed.
 pub fn run(command: &mut Command) -> Result<Output> {
     run_with_input(command, b"")
 }
@@ -102,7 +104,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
         let stdout = scope.spawn(move || read_all(&mut stdout));
         let stderr = scope.spawn(move || read_all(&mut stderr));
         let limit = Timespec {
-            tv_sec: TIMEOUT.as_secs() as i64,
+            tv_sec: timeout().as_secs() as i64,
             tv_nsec: 0,
         };
         let in_time =
@@ -126,6 +128,6 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
         stdout,
         stderr,
     };
-    ensure!(in_time, "did not end within {TIMEOUT:?}: {output}");
+    ensure!(in_time, "did not end within {:?}: {output}", timeout());
     Ok(output)
 }

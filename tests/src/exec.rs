@@ -1,4 +1,4 @@
-//! Runs a command in a pod with the API client, which takes a tenth of the CPU time of `kubectl exec`.
+//! Runs a command in a pod with the API client, which saves the CPU time of starting kubectl.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;

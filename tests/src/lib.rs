@@ -52,7 +52,7 @@ pub use lan::{API_PORT, Direction, Host, Lan, Link, node_is_ready};
 pub use members::Members;
 pub use memory::writable_memory;
 pub use namespace::Namespace;
-pub use need::{UnmetNeed, need, need_disk, need_root};
+pub use need::{UnmetNeed, need, need_disk, need_grpc_python, need_root};
 pub use netns::Netns;
 pub use objects::{container_status, has_condition, is_ready, pod, shell_pod, web_deployment, web_service};
 pub use process::{Process, Role};
@@ -62,8 +62,15 @@ pub use user::{User, skiff_binary, target_dir};
 
 use std::time::{Duration, Instant};
 
-/// Timeout for anything that a test expects to happen. It is generous, because it costs time only when a test fails.
-pub const DEADLINE: Duration = Duration::from_secs(60);
+/// Returns the timeout for anything that a test expects to happen. It is generous, because it costs time only when a test fails.
+/// An emulated guest needs more, and sets `SKIFF_TEST_DEADLINE` in seconds.
+///
+/// # Panics
+/// If that variable is not a number.
+pub fn deadline() -> Duration {
+    let parse = |text: String| text.parse().expect("SKIFF_TEST_DEADLINE is a number of seconds");
+    Duration::from_secs(std::env::var("SKIFF_TEST_DEADLINE").map_or(60, parse))
+}
 
 /// Polls until `ask` succeeds. For conditions that cannot be watched, such as an open port; wait for objects with
 /// [`Namespace::wait`].
@@ -72,7 +79,7 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// of the time waited so far, and at least as long as the last question took, up to half a second.
 ///
 /// # Errors
-/// The last error, if there was no success within [`DEADLINE`].
+/// The last error, if there was no success within the [`deadline`].
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
     const LONGEST_PAUSE: Duration = Duration::from_millis(500);
@@ -81,7 +88,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> 
         let asked = Instant::now();
         match ask() {
             Ok(answer) => return Ok(answer),
-            Err(error) if begun.elapsed() > DEADLINE => {
+            Err(error) if begun.elapsed() > deadline() => {
                 return Err(error.context(format!("waited for {what}")));
             }
             Err(_) => {

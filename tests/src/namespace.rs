@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    Background, Cluster, DEADLINE, Output, Words, cluster::finished, command, create::create, exec::exec,
+    Background, Cluster, Output, Words, cluster::finished, command, create::create, deadline, exec::exec,
     is_ready,
 };
 
@@ -89,7 +89,7 @@ impl<'c> Namespace<'c> {
     pub fn exec(&self, pod: &str, container: Option<&str>, words: &[&str]) -> Result<String> {
         let pods = Api::namespaced(self.cluster.client_that_asks_once()?, &self.name);
         let ended =
-            async { tokio::time::timeout(command::TIMEOUT, exec(pods, pod, container, words)).await? };
+            async { tokio::time::timeout(command::timeout(), exec(pods, pod, container, words)).await? };
         self.cluster
             .block_on(ended)
             .with_context(|| format!("run {words:?} in {pod}"))
@@ -123,7 +123,7 @@ impl<'c> Namespace<'c> {
         let (client, mut printed) = (self.cluster.client(), String::new());
         for (index, object) in objects.iter().enumerate() {
             let created = self.cluster.block_on(async {
-                tokio::time::timeout(DEADLINE, create(&client, &self.name, object)).await
+                tokio::time::timeout(deadline(), create(&client, &self.name, object)).await
             });
             match created {
                 Ok(Ok(line)) => printed.push_str(&line),
@@ -159,7 +159,7 @@ impl<'c> Namespace<'c> {
     /// Watches an object until `condition` holds (`None`: it does not exist), and returns that version.
     ///
     /// # Errors
-    /// With the object's last version, if the condition does not hold within [`DEADLINE`].
+    /// With the object's last version, if the condition does not hold within the [`deadline`].
     pub fn wait<K>(&self, name: &str, what: &str, condition: impl Fn(Option<&K>) -> bool) -> Result<Option<K>>
     where
         K: Resource<Scope = NamespaceResourceScope>
@@ -179,14 +179,14 @@ impl<'c> Namespace<'c> {
             condition(object)
         };
         let waited = self.cluster.block_on(async {
-            tokio::time::timeout(DEADLINE, await_condition(self.api::<K>(), name, is_met)).await
+            tokio::time::timeout(deadline(), await_condition(self.api::<K>(), name, is_met)).await
         });
         match waited {
             Ok(object) => Ok(object?),
             Err(_) => {
                 let last = serde_json::to_string(&last.into_inner().ok().flatten())?;
                 let events = self.kubectl("get events --sort-by=.lastTimestamp");
-                bail!("waited {DEADLINE:?} for {name} {what}; it is {last}\n{events}")
+                bail!("waited in vain for {name} {what}; it is {last}\n{events}")
             }
         }
     }

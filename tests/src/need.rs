@@ -1,6 +1,9 @@
 //! A test's requirements on the machine.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 /// An unmet requirement: the test is skipped, or fails where all must be met (`CI=true`).
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +22,18 @@ pub fn need(program: &str) -> Result<PathBuf, UnmetNeed> {
         .map(|folder| folder.join(program))
         .find(|file| file.is_file())
         .ok_or_else(|| UnmetNeed(format!("the program {program} is not installed")))
+}
+
+/// Requires the distribution's Python with its gRPC library, and returns the interpreter's path.
+///
+/// # Errors
+/// [`UnmetNeed`] if the library cannot be imported.
+pub fn need_grpc_python() -> Result<&'static str, UnmetNeed> {
+    const PYTHON: &str = "/usr/bin/python3";
+    match crate::run(Command::new(PYTHON).args(["-c", "import grpc"])) {
+        Ok(output) if output.code == 0 => Ok(PYTHON),
+        _ => Err(UnmetNeed("python3-grpcio is not installed".into())),
+    }
 }
 
 /// Requires root.

@@ -31,7 +31,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub use link::{Direction, Link};
 
-use crate::{Cluster, DEADLINE, Output, Registry, User, Words, netns::Netns};
+use crate::{Cluster, Output, Registry, User, Words, deadline, netns::Netns};
 
 /// The API server port of every host; each has its own network namespace.
 pub const API_PORT: u16 = 6443;
@@ -236,7 +236,7 @@ impl Host {
         let _ = fs::remove_file(&socket);
         let notify = UnixDatagram::bind(&socket)?;
         fs::set_permissions(&socket, fs::Permissions::from_mode(0o666))?;
-        notify.set_read_timeout(Some(DEADLINE))?;
+        notify.set_read_timeout(Some(deadline()))?;
         self.start(words)?;
         let mut message = [0; 256];
         // A call with a timeout is not restarted after SIGCHLD (signal(7)).
@@ -293,11 +293,11 @@ impl Host {
         let nodes: Api<Node> = Api::all(self.client());
         let is_met = |node: Option<&Node>| node.is_some_and(&condition);
         let waited = self
-            .block_on(async { tokio::time::timeout(DEADLINE, await_condition(nodes, name, is_met)).await });
+            .block_on(async { tokio::time::timeout(deadline(), await_condition(nodes, name, is_met)).await });
         match waited {
             Ok(node) => node?.context("the node"),
             Err(_) => bail!(
-                "waited {DEADLINE:?} for node {name} {what}\n{}",
+                "waited in vain for node {name} {what}\n{}",
                 self.kubectl(["describe", "node", name])
             ),
         }

@@ -366,7 +366,7 @@ fn without_a_range_of_ids_pods_have_one_user(user: User) -> Result<()> {
 
 fn http_get(target: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect(target)?;
-    stream.set_read_timeout(Some(skiff_tests::DEADLINE))?;
+    stream.set_read_timeout(Some(skiff_tests::deadline()))?;
     write!(stream, "GET / HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

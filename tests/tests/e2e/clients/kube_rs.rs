@@ -11,7 +11,7 @@ use kube::{
     runtime::{WatchStreamExt, reflector, watcher},
 };
 use serde_json::json;
-use skiff_tests::{Cluster, DEADLINE, Namespace, pod, shell_pod};
+use skiff_tests::{Cluster, Namespace, deadline, pod, shell_pod};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::same;
@@ -33,7 +33,7 @@ fn map(name: &str, value: &str) -> Result<ConfigMap> {
 
 /// Fails if a future exceeds the deadline.
 async fn in_time<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(DEADLINE, future)
+    tokio::time::timeout(deadline(), future)
         .await
         .context("took too long")?
 }

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use skiff_tests::{DEADLINE, Host, Lan, Registry, Role, User, eventually, pod, run, web_service};
+use skiff_tests::{Host, Lan, Registry, Role, User, deadline, eventually, pod, run, web_service};
 
 use super::{Named, registry_flag};
 use crate::{has, same};
@@ -183,7 +183,7 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     let registry = Registry::in_network(host.link().netns(), Ipv4Addr::LOCALHOST)?;
     let at = |text: String, name: &str| text.replace("127.0.0.1", name);
     let name_server = host.inside(|| UdpSocket::bind("127.0.0.53:53"))?;
-    name_server.set_read_timeout(Some(DEADLINE))?;
+    name_server.set_read_timeout(Some(deadline()))?;
     let resolver = thread::spawn(move || resolve_to_loopback(&name_server));
     // Outside the host's directory: the harness would take every process with this mount for the cluster's.
     let resolv_conf = tempfile::NamedTempFile::new()?;

@@ -106,7 +106,6 @@ fn nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut() -> Resul
     for number in [roles.followers[0], roles.followers[1], roles.leader] {
         members.kill(number);
         let gap = writers.gap(Instant::now())?;
-        println!("writes again {gap:?} after one of three was killed");
         skiff_test_skip::record_time("writes-after-kill", gap, MAX_OUTAGE);
         let begun = Instant::now();
         members.launch(number, "")?;

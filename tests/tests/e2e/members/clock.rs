@@ -53,7 +53,6 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
         Ok(())
     })?;
     let gap = writers.gap(begun)?;
-    println!("the longest pause of writes was {gap:?} when the leader's clock went wrong");
     skiff_test_skip::record_time("writes-after-clock-step", gap, MAX_OUTAGE);
     members.set_clock(leader, 0)?;
     members.serves(leader)?;

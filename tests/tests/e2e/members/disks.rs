@@ -163,7 +163,6 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     members.with_disk(leader, |disk| disk.fail())?;
     let begun = Instant::now();
     let gap = writers.gap(begun)?;
-    println!("the leader's disk failed: writes again after {gap:?}");
     skiff_test_skip::record_time("writes-after-leader-disk-failure", gap, MAX_OUTAGE);
     members.block_on(refused(&members, leader, "the store of this server is closed: "))?;
     let (code, checks) = readiness(&members, leader)?;

@@ -36,7 +36,6 @@ fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
     members.kill(leader);
     let killed = Instant::now();
     let gap = writers.gap(killed)?;
-    println!("writes again {gap:?} after the leader was killed");
     skiff_test_skip::record_time("writes-after-leader-kill", gap, MAX_OUTAGE);
     ensure!(members.leader(others[0])? != leader);
     // It returns during writes, and catches up.
@@ -89,7 +88,6 @@ fn controllers_and_scheduler_move_with_the_leader() -> Result<()> {
     let killed = Instant::now();
     is_looked_at("after")?;
     let took = killed.elapsed();
-    println!("controllers and scheduler go on {took:?} after the leader was killed");
     skiff_test_skip::record_time("controllers-after-leader-kill", took, MAX_OUTAGE);
     Ok(())
 }

@@ -108,7 +108,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         }
     });
     let next = || {
-        let told = see.recv_timeout(skiff_tests::DEADLINE);
+        let told = see.recv_timeout(skiff_tests::deadline());
         told.with_context(|| format!("the watch says nothing\n{}", second.last_words()))
     };
     same(next()?.as_str(), "a new list")?;
@@ -139,7 +139,6 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         drop(stop);
         asking.join().ok().context("the thread that asks has panicked")
     })?;
-    println!("the longest time without an answer was {longest:?}");
     skiff_test_skip::record_time("forwarder-after-server-kill", longest, MAX_OUTAGE);
 
     // It is used again when it is back, and without the agent.

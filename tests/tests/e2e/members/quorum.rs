@@ -90,7 +90,6 @@ fn of_five_two_are_spared_and_the_last_one_goes_on_alone() -> Result<()> {
     members.kill(others[0]);
     members.kill(others[1]);
     let gap = writers.gap(Instant::now())?;
-    println!("writes again {gap:?} after two of five were killed");
     skiff_test_skip::record_time("writes-with-two-of-five-lost", gap, MAX_OUTAGE);
     members.kill(others[2]);
     let took = members.block_on(refused(&members, last, "no leader"))?;

@@ -16,7 +16,7 @@ use kube::{
     api::{ListParams, PostParams},
 };
 use serde_json::json;
-use skiff_tests::{DEADLINE, Host, Members, eventually};
+use skiff_tests::{Host, Members, deadline, eventually};
 use tokio::{runtime::Runtime, task::JoinSet};
 
 /// Timeout after which a client tries another member.
@@ -164,7 +164,7 @@ impl<'a> Writers<'a> {
         self.stop.store(true, Ordering::Relaxed);
         self.members.runtime().block_on(async {
             let all = async { while self.tasks.join_next().await.is_some() {} };
-            tokio::time::timeout(DEADLINE, all).await
+            tokio::time::timeout(deadline(), all).await
         })?;
         let acknowledged = locked(&self.acknowledged);
         let histories = eventually("the same history at all members", || {

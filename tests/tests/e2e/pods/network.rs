@@ -14,7 +14,7 @@ use kube::{
 };
 use serde_json::json;
 use skiff_tests::{
-    Cluster, DEADLINE, eventually, has_condition, pod, run, shell_pod, web_deployment, web_service,
+    Cluster, deadline, eventually, has_condition, pod, run, shell_pod, web_deployment, web_service,
 };
 
 use crate::{has, has_columns, same};
@@ -207,7 +207,7 @@ fn listeners_follow_readiness(cluster: &Cluster) -> Result<()> {
         let begun = Instant::now();
         cluster.block_on(pods.patch_status("web", &PatchParams::default(), &Patch::Strategic(word)))?;
         while TcpStream::connect(address).is_ok() != open {
-            ensure!(begun.elapsed() < DEADLINE, "the listener does not follow");
+            ensure!(begun.elapsed() < deadline(), "the listener does not follow");
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(begun.elapsed())

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_tests::{
-    Cluster, DEADLINE, Lan, Role, User, container_status, eventually, is_ready, need, pod, run, shell_pod,
+    Cluster, Lan, Role, User, container_status, deadline, eventually, is_ready, need, pod, run, shell_pod,
     web_deployment,
 };
 
@@ -68,8 +68,9 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
         )
     })?;
     // Each flood would use up the limit. A reset may arrive before connect(2) returns.
-    let flood =
-        |to, count| Vec::from_iter((0..count).filter_map(|_| TcpStream::connect_timeout(&to, DEADLINE).ok()));
+    let flood = |to, count| {
+        Vec::from_iter((0..count).filter_map(|_| TcpStream::connect_timeout(&to, deadline()).ok()))
+    };
     let _held = lan
         .switch()
         .inside(|| [flood(ingress, LIMIT), flood(node_port, LIMIT / 2)]);

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use skiff_tests::{
-    Background, DEADLINE, Host, Lan, Namespace, Netns, Role, User, eventually, pod, web_deployment,
+    Background, Host, Lan, Namespace, Netns, Role, User, deadline, eventually, pod, web_deployment,
 };
 
 use crate::has;
@@ -21,8 +21,8 @@ skiff_tests::cases! {
 
 /// Returns the whole response to `GET /` for the host `shop.test`.
 pub(super) fn get(from: &Netns, to: SocketAddr) -> Result<String> {
-    let mut stream = from.inside(|| TcpStream::connect_timeout(&to, DEADLINE))?;
-    stream.set_read_timeout(Some(DEADLINE))?;
+    let mut stream = from.inside(|| TcpStream::connect_timeout(&to, deadline()))?;
+    stream.set_read_timeout(Some(deadline()))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -26,7 +26,7 @@ use kube::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{DEADLINE, User, eventually};
+use skiff_tests::{User, deadline, eventually};
 use tokio::sync::watch;
 
 use super::{
@@ -153,7 +153,7 @@ impl Run {
             let reached = app
                 .ns
                 .cluster()
-                .block_on(async { tokio::time::timeout(DEADLINE, reached).await.is_ok() });
+                .block_on(async { tokio::time::timeout(deadline(), reached).await.is_ok() });
             ensure!(
                 reached,
                 "{} does not sleep: {}",

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use skiff_tests::{DEADLINE, Host, Lan, User, eventually, shell_pod};
+use skiff_tests::{Host, Lan, User, deadline, eventually, shell_pod};
 
 use crate::nodes::Place;
 
@@ -81,8 +81,8 @@ impl Route<'_> {
     pub fn connect(&self) -> Result<TcpStream> {
         let stream = self
             .from
-            .run(|| TcpStream::connect_timeout(&self.to, DEADLINE).context("connect"))?;
-        stream.set_read_timeout(Some(DEADLINE))?;
+            .run(|| TcpStream::connect_timeout(&self.to, deadline()).context("connect"))?;
+        stream.set_read_timeout(Some(deadline()))?;
         Ok(stream)
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use skiff_tests::{Cluster, Role, UnmetNeed, User, eventually, run};
+use skiff_tests::{Cluster, Role, User, eventually, need_grpc_python};
 
 use crate::same;
 
@@ -16,20 +16,16 @@ skiff_tests::cases! {
     ordinary: a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts;
 }
 
-const PYTHON: &str = "/usr/bin/python3";
-
 /// Runs scenarios in a new cluster. Returns it, and the directory of the driver that `left_running` leaves.
 fn run_scenarios(user: User, selection: &str) -> Result<(Cluster, PathBuf)> {
-    if !run(Command::new(PYTHON).args(["-c", "import grpc"])).is_ok_and(|output| output.code == 0) {
-        return Err(UnmetNeed("python3-grpcio is not installed".into()).into());
-    }
+    let python = need_grpc_python()?;
     let cluster = Cluster::start_with(user, "--node-name compare-node")?;
     let drivers = cluster.home().join("drivers");
     fs::create_dir(&drivers)?;
     user.own(&drivers)?;
     let agent = cluster.processes_with(Role::Agent).pop().context("the agent")?;
     // Without the timeout of `run`: each step has its own.
-    let output = Command::new(PYTHON)
+    let output = Command::new(python)
         .args([
             "-B",
             concat!(env!("CARGO_MANIFEST_DIR"), "/csi/run.py"),

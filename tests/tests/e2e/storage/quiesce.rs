@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kube::ResourceExt as _;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, DEADLINE, Namespace, Output, Role, User, eventually, shell_pod};
+use skiff_tests::{Cluster, Namespace, Output, Role, User, deadline, eventually, shell_pod};
 
 use crate::{has, same};
 
@@ -138,7 +138,7 @@ impl<'c> Subject<'c> {
                 .ok()?;
             let copy = self.data.join(format!("../../pvc-{uid}/data"));
             agent.signal(Signal::CONT);
-            while size(&self.journal) == 0 && !copy.exists() && start.elapsed() < DEADLINE {
+            while size(&self.journal) == 0 && !copy.exists() && start.elapsed() < deadline() {
                 thread::sleep(Duration::from_millis(1));
             }
             agent.signal(Signal::STOP);

@@ -53,7 +53,11 @@ impl<'c> Workload<'c> {
     pub fn check(&self) -> Result<()> {
         for replica in &self.replicas {
             // The node's stream to a restarted server takes a moment to reconnect.
-            let identity = eventually("exec", || shell(&self.ns, &replica.pod, IDENTITY))?;
+            let identity = eventually("kubectl exec", || {
+                self.ns
+                    .kubectl(["exec", &replica.pod, "-c", "state", "--", "sh", "-c", IDENTITY])
+                    .ok()
+            })?;
             same(&identity, &replica.identity)?;
             same(restarts(&self.ns.wait_ready(&replica.pod)?), Some(0))?;
             same(

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use serde_json::{Value, json};
 use skiff_tests::{
-    Cluster, Namespace, Role, UnmetNeed, User, container_status, eventually, is_ready, need_root, run,
+    Cluster, Namespace, Role, User, container_status, eventually, is_ready, need_grpc_python, need_root, run,
     shell_pod,
 };
 use tempfile::TempDir;
@@ -30,7 +30,6 @@ const STICK: &str = "example.com/stick";
 const MAJOR: u32 = 60;
 /// Stands for `render`.
 const GROUP: u32 = 4242;
-const PYTHON: &str = "/usr/bin/python3";
 /// Prints the stand-in devices that the container may open.
 const PROBE: &str = "cd /dev; echo $(for d in nvidia? stick-?; do (: <$d >$d) 2>&1 | grep -q 'No such device' && echo $d; done)";
 
@@ -157,7 +156,12 @@ impl Machine {
             .collect();
         let container = &mut spec["containers"][0];
         container["volumeMounts"] = paths.map(|(path, name)| json!({"name": name, "mountPath": path, "readOnly": !path.starts_with("/var")})).collect();
-        container["command"] = json!([PYTHON, "-c", include_str!("plugin.py"), self.dir.path()]);
+        container["command"] = json!([
+            need_grpc_python()?,
+            "-c",
+            include_str!("plugin.py"),
+            self.dir.path()
+        ]);
         Ok(pod)
     }
 }
@@ -242,9 +246,7 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
 }
 
 fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
-    if !run(Command::new(PYTHON).args(["-c", "import grpc"])).is_ok_and(|output| output.code == 0) {
-        return Err(UnmetNeed("python3-grpcio is not installed".into()).into());
-    }
+    need_grpc_python()?;
     let machine = Machine::start(user)?;
     let (cluster, ns) = (&machine.cluster, machine.cluster.namespace()?);
     let logged = |line: &str| anyhow::Ok(ns.kubectl("logs plugin").ok()?.matches(line).count());

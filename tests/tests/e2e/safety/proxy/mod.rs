@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, DEADLINE, Lan, Namespace, Output, User, eventually, is_ready, shell_pod};
+use skiff_tests::{Cluster, Lan, Namespace, Output, User, deadline, eventually, is_ready, shell_pod};
 
 use crate::has;
 
@@ -81,7 +81,7 @@ fn a_pod_is_dialed_at_its_address_and_only_port_forward_reaches_its_loopback(
     let line = forward.line(|line| line.starts_with("Forwarding from 127.0.0.1:"))?;
     let port: u16 = line.split([':', ' ']).nth(3).context("a port")?.parse()?;
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(DEADLINE))?;
+    stream.set_read_timeout(Some(deadline()))?;
     stream.write_all(b"GET /cgi-bin/client HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

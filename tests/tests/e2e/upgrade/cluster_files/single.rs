@@ -3,12 +3,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skiff_tests::{Host, Lan, UnmetNeed, User, eventually, run};
+use skiff_tests::{Host, Lan, User, eventually, need_grpc_python};
 
 use super::{
     ATTRIBUTES, DESCRIBE, install, mirror_flag, pod_in_claims, read_json, run_pod, set_store_origin, unpack,
@@ -34,10 +33,7 @@ fn scheduled_backup(data_dir: &Path) -> Result<PathBuf> {
 }
 
 fn a_crashed_node_of_release_0_3_0_keeps_its_volumes_devices_and_scheduled_backups(user: User) -> Result<()> {
-    if !run(Command::new("/usr/bin/python3").args(["-c", "import grpc"])).is_ok_and(|output| output.code == 0)
-    {
-        return Err(UnmetNeed("python3-grpcio is not installed".into()).into());
-    }
+    need_grpc_python()?;
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     install(&host, "crashed-node")?;
