@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 BUILD = ["cargo", "build", "--locked", "--workspace"]
+# These are the targets of `./build --quick`, and those of `./test`.
+QUICK_TARGETS = ["--bin", "skiff"]
+TEST_TARGETS = ["--bins", "--tests"]
 # Clippy is the compiler of our own crates, so linting needs no second pass over every dependency.
 LINTING = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "-Dwarnings"}
 # A code block in a doc comment, with the words after its opening fence.
@@ -40,7 +43,7 @@ def artifacts(arguments: list[str]) -> list[dict]:
 
 def build_tests(is_linting: bool) -> list[TestBinary]:
     """Builds the programs and their tests. When linting, it also builds the code that no test runs."""
-    arguments = ["--bins", "--tests"]
+    arguments = list(TEST_TARGETS)
     if is_linting:
         os.environ.update(LINTING)
         arguments += ["--examples", "--features", "skiff-fuzz/targets"]
@@ -57,7 +60,7 @@ def build_tests(is_linting: bool) -> list[TestBinary]:
 
 def rebuilt_by_quick_build() -> list[str]:
     """Repeats the build of `./build --quick` after that of the tests, and returns the crates that it had to compile."""
-    return [unit["target"]["name"] for unit in artifacts(["--quiet", "--bin", "skiff"]) if not unit["fresh"]]
+    return [unit["target"]["name"] for unit in artifacts(["--quiet", *QUICK_TARGETS]) if not unit["fresh"]]
 
 
 def has_doc_example(source: str) -> bool:
@@ -77,3 +80,10 @@ def packages_with_doc_examples() -> list[str]:
         if target["doctest"]
         and any(has_doc_example(file.read_text()) for file in Path(target["src_path"]).parent.rglob("*.rs"))
     ]
+
+
+def doc_test_command() -> list[str]:
+    """Returns the command that runs the doc tests."""
+    # Selecting the package of the binary too keeps the features of the dependencies as they were built.
+    packages = [f"--package={name}" for name in ["skiff", *packages_with_doc_examples()]]
+    return ["cargo", "test", "--locked", "--doc", *packages]

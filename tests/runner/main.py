@@ -84,10 +84,8 @@ def other_jobs(binaries: list[cargo.TestBinary], arguments: argparse.Namespace) 
         return []
     by_length = sorted(binaries, key=lambda binary: (binary.name not in OWN_HARNESS, -binary.path.stat().st_size))
     chosen = [job_of(binary, arguments) for binary in by_length if binary.name != END_TO_END]
-    # Selecting the package of the binary too keeps the features of the dependencies as they were built.
-    packages = [f"--package={name}" for name in ["skiff", *cargo.packages_with_doc_examples()]]
     words = [arguments.filter] if arguments.filter else []
-    chosen.append(Job("doc tests", ["cargo", "test", "--locked", "--doc", *packages, *words]))
+    chosen.append(Job("doc tests", [*cargo.doc_test_command(), *words]))
     if arguments.all and not arguments.filter:
         chosen = [Job(script, [script]) for script in SCRIPTS] + chosen
     return chosen
