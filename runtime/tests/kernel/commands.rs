@@ -566,8 +566,9 @@ fn formats(world: &World) -> Outcome {
         table.lines().count() == 2 && table.contains("PID") && table.contains("sleep 1000"),
         "{table}"
     );
-    let table = ok(&mut world.oci(&["ps", "a", "-o", "pid,comm"]));
-    ensure!(table.is_err() || table?.contains("sleep"));
+    // Without `-e`, ps lists only the processes of the terminal on which the tests run.
+    let table = ok(&mut world.oci(&["ps", "a", "-e", "-o", "pid,comm"]))?;
+    ensure!(table.lines().count() == 2 && table.contains("sleep"), "{table}");
     detached(&mut world.oci(&["delete", "-f", "a"]))?;
     ensure!(!alive(pid as u32));
 

@@ -59,7 +59,12 @@ fn run_here(test: fn(&World) -> crate::Outcome, rootless: bool) -> ExitCode {
         rootless,
         mark: std::env::var("SKIFF_TEST").unwrap_or_default(),
     };
+    // Tests compare the modes of files, and the umask of a Debian or Ubuntu user is 002.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let outcome = test(&world);
+    if outcome.is_err() {
+        delete_containers(&world);
+    }
     // A failed test has not stopped its pod.
     let pod = world.sandbox().dir;
     let _ = Pod::adopt(&pod).and_then(|p| p.stop());
@@ -74,6 +79,17 @@ fn run_here(test: fn(&World) -> crate::Outcome, rootless: bool) -> ExitCode {
             println!("{e:?}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Deletes the containers of a failed test. Their processes would fail every later test that looks for leftovers.
+fn delete_containers(world: &World) {
+    let containers = fs::read_dir(world.dir.path().join("state"));
+    for container in containers.into_iter().flatten().flatten() {
+        let _ = world
+            .oci(&["delete", "--force"])
+            .arg(container.file_name())
+            .status();
     }
 }
 

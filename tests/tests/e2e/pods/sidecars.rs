@@ -43,7 +43,7 @@ fn sidecars_start_before_the_others_and_end_after_them(cluster: &Cluster) -> Res
         let mut container = stays(name);
         container["restartPolicy"] = json!("Always");
         container["startupProbe"] = json!({"exec": {"command": ["sh", "-c", "test -f /tmp/started && echo NAME started >>/notes/log"
-                .replace("NAME", name)]}, "periodSeconds": 1, "failureThreshold": 30});
+                .replace("NAME", name)]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 30});
         container
     };
     ns.apply(&[pod(
