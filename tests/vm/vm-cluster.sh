@@ -7,6 +7,7 @@
 # and PID namespaces of its own, with no route out. Exits with the command's code. Needs root.
 #
 # VMCPUS is the number of each guest's processors (default 1). VMDISK is a raw image, which a single guest gets as /dev/vdb.
+# VMSLOWCLOCK=1 slows the clock of x86-64 guests, eight times on a host of 2 GHz, so that their programs seem that much faster.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 # shellcheck source=tests/lib/qemu.sh
