@@ -61,7 +61,7 @@ may_install() {
 need_packages() {
     local missing=() apt=(as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300) package
     for package in "$@"; do
-        dpkg-query -W -f '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
+        [[ $(dpkg-query -W -f '${Status}' "$package" 2>/dev/null) == *'ok installed'* ]] || missing+=("$package")
     done
     [ ${#missing[@]} -eq 0 ] && return 0
     may_install "${missing[@]}" || exit 1
@@ -88,7 +88,7 @@ provide_packages() {
 # has_feature FEATURE: succeeds if the machine has it, however it was installed.
 has_feature() {
     case $1 in
-        compiler) echo '#include <stdio.h>' | cc -E -xc - ;;
+        compiler) cc -E -xc - <<<'#include <stdio.h>' ;;
         libseccomp) pkg-config --exists libseccomp ;;
         busybox) [[ $'\n'$(busybox --list) == *$'\nhttpd\n'* ]] ;;
         curl) command -v curl && compgen -G '/etc/ssl/certs/*' ;;
