@@ -9,6 +9,7 @@ mod attributes;
 mod cgroups;
 mod commands;
 mod crashes;
+mod harness;
 mod hostile;
 mod keyrings;
 #[path = "../../../tests/src/memory.rs"]
@@ -61,6 +62,7 @@ fn all() -> Vec<Test> {
         peers::TESTS,
         cgroups::TESTS,
         propagation::TESTS,
+        harness::TESTS,
     ]
     .concat()
 }
@@ -71,7 +73,7 @@ fn main() -> ExitCode {
     match args.first().and_then(|a| a.to_str()) {
         Some("__oci") => ExitCode::from(skiff_runtime::cli::main(&args[1..]) as u8),
         Some("__hold") => hostile::hold(),
-        Some("__test") => world::run_one(&all(), &args[1..]),
+        Some("__test") => ExitCode::from(harness::run_one(&all(), &args[1..]) as u8),
         Some("--list") => {
             // `cargo test -- --list` and editors request this.
             all().iter().for_each(|(name, _)| println!("{name}: test"));
@@ -135,7 +137,8 @@ fn run(args: &[OsString]) -> ExitCode {
         {
             let started = Instant::now();
             let mut command = Command::new("timeout");
-            command.args(["--kill-after=1", &deadline]);
+            // After the deadline, the harness gets as much time again to remove the test's containers.
+            command.args(["--kill-after", &deadline, &deadline]);
             if as_other {
                 command.args(["setpriv", "--reuid", &user, "--regid", &user, "--init-groups"]);
             }
@@ -158,14 +161,14 @@ fn run(args: &[OsString]) -> ExitCode {
             let text = String::from_utf8_lossy(&text);
             let ms = started.elapsed().as_millis();
             match status.code() {
-                Some(0) => {
+                Some(harness::PASSED) => {
                     passed += 1;
                     println!("test {mode}: {name} ... ok ({ms} ms)");
                     if has("--nocapture") {
                         print!("{text}");
                     }
                 }
-                Some(77) => {
+                Some(harness::SKIPPED) => {
                     skipped += 1;
                     skiff_test_skip::report(&format!("kernel {mode}: {name}"), text.trim());
                 }

@@ -1,11 +1,10 @@
-//! The fixture of every test: a directory, a root file system made of busybox, a user namespace when rootless.
+//! The fixture of every test: a directory and a root file system made of busybox.
 
 use std::{
-    ffi::OsString,
     fs, io,
     os::{fd::AsFd, unix::fs::symlink},
     path::{Path, PathBuf},
-    process::{Command, ExitCode},
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -13,12 +12,6 @@ use anyhow::{Context, bail};
 use oci_spec::runtime::Spec;
 use serde_json::json;
 use skiff_runtime::supervisor::{Container, ContainerState, Event, Pod, RootFs, Sandbox};
-use skiff_sys::{
-    idmap::{IdRange, write_id_maps},
-    process::{Forked, clone3},
-};
-
-use crate::Test;
 
 /// One test's environment, removed on drop.
 pub struct World {
@@ -30,137 +23,22 @@ pub struct World {
     pub mark: String,
 }
 
-/// Runs one test in this process: `MODE NAME`.
-pub fn run_one(all: &[Test], args: &[OsString]) -> ExitCode {
-    let mode = args[0].to_string_lossy();
-    let name = args[1].to_string_lossy();
-    let (_, test) = all.iter().find(|(n, _)| *n == name).expect("a known test");
-    let rootless = mode == "rootless";
-    // The agent launches its spawner before it enters its user namespace, and the protection of the binary depends on that.
-    if name == crate::spawner::BINARY_TEST {
-        let launched = skiff_runtime::spawner::Spawner::launch().expect("launch a spawner");
-        crate::spawner::LAUNCHED_EARLY.set(Some(launched));
-    }
-    if rootless && !name.starts_with("oci") {
-        return in_user_namespace(|| run_here(*test, true));
-    }
-    run_here(*test, rootless)
-}
-
-fn run_here(test: fn(&World) -> crate::Outcome, rootless: bool) -> ExitCode {
-    let dir = tempfile::Builder::new()
-        .prefix("skiff-rt-")
-        .tempdir_in("/tmp")
-        .expect("a temporary directory");
-    // `list` rejects a missing root directory.
-    fs::create_dir(dir.path().join("state")).expect("a place for containers");
-    let world = World {
-        dir,
-        rootless,
-        mark: std::env::var("SKIFF_TEST").unwrap_or_default(),
-    };
-    // Tests compare the modes of files, and the umask of a Debian or Ubuntu user is 002.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let outcome = test(&world);
-    if outcome.is_err() {
-        delete_containers(&world);
-    }
-    // A failed test has not stopped its pod.
-    let pod = world.sandbox().dir;
-    let _ = Pod::adopt(&pod).and_then(|p| p.stop());
-    let _ = skiff_runtime::supervisor::clean(&pod);
-    match outcome {
-        Ok(None) => ExitCode::SUCCESS,
-        Ok(Some(reason)) => {
-            println!("{reason}");
-            ExitCode::from(77)
-        }
-        Err(e) => {
-            println!("{e:?}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Deletes the containers of a failed test. Their processes would fail every later test that looks for leftovers.
-fn delete_containers(world: &World) {
-    let containers = fs::read_dir(world.dir.path().join("state"));
-    for container in containers.into_iter().flatten().flatten() {
-        let _ = world
-            .oci(&["delete", "--force"])
-            .arg(container.file_name())
-            .status();
-    }
-}
-
-/// Runs `test` in a user namespace like the agent's: we are user 0, and the other ids come from /etc/subuid.
-fn in_user_namespace(test: impl FnOnce() -> ExitCode) -> ExitCode {
-    let (uid, gid) = (nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw());
-    let (go_read, go_write) = nix::unistd::pipe().expect("a pipe");
-    match clone3((libc_flags::NEWUSER | libc_flags::NEWNS) as u64, None).expect("a user namespace") {
-        Forked::Child => {
-            drop(go_write);
-            let mut byte = [0];
-            let n = nix::unistd::read(&go_read, &mut byte).unwrap_or(0);
-            if n != 1 {
-                skiff_sys::process::exit(1);
-            }
-            let code = test();
-            // An ExitCode does not expose its number.
-            std::process::exit(if code == ExitCode::SUCCESS {
-                0
-            } else if code == ExitCode::from(77) {
-                77
-            } else {
-                1
-            })
-        }
-        Forked::Parent(child) => {
-            // The spawner exits when the last copy of its socket is closed.
-            drop(crate::spawner::LAUNCHED_EARLY.take());
-            let range = |file: &str, own: u32| -> Vec<IdRange> {
-                let name = nix::unistd::User::from_uid(nix::unistd::getuid())
-                    .expect("a user")
-                    .expect("a user")
-                    .name;
-                let text = fs::read_to_string(file).expect("a range of subordinate ids");
-                let line = text
-                    .lines()
-                    .find(|l| l.starts_with(&format!("{name}:")))
-                    .expect("a range for this user");
-                let parts: Vec<_> = line.split(':').collect();
-                vec![
-                    IdRange {
-                        inside: 0,
-                        outside: own,
-                        size: 1,
-                    },
-                    IdRange {
-                        inside: 1,
-                        outside: parts[1].parse().unwrap(),
-                        size: parts[2].parse().unwrap(),
-                    },
-                ]
-            };
-            write_id_maps(child.pid, &range("/etc/subuid", uid), &range("/etc/subgid", gid))
-                .expect("id maps");
-            nix::unistd::write(&go_write, b"x").expect("let the child go");
-            let status = rustix::process::waitid(
-                rustix::process::WaitId::PidFd(child.pidfd.as_fd()),
-                rustix::process::WaitIdOptions::EXITED,
-            );
-            let code = status.ok().flatten().and_then(|s| s.exit_status()).unwrap_or(1);
-            ExitCode::from(code as u8)
-        }
-    }
-}
-
-mod libc_flags {
-    pub const NEWUSER: i32 = 0x1000_0000;
-    pub const NEWNS: i32 = 0x0002_0000;
-}
-
 impl World {
+    /// Creates the directory of one test.
+    pub fn new(rootless: bool) -> Self {
+        let dir = tempfile::Builder::new()
+            .prefix("skiff-rt-")
+            .tempdir_in("/tmp")
+            .expect("a temporary directory");
+        // `list` rejects a missing root directory.
+        fs::create_dir(dir.path().join("state")).expect("a place for containers");
+        World {
+            dir,
+            rootless,
+            mark: std::env::var("SKIFF_TEST").unwrap_or_default(),
+        }
+    }
+
     /// A read-only layer with busybox.
     pub fn layer(&self) -> PathBuf {
         let layer = self.dir.path().join("layer");
