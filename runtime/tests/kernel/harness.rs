@@ -73,7 +73,12 @@ fn run_and_clean_up(test: impl FnOnce(&World) -> Outcome, rootless: bool) -> i32
     let world = World::new(rootless);
     let child = fork(CloneFlags::empty(), || {
         deadline.thread_unblock().expect("unblock SIGTERM");
-        run_test(test, &world)
+        let code = run_test(test, &world);
+        // A container that shares the test's own mount namespace can be deleted completely only from there.
+        if code == FAILED {
+            delete_containers(&world);
+        }
+        code
     });
     let signals = SignalFd::with_flags(&deadline, SfdFlags::SFD_CLOEXEC).expect("a signalfd");
     let mut events = [
@@ -91,10 +96,7 @@ fn run_and_clean_up(test: impl FnOnce(&World) -> Outcome, rootless: bool) -> i32
     if code == FAILED {
         delete_containers(&world);
     }
-    // A failed test has not stopped its pod.
-    let pod = world.sandbox().dir;
-    let _ = Pod::adopt(&pod).and_then(|pod| pod.stop());
-    let _ = skiff_runtime::supervisor::clean(&pod);
+    stop_pods(&world);
     code
 }
 
@@ -125,6 +127,15 @@ fn delete_containers(world: &World) {
             .oci(&["delete", "--force"])
             .arg(container.file_name())
             .status();
+    }
+}
+
+/// Stops the pods that a test has left running, and removes their directories.
+fn stop_pods(world: &World) {
+    let pods = fs::read_dir(world.dir.path().join("run/pods"));
+    for dir in pods.into_iter().flatten().flatten() {
+        let _ = Pod::adopt(&dir.path()).and_then(|pod| pod.stop());
+        let _ = skiff_runtime::supervisor::clean(&dir.path());
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::PathBuf,
 };
 
 use anyhow::{Context, ensure};
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     Outcome, Test,
     oci::{bundle, detached, ok, output, state},
-    world::World,
+    world::{World, isolate_mounts},
 };
 
 pub const TESTS: &[Test] = &[
@@ -98,17 +97,6 @@ fn idmapped(world: &World) -> Outcome {
 /// The options of the mounts at and below `/mnt`, by mount point.
 const OPTIONS: &str = "grep -E ' /mnt(/sub)? ' /proc/self/mountinfo | cut -d' ' -f5,6";
 
-/// A mount that is unmounted on drop.
-struct MountGuard(PathBuf);
-
-impl Drop for MountGuard {
-    fn drop(&mut self) {
-        if let Err(error) = nix::mount::umount(&self.0) {
-            println!("{:?} stays mounted: {error}", self.0);
-        }
-    }
-}
-
 fn recursive(world: &World) -> Outcome {
     let source = world.dir.path().join("source");
     fs::create_dir_all(source.join("sub"))?;
@@ -123,10 +111,7 @@ fn recursive(world: &World) -> Outcome {
         ensure!(out.starts_with("/mnt ro,nosuid,nodev,noexec"), "{out}");
         return Ok(None);
     }
-    // In a mount namespace of this test's process, which ends with it; but the test's directory can't be removed before.
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-    let private = nix::mount::MsFlags::MS_REC | nix::mount::MsFlags::MS_PRIVATE;
-    nix::mount::mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
+    isolate_mounts()?;
     let none = nix::mount::MsFlags::empty();
     nix::mount::mount(
         Some("tmpfs"),
@@ -135,7 +120,6 @@ fn recursive(world: &World) -> Outcome {
         none,
         None::<&str>,
     )?;
-    let _mounted = MountGuard(source.join("sub"));
     let both = |options: &[&str]| {
         run(
             world,
@@ -386,9 +370,7 @@ fn shared(world: &World) -> Outcome {
             "an ordinary user may mount nothing outside a mount namespace".into(),
         ));
     }
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-    let private = nix::mount::MsFlags::MS_REC | nix::mount::MsFlags::MS_PRIVATE;
-    nix::mount::mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
+    isolate_mounts()?;
     let before = fs::read_to_string("/proc/self/mountinfo")?;
     let shares_mounts = |v: &mut Value| {
         let linux = v["linux"].as_object_mut().expect("linux");

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     Outcome, Test,
     oci::{bundle, detached, ok, output, state},
-    world::{World, eventually, take_terminal},
+    world::{World, eventually, isolate_mounts, take_terminal},
 };
 
 pub const TESTS: &[Test] = &[
@@ -394,17 +394,6 @@ fn unexecuted(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// A mount that is unmounted recursively on drop.
-struct MountGuard(PathBuf);
-
-impl Drop for MountGuard {
-    fn drop(&mut self) {
-        if let Err(error) = nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH) {
-            println!("{:?} stays mounted: {error}", self.0);
-        }
-    }
-}
-
 /// The attributes of `/mnt` in a container, without those of its file system.
 fn attributes_of(world: &World, source: &Path, options: &str, users: bool) -> anyhow::Result<String> {
     let mut prepared = Ok(());
@@ -429,8 +418,8 @@ fn attributes(world: &World) -> Outcome {
     let source = world.dir.path().join("source");
     fs::create_dir(&source)?;
     let none = None::<&str>;
+    isolate_mounts()?;
     mount(Some("tmpfs"), &source, Some("tmpfs"), Ms::empty(), none)?;
-    let _mounted = MountGuard(source.clone());
     let remount = |flags: Ms| mount(none, &source, none, Ms::MS_REMOUNT | Ms::MS_BIND | flags, none);
     for (now, options, expected, with_users) in [
         // Without an option, the source's attributes apply.

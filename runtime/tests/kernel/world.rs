@@ -160,6 +160,13 @@ impl World {
     }
 }
 
+/// Moves this process into a mount namespace of its own, so that its mounts end with the test.
+pub fn isolate_mounts() -> anyhow::Result<()> {
+    use rustix::mount::{MountPropagationFlags as Flags, mount_change};
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
+    Ok(mount_change("/", Flags::PRIVATE | Flags::REC)?)
+}
+
 /// Gives this process, and what it runs, a controlling terminal instead of the one it may have.
 pub fn take_terminal() -> anyhow::Result<()> {
     nix::unistd::setsid()?;

@@ -96,49 +96,30 @@ fn network_devices(world: &World) -> Outcome {
         ensure!(text.contains("not supported for rootless"), "{text}");
         return Ok(None);
     }
-    let pair = Pair::new()?;
+    // This network namespace stands in for the host, and takes the devices with it when the test ends.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)?;
+    ip(&["link", "add", "given", "type", "veth", "peer", "name", "peer"])?;
+    ip(&["addr", "add", "169.254.77.1/32", "dev", "given"])?;
+    let address = || ip(&["addr", "show", "dev", "given"]);
     // Its name inside is taken: it stays where it is, with its address.
-    let give = |name: &str| json!({pair.0.clone(): {"name": name}});
+    let give = |name: &str| json!({"given": {"name": name}});
     let text = refused(world, |v| v["linux"]["netDevices"] = give("lo"))?;
     ensure!(text.contains("already has a network device"), "{text}");
-    ensure!(pair.address()?.contains("169.254.77.1/32"));
+    ensure!(address()?.contains("169.254.77.1/32"));
     // It also stays if the creation fails for another reason.
     refused(world, |v| {
         v["linux"]["netDevices"] = give("ctr0");
         v["process"]["args"] = json!(["/nope"]);
     })?;
-    ensure!(pair.address()?.contains("169.254.77.1/32"));
+    ensure!(address()?.contains("169.254.77.1/32"));
     refused(world, |v| v["linux"]["netDevices"] = json!({"nope0": {}}))?;
     let out = run(world, "ip addr show dev ctr0", |v| {
         v["linux"]["netDevices"] = give("ctr%d");
     })?;
     ensure!(out.contains("169.254.77.1/32") && out.contains(",UP"), "{out}");
     // A virtual device ends with the namespace it is in.
-    ensure!(pair.address().is_err());
+    ensure!(address().is_err());
     Ok(None)
-}
-
-/// A pair of virtual devices, the first with an address.
-struct Pair(String);
-
-impl Pair {
-    fn new() -> anyhow::Result<Self> {
-        let pair = Pair(format!("skt{}", std::process::id() % 100_000));
-        let (name, peer) = (&pair.0, format!("{}p", pair.0));
-        ip(&["link", "add", name, "type", "veth", "peer", "name", &peer])?;
-        ip(&["addr", "add", "169.254.77.1/32", "dev", name])?;
-        Ok(pair)
-    }
-
-    fn address(&self) -> anyhow::Result<String> {
-        ip(&["addr", "show", "dev", &self.0])
-    }
-}
-
-impl Drop for Pair {
-    fn drop(&mut self) {
-        let _ = ip(&["link", "del", &self.0]);
-    }
 }
 
 fn ip(args: &[&str]) -> anyhow::Result<String> {

@@ -102,14 +102,7 @@ fn unified(world: &World) -> Outcome {
     if fs::exists("/sys/fs/cgroup/unified/cgroup.procs")? {
         // A hybrid host: mount the unified hierarchy where it is on a v2 host.
         use nix::mount::{MsFlags, mount};
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-        mount(
-            None::<&str>,
-            "/",
-            None::<&str>,
-            MsFlags::MS_REC | MsFlags::MS_PRIVATE,
-            None::<&str>,
-        )?;
+        crate::world::isolate_mounts()?;
         mount(
             Some("/sys/fs/cgroup/unified"),
             "/sys/fs/cgroup",
