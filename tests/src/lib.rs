@@ -80,7 +80,20 @@ pub fn deadline() -> Duration {
 ///
 /// # Errors
 /// The last error, if there was no success within the [`deadline`].
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub fn eventually<T>(what: &str, ask: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    eventually_after(Duration::ZERO, what, ask)
+}
+
+/// Polls as [`eventually`] does, for a change that skiff makes only when a timer of `period` fires. The deadline starts after
+/// that period, so the test passes whatever the timer's phase is.
+///
+/// # Errors
+/// The last error, if there was no success within the period and the [`deadline`].
+pub fn eventually_after<T>(
+    period: Duration,
+    what: &str,
+    mut ask: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
     const LONGEST_PAUSE: Duration = Duration::from_millis(500);
     let begun = Instant::now();
@@ -88,7 +101,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> 
         let asked = Instant::now();
         match ask() {
             Ok(answer) => return Ok(answer),
-            Err(error) if begun.elapsed() > deadline() => {
+            Err(error) if begun.elapsed() > period + deadline() => {
                 return Err(error.context(format!("waited for {what}")));
             }
             Err(_) => {

@@ -1,8 +1,10 @@
 //! A pod's inputs: environment, volumes, tokens.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skiff_tests::{Cluster, User, eventually, pod, shell_pod};
+use skiff_tests::{Cluster, User, eventually, eventually_after, pod, shell_pod};
 
 use crate::{has, same};
 
@@ -157,8 +159,9 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     ns.wait_ready("p")?;
     same(ns.kubectl("exec p -- cat /map/key").ok()?.as_str(), "old")?;
     ns.apply(&[map("new")])?;
-    eventually("the new value", || {
-        same(ns.kubectl("exec p -- cat /map/key").ok()?.as_str(), "new")
+    // The agent polls ConfigMaps once a minute.
+    eventually_after(Duration::from_secs(60), "the new value", || {
+        same(ns.exec("p", None, &["cat", "/map/key"])?.as_str(), "new")
     })
 }
 
