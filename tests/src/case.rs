@@ -22,7 +22,7 @@ pub enum Body {
     Plain(fn() -> Outcome),
 }
 
-/// A test function that [`cases!`] has registered.
+/// A test function that [`cases!`](crate::cases) has registered.
 #[derive(Debug)]
 pub struct Case {
     /// The `module_path!()` of the function, which starts with the name of the test binary.
