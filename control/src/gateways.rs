@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use skiff_api::Server;
+use skiff_controllers::{Metrics, resolve_gateways, supervise_loop};
 use skiff_gateway::Resolutions;
 
 use crate::controllers::ControllerApi;
@@ -13,6 +14,7 @@ pub(crate) fn start(
     server: &Server,
     is_enabled: bool,
     has_pool: bool,
+    metrics: Metrics,
 ) -> (Resolutions, impl Future<Output = ()> + Send + use<>) {
     let (output, resolutions) = tokio::sync::watch::channel(None);
     let for_nodes = resolutions.clone();
@@ -20,7 +22,9 @@ pub(crate) fn start(
     let api = ControllerApi::new(server.registry(), server.extensions(), "gateway-controller");
     let resolving = async move {
         if is_enabled {
-            return skiff_controllers::resolve_gateways(Arc::new(api), has_pool, output).await;
+            let api = Arc::new(api);
+            let resolve = || resolve_gateways(api.clone(), has_pool, output.clone());
+            return supervise_loop("gateway-resolver", metrics, resolve).await;
         }
         // Nodes that have served Gateways close their listeners.
         output.send_replace(Some(Arc::default()));

@@ -10,7 +10,8 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use skiff_api::{ClusterFacts, DualRange, Server};
 use skiff_store::{FirstStart, Leadership, Store};
-use tokio::{sync::watch, task::JoinSet};
+use skiff_tasks::Tasks;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -82,8 +83,7 @@ pub struct Member {
     store: Store,
     peers: Arc<Peers>,
     membership: Arc<Membership>,
-    stop: CancellationToken,
-    tasks: tokio::sync::Mutex<JoinSet<()>>,
+    tasks: Tasks,
     /// They outlast a term, because the API reuses the webhook connections that a controller has opened.
     _controller_threads: Threads,
 }
@@ -166,25 +166,15 @@ pub async fn start(config: Config) -> Result<Member> {
     };
     let (serving, tls) = Serving::start(&pki, names_at(advertise.ip()), min_tls, now)?;
 
-    let stop = CancellationToken::new();
-    let mut tasks = JoinSet::new();
+    let tasks = Tasks::default();
     // Before the server starts: in a larger group it needs the other members to find the leader.
     let key = pki.member_key_hash()?;
-    let run = |task: futures::future::BoxFuture<'static, ()>| {
-        let stop = stop.clone();
-        async move {
-            stop.run_until_cancelled(task).await;
-        }
-    };
-    tasks.spawn(run(Box::pin(crate::snapshots::take(
-        store.clone(),
-        data_dir.join("snapshots"),
-    ))));
-    tasks.spawn(run(Box::pin(
-        membership.clone().follow(data_dir, identity.clone()),
-    )));
-    tasks.spawn(run(Box::pin(membership.clone().announce(host, key))));
-    tasks.spawn(run(Box::pin(membership.clone().lead())));
+    let snapshots = crate::snapshots::take(store.clone(), data_dir.join("snapshots"));
+    tasks.spawn_essential_until_stop("snapshots", snapshots);
+    // The tasks of the membership return when the store closes, after which the member still serves reads.
+    tasks.spawn_until_stop(membership.clone().follow(data_dir, identity.clone()));
+    tasks.spawn_until_stop(membership.clone().announce(host, key));
+    tasks.spawn_until_stop(membership.clone().lead());
     let starting = Server::start(skiff_api::Config {
         store: store.clone(),
         listen: vec![listener],
@@ -216,25 +206,22 @@ pub async fn start(config: Config) -> Result<Member> {
         why = peers.removed() => return Err(gone(&why)),
     };
     membership.publish_through(server.registry());
-    tasks.spawn(run(Box::pin(membership.clone().follow_keys())));
-    tasks.spawn(run(Box::pin(membership.clone().sweep_nodes())));
-    tasks.spawn(run(Box::pin(crate::role::keep(
-        store.clone(),
-        server.registry(),
-        id,
-        local_node,
-    ))));
+    tasks.spawn_until_stop(membership.clone().follow_keys());
+    tasks.spawn_until_stop(membership.clone().sweep_nodes());
+    let role = crate::role::keep(store.clone(), server.registry(), id, local_node);
+    tasks.spawn_essential_until_stop("control-plane role", role);
     let check_address = address_check(peers.clone(), serving.clone(), new_address, names_at);
-    tasks.spawn(renew(
-        serving,
-        tls_to_members,
-        check_address,
-        pki.clone(),
-        stop.clone(),
-    ));
+    let renewal = renew(serving, tls_to_members, check_address, pki.clone());
+    tasks.spawn_essential_until_stop("certificate renewal", renewal);
+    let metrics = skiff_controllers::Metrics::default();
     let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
-    let (gateways, resolving) = crate::gateways::start(&server, has_gateway, load_balancer_pool.is_some());
-    tasks.spawn(run(Box::pin(resolving)));
+    let (gateways, resolving) = crate::gateways::start(
+        &server,
+        has_gateway,
+        load_balancer_pool.is_some(),
+        metrics.clone(),
+    );
+    tasks.spawn_essential_until_stop("Gateway resolver", resolving);
     let controllers = skiff_controllers::Config {
         gateways,
         has_gateway,
@@ -245,7 +232,7 @@ pub async fn start(config: Config) -> Result<Member> {
         node_grace_seconds: 40,
         load_balancer_pool,
         has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
-        metrics: skiff_controllers::Metrics::default(),
+        metrics,
     };
     let leading = lead(
         store.clone(),
@@ -253,22 +240,24 @@ pub async fn start(config: Config) -> Result<Member> {
         server.extensions(),
         controllers,
         acme,
-        stop.clone(),
+        tasks.stop_token(),
     );
-    tasks.spawn_on(leading, controller_threads.handle());
+    {
+        let _runtime = controller_threads.handle().enter();
+        tasks.spawn_essential("controllers", leading);
+    }
     let member = Member {
         server,
         store,
         peers,
         membership,
-        stop,
-        tasks: tasks.into(),
+        tasks,
         _controller_threads: controller_threads,
     };
     if identity.joined {
         tokio::select! {
             wait_until_voter = wait_until_voter(&member.store, id) => wait_until_voter?,
-            why = member.peers.removed() => return Err(gone(&why)),
+            error = member.failed() => return Err(error),
         }
     }
     Ok(member)
@@ -285,6 +274,11 @@ impl Member {
         self.server.registry()
     }
 
+    /// Returns its tasks. Whatever lasts as long as the server is spawned there, so that [`Self::failed`] reports its death.
+    pub fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
     /// Subscribes to the list of control plane members.
     pub fn members(&self) -> watch::Receiver<Vec<record::Record>> {
         self.membership.known()
@@ -292,26 +286,30 @@ impl Member {
 
     /// Competes for the API's virtual IP, if this server has one, until [`Self::stop`], and deletes abandoned leases of others. The
     /// address must be among [`Config::names`]. The caller removes it from the interface after the stop.
-    pub async fn serve_virtual_ip<E: std::error::Error + Send + 'static>(
+    pub fn serve_virtual_ip<E: std::error::Error + Send + 'static>(
         &self,
         address: Option<Ipv4Addr>,
         announce: virtual_ip::Announce<E>,
     ) {
-        let mut tasks = self.tasks.lock().await;
-        let (store, stop) = (self.store(), self.stop.clone());
+        let (store, tasks) = (self.store(), &self.tasks);
         if let Some(address) = address {
             let candidate = virtual_ip::Candidate::new(store.clone(), self.peers.me(), address);
-            tasks.spawn(candidate.run(announce, stop.clone()));
+            tasks.spawn_essential("virtual IP", candidate.run(announce, tasks.stop_token()));
         }
-        tasks.spawn(async move {
-            stop.run_until_cancelled(virtual_ip::sweep(&store, address)).await;
-        });
+        tasks.spawn_until_stop(async move { virtual_ip::sweep(&store, address).await });
     }
 
-    /// Resolves when the other members have removed this one. A closed store does not resolve it: the member keeps serving
-    /// reads, and reports why writes fail.
+    /// Resolves when the other members have removed this one, or when one of its tasks has died. A closed store does not resolve
+    /// it: the member keeps serving reads, and reports why writes fail. Only one caller may wait at a time.
     pub async fn failed(&self) -> anyhow::Error {
-        gone(&self.peers.removed().await)
+        let failure = tokio::select! {
+            why = self.peers.removed() => return gone(&why),
+            failure = self.tasks.failure() => failure,
+            failure = self.server.failure() => failure,
+            failure = self.peers.failure() => failure,
+        };
+        tracing::error!(%failure, "a task has died, so the server exits");
+        anyhow::Error::new(failure).context("a task of the server has died")
     }
 
     /// Hands over leadership, drains connections, stops controllers and store.
@@ -319,9 +317,8 @@ impl Member {
         if !self.membership.hand_over().await && !self.peers.others().is_empty() {
             tracing::warn!("no other member could take over leadership");
         }
-        self.stop.cancel();
-        let mut tasks = self.tasks.lock().await;
-        while tasks.join_next().await.is_some() {}
+        self.tasks.stop();
+        self.tasks.join().await;
         self.server.shutdown().await;
         self.peers.stop();
         if let Err(error) = self.store.close().await {
@@ -368,15 +365,9 @@ fn address_check(
     }
 }
 
-/// Renews this member's certificates until stopped: before they expire, when the cluster's keys are rotated, and when its address
+/// Renews this member's certificates: before they expire, when the cluster's keys are rotated, and when its address
 /// changes. The address is checked here so that it needs no timer of its own.
-async fn renew(
-    serving: Arc<Serving>,
-    members: Arc<Tls>,
-    check_address: impl Fn(),
-    pki: Arc<Pki>,
-    stop: CancellationToken,
-) {
+async fn renew(serving: Arc<Serving>, members: Arc<Tls>, check_address: impl Fn(), pki: Arc<Pki>) {
     let mut ca = pki.follow_ca();
     loop {
         check_address();
@@ -392,7 +383,6 @@ async fn renew(
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             Ok(()) = ca.changed() => {}
-            () = stop.cancelled() => return,
         }
     }
 }
@@ -419,15 +409,19 @@ async fn lead(
             Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
         };
         tracing::info!("became leader; starting the controllers and the scheduler");
-        // Aborted at the end of this term.
-        let mut certificates = JoinSet::new();
-        if let Some(settings) = &acme {
-            certificates.spawn(skiff_acme::run(api(skiff_acme::IDENTITY), settings.clone()));
-        }
+        let acme_api = api(skiff_acme::IDENTITY);
+        let certificates = async {
+            let Some(settings) = &acme else {
+                return std::future::pending().await;
+            };
+            let run = || skiff_acme::run(acme_api.clone(), settings.clone());
+            skiff_controllers::supervise_loop("acme", config.metrics.clone(), run).await;
+        };
         let running = skiff_controllers::run(api, config.clone(), term.clone());
         tokio::pin!(running);
         tokio::select! {
             () = &mut running => return,
+            () = certificates => return,
             () = becomes(&mut leadership, false) => {
                 tracing::info!("lost leadership; stopping the controllers and the scheduler");
                 term.cancel();
@@ -541,6 +535,26 @@ mod tests {
         drop(busy);
         other.stop();
         member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_the_renewal_of_certificates_fails_the_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let find: FindNewAddress = Box::new(|_, _| panic!("on purpose"));
+        let member = alone_with(dir.path(), find).await.unwrap();
+        let error = member.failed().await;
+        assert!(format!("{error:#}").contains("on purpose"), "{error:#}");
+        member.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_closed_store_does_not_fail_the_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = alone(dir.path()).await.unwrap();
+        member.store.close().await.unwrap();
+        tokio::time::pause();
+        let failed = tokio::time::timeout(Duration::from_secs(60), member.failed()).await;
+        assert!(failed.is_err(), "{failed:?}");
     }
 
     #[tokio::test]

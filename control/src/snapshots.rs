@@ -26,13 +26,11 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
         tokio::time::sleep(wait).await;
         let (store, dir) = (store.clone(), dir.clone());
         let saved = tokio::task::spawn_blocking(move || save(&store, &dir)).await;
-        wait = if matches!(saved, Ok(Ok(()))) {
-            INTERVAL
-        } else {
-            RETRY_DELAY
-        };
-        if let Ok(Err(error)) = saved {
-            tracing::warn!(%error, "failed to save a snapshot");
+        wait = RETRY_DELAY;
+        match saved {
+            Ok(Ok(())) => wait = INTERVAL,
+            Ok(Err(error)) => tracing::warn!(%error, "failed to save a snapshot"),
+            Err(error) => tracing::error!(%error, "failed to save a snapshot"),
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     server_address, store_origin,
 };
 
-/// Serves until SIGTERM or SIGINT. Joins first, if requested and not done yet.
+/// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done yet.
 pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     command.token.mask();
     start_logging();
@@ -143,17 +143,16 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::info!(member = id, %address, %advertise, "serving");
         // Reading the log leaves as much freed memory as the log is long, in fragments that the allocator does not release.
         skiff_sys::process::trim_heap();
-        tokio::spawn(super::heap::trim_after_bursts(Some(member.registry())));
+        let tasks = member.tasks();
+        tasks.spawn_until_stop(super::heap::trim_after_bursts(Some(member.registry())));
         backups.start(&member, pki)?;
-        member
-            .serve_virtual_ip(args.virtual_ip, virtual_ip::announce)
-            .await;
+        member.serve_virtual_ip(args.virtual_ip, virtual_ip::announce);
         manifests::Report::clear(paths);
         if let Some(dir) = &args.manifests {
-            tokio::spawn(manifests::apply::run(paths.clone(), dir.clone()));
+            tasks.spawn_essential_until_stop("manifests", manifests::apply::run(paths.clone(), dir.clone()));
         }
         notify::ready().context("send the readiness notification")?;
-        tokio::spawn(kubeconfig.run(member.members()));
+        tasks.spawn_essential_until_stop("kubeconfig", kubeconfig.run(member.members()));
         let ended = tokio::select! {
             () = &mut shutdown => Ok(()),
             error = member.failed() => Err(error),

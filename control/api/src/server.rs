@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use skiff_auth::token::{TokenError, Tokens};
+use skiff_tasks::{Failure, Tasks};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{
@@ -58,9 +59,9 @@ pub struct Server {
     extensions: Extensions,
     gateway_feed: Arc<std::sync::OnceLock<crate::app::GatewayFeed>>,
     addresses: Vec<SocketAddr>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
-    /// Ends the shards, which outlast `stop` for the requests that are open.
+    tasks: Tasks,
+    connections: TaskTracker,
+    /// Ends the shards, which outlast the tasks for the requests that are open.
     _shards: DropGuard,
 }
 
@@ -77,11 +78,12 @@ impl Server {
         let codec = Codec::open(&config.secrets_key, config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens);
         storage.derive_front_proxy(&config.service_account_keys);
-        let stop = CancellationToken::new();
+        let tasks = Tasks::default();
+        let stop = tasks.stop_token();
         let dialer = Arc::new(Dialer::new(config.members.as_ref(), stop.clone()));
         storage.set_converter(Arc::new(WebhookConverter(dialer.clone())));
         let registry = Registry::new(storage, dialer.clone(), config.service_cidr, config.node_ports);
-        let tasks = TaskTracker::new();
+        let connections = TaskTracker::new();
         let dropped = CancellationToken::new();
         let _shards = dropped.clone().drop_guard();
         let (is_ready, mut ready) = tokio::sync::watch::channel(false);
@@ -127,7 +129,7 @@ impl Server {
             audit: config
                 .audit
                 .as_ref()
-                .map(audit::Audit::open)
+                .map(|config| audit::Audit::open(config, &tasks))
                 .transpose()?
                 .map(Arc::new),
             exposes_registry: config.exposes_registry,
@@ -145,23 +147,20 @@ impl Server {
         let addresses: io::Result<Vec<SocketAddr>> = listeners.iter().map(TcpListener::local_addr).collect();
         let addresses = addresses.map_err(StartError::Listen)?;
         for listener in listeners {
-            tasks.spawn(listener::accept(
-                listener,
-                acceptor.clone(),
-                app.clone(),
-                tasks.clone(),
-            ));
+            let accept = listener::accept(listener, acceptor.clone(), app.clone(), connections.clone());
+            tasks.spawn_essential_until_stop("API listener", connections.track_future(accept));
         }
         if let Some(oidc) = oidc {
             let (dialer, registry) = (dialer.clone(), registry.clone());
             let follow = async move { oidc.follow(&dialer, &registry).await };
-            tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
+            tasks.spawn_essential_until_stop("OIDC keys", follow);
         }
         let (background, disabled) = (registry.clone(), config.disabled.clone());
-        let ending = stop.clone();
+        let probes = tasks.clone();
         let advertise = config.advertise;
-        tasks.spawn(async move {
-            let work = async {
+        tasks.spawn_essential_until_stop(
+            "API upkeep",
+            connections.track_future(async move {
                 registry::bootstrap(&background, advertise).await;
                 if let Err(error) = background.rebuild_policy() {
                     tracing::error!(%error, "failed to build the RBAC policy");
@@ -173,15 +172,14 @@ impl Server {
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
-                    aggregation::monitor(aggregator, background.clone(), dialer.clone()),
+                    aggregation::monitor(aggregator, background.clone(), dialer.clone(), probes),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
                     Box::pin(registry::built_in::keep(&background, &disabled)),
                     Box::pin(crate::images::maintain(app)),
                     dialer.reap()
                 );
-            };
-            ending.run_until_cancelled(work).await;
-        });
+            }),
+        );
         let ready_timeout = Duration::from_secs(5);
         let _ = tokio::time::timeout(ready_timeout, ready.wait_for(|r| *r)).await;
         Ok(Self {
@@ -189,8 +187,8 @@ impl Server {
             extensions,
             gateway_feed,
             addresses,
-            stop,
             tasks,
+            connections,
             _shards,
         })
     }
@@ -218,11 +216,19 @@ impl Server {
         &self.addresses
     }
 
+    /// Waits until a task of the server has died. A panic in a request ends only that request. Only one caller may wait at a time.
+    pub async fn failure(&self) -> Failure {
+        self.tasks.failure().await
+    }
+
     /// Stops listening, ends watches and streams, waits (at most ten seconds) for open requests.
     pub async fn shutdown(&self) {
-        self.stop.cancel();
-        self.tasks.close();
-        if tokio::time::timeout(DRAIN, self.tasks.wait()).await.is_err() {
+        self.tasks.stop();
+        self.connections.close();
+        if tokio::time::timeout(DRAIN, self.connections.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!("some requests did not finish before the shutdown deadline");
         }
     }
@@ -230,6 +236,6 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.tasks.stop();
     }
 }

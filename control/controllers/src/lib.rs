@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use access::certificate::{CertificateAuthority, Usage};
 pub use lifecycle::node::ranges as pod_ranges;
-pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
+pub use machinery::{Metrics, supervise_loop};
 pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::Pool;
 pub use storage::{localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders};

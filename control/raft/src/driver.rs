@@ -2,6 +2,7 @@
 //! group of several members, "raft" never waits for the disk.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         mpsc::{self, RecvTimeoutError},
@@ -27,6 +28,8 @@ const TAKE_INPUTS: usize = 4096;
 /// The most entries that the thread "raft" writes itself. With more concurrent writers it is better to collect the next proposals
 /// while the disk works.
 const MAX_INLINE_ENTRIES: usize = 8;
+/// The error of a thread that panicked. Without it, the core would wait for that thread's report for ever.
+const PANICKED: &str = "panicked; see the server's log";
 
 struct Driver<S: StateMachine, T> {
     /// Dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
@@ -56,9 +59,12 @@ pub(crate) fn start<S: StateMachine, T: Transport>(
         .name("raft-log".into())
         .spawn(move || {
             // The report is not needed once the raft thread has exited.
-            writer::run(&*writers_log, &tasks, |report| {
-                drop(reports.send(Input::Report(report)))
-            });
+            let send = |report| drop(reports.send(Input::Report(report)));
+            if catch_unwind(AssertUnwindSafe(|| writer::run(&*writers_log, &tasks, send))).is_err() {
+                send(Report::Failed(LogError::Write(raft_engine::Error::Other(
+                    PANICKED.into(),
+                ))));
+            }
         })
         .map_err(OpenError::Thread)?;
     let mut driver = Driver {
@@ -205,7 +211,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         }
     }
 
-    /// Runs a job on its own thread. The job fails if the thread cannot be spawned.
+    /// Runs a job on its own thread. The job fails if it panics, or if the thread cannot be spawned.
     fn off_thread<V: 'static>(
         &self,
         name: &str,
@@ -213,9 +219,11 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         done: fn(std::io::Result<V>) -> Input<S::Output>,
     ) -> Option<JoinHandle<()>> {
         let inputs = self.inputs.clone();
-        let spawned = std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || drop(inputs.send(done(job()))));
+        let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
+            let outcome =
+                catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| Err(std::io::Error::other(PANICKED)));
+            drop(inputs.send(done(outcome)));
+        });
         match spawned {
             Ok(thread) => Some(thread),
             Err(error) => {

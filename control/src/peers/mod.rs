@@ -32,6 +32,7 @@ use skiff_raft::{
     eraftpb::{Message, MessageType},
 };
 use skiff_store::Store;
+use skiff_tasks::{Failure, Tasks};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -63,6 +64,8 @@ pub struct Peers {
     partial: snapshot::Partials,
     started: Instant,
     removed: watch::Sender<Option<String>>,
+    /// One task sends to each peer.
+    senders: Tasks,
     stop: CancellationToken,
 }
 
@@ -108,6 +111,7 @@ impl Peers {
             partial: snapshot::Partials::default(),
             started: Instant::now(),
             removed: watch::Sender::new(None),
+            senders: Tasks::default(),
             stop: CancellationToken::new(),
         })
     }
@@ -178,7 +182,8 @@ impl Peers {
         let sending = stream::send(self.clone(), id, at.clone(), queue);
         let snapshotting = snapshot::send(self.clone(), id, at, slot);
         let ends = stop.clone();
-        self.runtime().spawn(async move {
+        let _runtime = self.runtime().enter();
+        self.senders.spawn(async move {
             let both = futures::future::join(sending, snapshotting);
             ends.run_until_cancelled(both).await;
         });
@@ -192,6 +197,11 @@ impl Peers {
             version: Version::default(),
             stop,
         }
+    }
+
+    /// Waits until a task that sends to a peer has panicked. Only one caller may wait at a time.
+    pub async fn failure(&self) -> Failure {
+        self.senders.failure().await
     }
 
     /// The record of a member, as far as it is known here.

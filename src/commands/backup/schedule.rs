@@ -117,10 +117,9 @@ impl Schedule {
             );
         });
         let store = member.store();
-        let thread = std::thread::Builder::new().name("backup".into());
-        thread
-            .spawn(move || self.run(&store, &pki, &gauges))
-            .map(drop)
+        member
+            .tasks()
+            .spawn_essential_thread("backup", move || self.run(&store, &pki, &gauges))
             .context("start the backup thread")
     }
 

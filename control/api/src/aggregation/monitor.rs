@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skiff_resources::{
@@ -9,7 +10,8 @@ use skiff_resources::{
     kinds::api_service,
     value::{list, set},
 };
-use tokio_util::task::AbortOnDropHandle;
+use skiff_tasks::Tasks;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Aggregator, ApiService, GROUP, PLURAL, client, context, is_leader, probe};
 use crate::{
@@ -35,7 +37,7 @@ struct Monitor {
 }
 
 /// Runs until the store closes or the future is dropped.
-pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer: Arc<Dialer>) {
+pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer: Arc<Dialer>, probes: Tasks) {
     let Some(resource) = registry.any_version(GROUP, PLURAL) else {
         return;
     };
@@ -47,13 +49,20 @@ pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer:
         resource,
         last_known: Arc::default(),
     };
-    let mut tasks: HashMap<String, (ApiService, AbortOnDropHandle<()>)> = HashMap::new();
+    let mut tasks: HashMap<String, (ApiService, DropGuard)> = HashMap::new();
     while follower.next().await.is_some() {
         let mut previous = std::mem::take(&mut tasks);
         for service in monitor.aggregator.services(&monitor.registry).iter() {
             let task = match previous.remove(service.name()) {
                 Some((known, task)) if !monitor.needs_probe(&known, service) => task,
-                _ => AbortOnDropHandle::new(tokio::spawn(monitor.clone().keep_checking(service.clone()))),
+                _ => {
+                    let (stop, probe) = (
+                        CancellationToken::new(),
+                        monitor.clone().keep_checking(service.clone()),
+                    );
+                    probes.spawn(stop.clone().run_until_cancelled_owned(probe).map(drop));
+                    stop.drop_guard()
+                }
             };
             tasks.insert(service.name().to_owned(), (service.clone(), task));
         }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use serde_json::Value;
+use skiff_tasks::Tasks;
 
 /// The capacity of the event queue. Further events are dropped and counted, so that requests never wait for the disk.
 const QUEUE: usize = 10_000;
@@ -34,13 +35,13 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, rotation: Rotation, tasks: &Tasks) -> io::Result<Self> {
         let (queue, events) = mpsc::sync_channel(QUEUE);
         if path == Path::new("-") {
-            start(move || write_all(&events, &mut io::stdout().lock()))?;
+            tasks.spawn_essential_thread("audit", move || write_all(&events, &mut io::stdout().lock()))?;
         } else {
             let mut file = RotatingFile::open(path, rotation)?;
-            start(move || write_all(&events, &mut file))?;
+            tasks.spawn_essential_thread("audit", move || write_all(&events, &mut file))?;
         }
         Ok(Self {
             queue,
@@ -70,13 +71,6 @@ impl Log {
             }
         }
     }
-}
-
-fn start(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new()
-        .name("audit".into())
-        .spawn(work)
-        .map(drop)
 }
 
 /// Writes events until the server is dropped.

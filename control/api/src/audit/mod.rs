@@ -64,7 +64,7 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    pub(crate) fn open(config: &Config) -> Result<Self, AuditError> {
+    pub(crate) fn open(config: &Config, tasks: &skiff_tasks::Tasks) -> Result<Self, AuditError> {
         let policy = std::fs::read(&config.policy)
             .map_err(PolicyError::Read)
             .and_then(|text| Policy::parse(&text))
@@ -72,7 +72,7 @@ impl Audit {
                 path: config.policy.clone(),
                 source,
             })?;
-        let log = Log::open(&config.path, config.rotation).map_err(|source| AuditError::Log {
+        let log = Log::open(&config.path, config.rotation, tasks).map_err(|source| AuditError::Log {
             path: config.path.clone(),
             source,
         })?;

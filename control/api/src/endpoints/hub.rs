@@ -1,6 +1,9 @@
-//! The task that owns the index. It starts with the first subscription. If it falls behind the store's history it ends, and so do all
-//! streams, which their nodes open again.
+//! The task that owns the index. It starts with the first subscription. If it falls behind the store's history or panics,
+//! it logs that and ends, and so do all streams. Their nodes open them again, which starts a new task.
 
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use skiff_endpoint_protocol::Subscription;
 use skiff_store::{Entry, Range, key::prefix};
@@ -13,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::index::{Inbox, Index, StreamId};
 use crate::storage::Storage;
 
-/// The way to that task.
+/// Sends commands to the task that maintains the endpoint index.
 #[derive(Default)]
 pub(crate) struct Hub(Mutex<Option<Commands>>);
 
@@ -48,11 +51,8 @@ impl Hub {
     ) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();
-            tokio::spawn(stop.clone().run_until_cancelled_owned(run(
-                storage.clone(),
-                sender.clone(),
-                commands,
-            )));
+            let task = log_end(run(storage.clone(), sender.clone(), commands));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(task));
             sender
         };
         let (reply, subscriber) = oneshot::channel();
@@ -64,6 +64,17 @@ impl Hub {
                 .ok()?;
         }
         subscriber.await.ok()
+    }
+}
+
+/// Runs the hub's task and logs why it ended. A panic does not end the server, because the task reads what tenants write.
+async fn log_end(task: impl Future<Output = Result<(), skiff_store::Error>>) {
+    match AssertUnwindSafe(task).catch_unwind().await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "the endpoint index stopped; nodes open their streams again")
+        }
+        Err(_) => tracing::error!("the endpoint index panicked; nodes open their streams again"),
     }
 }
 

@@ -4,7 +4,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::FutureExt as _;
 
-use super::Worker;
+use super::{Metrics, Worker};
 
 /// Pause before a controller that panicked outside a reconcile runs again.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -18,11 +18,21 @@ pub trait Controller: Send + Sync + 'static {
 
 /// Runs a controller, and restarts it alone when it panics.
 pub async fn supervise(controller: impl Controller, worker: Worker) {
-    while AssertUnwindSafe(controller.run(&worker))
-        .catch_unwind()
-        .await
-        .is_err()
-    {
+    run_again_after_panic(&worker, || controller.run(&worker)).await;
+}
+
+/// Runs a loop that is not a registered controller, and restarts, logs and counts it as one when it panics. Such a loop reads what
+/// tenants write, so its panic must not end the API server, without which nobody could delete the object that causes it.
+pub async fn supervise_loop<F: Future<Output = ()>>(
+    name: &'static str,
+    metrics: Metrics,
+    run: impl Fn() -> F,
+) {
+    run_again_after_panic(&Worker::new(name, &metrics), run).await;
+}
+
+async fn run_again_after_panic<F: Future<Output = ()>>(worker: &Worker, run: impl Fn() -> F) {
+    while AssertUnwindSafe(run()).catch_unwind().await.is_err() {
         worker.report_panic();
         tokio::time::sleep(RESTART_DELAY).await;
     }

@@ -29,7 +29,7 @@ use std::time::Duration;
 pub use caches::{Cached, Caches, NODE_LEASES};
 pub use client::{Client, Error};
 pub use clock::{Clock, remaining, seconds};
-pub use controller::{Controller, supervise};
+pub use controller::{Controller, supervise, supervise_loop};
 pub use events::{EventType, Recorder};
 pub use meta::Meta;
 pub use metrics::Metrics;
