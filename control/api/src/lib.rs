@@ -57,7 +57,7 @@ pub use skiff_names::pki::NODE_KEY;
 use skiff_store::Store;
 pub use skiff_yaml as yaml;
 
-pub use admission::node::is_restricted as is_restricted_node_label;
+pub use admission::{keys, node::is_restricted as is_restricted_node_label};
 pub use aggregation::{ExtensionResource, Extensions};
 pub use component::Component;
 pub use discovery::set_commit;

@@ -125,6 +125,11 @@ impl<'a> Attributes<'a> {
         !self.ctx.is_nested && !is_configuration
     }
 
+    /// Whether the user who writes also has this permission.
+    pub(super) fn may(&self, permission: &skiff_auth::Attributes<'_>) -> bool {
+        self.storage.authorize(&self.ctx.user, permission).is_allowed()
+    }
+
     /// Whether this creates an object of a core resource.
     pub(super) fn creates(&self, plural: &str) -> bool {
         self.operation == Operation::Create && self.resource.is("", plural)

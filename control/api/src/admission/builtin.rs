@@ -59,6 +59,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         _ => volumes::mutate_create(storage, resource, object)?,
     }
     certificate::date_conditions(attributes, object);
+    super::keys::discard_forbidden(attributes, object);
     super::sleep::mutate(attributes, object);
     if resource.is("resource.k8s.io", "resourceslices") {
         super::device::date_taints(object);
@@ -102,6 +103,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     super::virtual_ip::check(attributes, object)?;
     super::signer::check(attributes, object)?;
     // A write of the status can change annotations too.
+    super::keys::check(attributes, object)?;
     let sleep_warnings = super::sleep::check(attributes, object)?;
     super::device::check_admin_access(attributes, object)?;
     if matches!(

@@ -11,6 +11,7 @@ mod escalation;
 mod expression;
 mod ingress;
 mod ingress_claims;
+pub mod keys;
 mod limits;
 mod matching;
 pub(crate) mod namespace;

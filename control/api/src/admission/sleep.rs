@@ -1,5 +1,7 @@
 //! Checks the settings of scale to zero, and keeps clients from changing or losing its state.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use skiff_resources::{
     Part,
@@ -14,11 +16,14 @@ use skiff_sleep_protocol::{
 use super::attributes::{Attributes, Operation, name_or_prefix};
 use crate::{
     status::Status,
-    storage::sleep::{annotation, condition, replicas, restore, set_annotation, set_condition},
+    storage::sleep::{
+        SCALES, annotation, condition, replicas, restore, saved_replicas, scales_entry, set_annotation,
+        set_condition,
+    },
 };
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 9] = [
     SLEEP_AFTER,
     WAKE_TIMEOUT,
     IGNORE_SOURCES,
@@ -27,9 +32,11 @@ const KEYS: [&str; 8] = [
     IGNORE_USER_AGENTS,
     RECORD,
     FOOTPRINT,
+    SCALES,
 ];
 
-/// Keeps a Service's state as stored, and wakes a workload whose spec changes, so that its rollout runs now.
+/// Keeps a Service's condition as stored, and records what the user who opts in may scale. Wakes a workload whose spec changes, so
+/// that its rollout runs now.
 pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
     // Transitions and writes to `scale` are nested.
@@ -37,8 +44,10 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
         return;
     }
     if resource.is("", "services") {
-        for key in [RECORD, FOOTPRINT] {
-            set_annotation(object, key, annotation(old, key));
+        if opts_in(attributes, object) {
+            set_annotation(object, SCALES, scalable_resources(attributes).as_deref());
+        } else if annotation(object, SLEEP_AFTER).is_none() {
+            set_annotation(object, SCALES, None);
         }
         return set_condition(object, condition(old));
     }
@@ -48,6 +57,13 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     let saved = annotation(old, SAVED_REPLICAS);
     if attributes.operation == Operation::Update(Part::Status) {
         return set_annotation(object, SAVED_REPLICAS, saved);
+    }
+    if annotation(object, SAVED_REPLICAS).is_some_and(|written| Some(written) != saved) {
+        // A client's own number, as in an exported manifest, becomes `replicas` at once, so that policies and webhooks judge it.
+        if saved_replicas(object).is_some() && !attributes.storage.has_scalable_owner(object) {
+            return restore(resource, object);
+        }
+        set_annotation(object, SAVED_REPLICAS, saved);
     }
     if saved.is_none() {
         return;
@@ -96,13 +112,14 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     if annotation(object, SLEEP_AFTER).is_none() {
         return Ok(warnings);
     }
-    let (spec, old_spec) = (&object["spec"], &old["spec"]);
-    let opts_in = changed(SLEEP_AFTER).is_some()
-        || spec["selector"] != old_spec["selector"]
-        || unsupported(old_spec).is_some();
-    if let Some(why) = unsupported(spec) {
+    let may_scale_workloads = || {
+        ["deployments", "statefulsets"]
+            .iter()
+            .any(|plural| may_scale(attributes, "apps", plural))
+    };
+    if let Some(why) = unsupported(&object["spec"]) {
         warnings.push(warning(SLEEP_AFTER, why));
-    } else if opts_in && !may_scale(attributes) {
+    } else if opts_in(attributes, object) && !may_scale_workloads() {
         let why = format!(
             "{SLEEP_AFTER} scales workloads, so it needs the permission to update or patch deployments/scale or statefulsets/scale in this namespace"
         );
@@ -111,30 +128,43 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     Ok(warnings)
 }
 
-fn may_scale(attributes: &Attributes<'_>) -> bool {
-    let Attributes {
-        storage,
-        ctx,
-        namespace,
-        ..
-    } = *attributes;
-    let targets = [
-        ("deployments", "scale"),
-        ("deployments", ""),
-        ("statefulsets", "scale"),
-        ("statefulsets", ""),
-    ];
-    targets.into_iter().any(|(resource, subresource)| {
+/// Whether a write lets a Service put workloads to sleep that it could not before.
+fn opts_in(attributes: &Attributes<'_>, service: &Value) -> bool {
+    let old = attributes.old.unwrap_or(&Value::Null);
+    // A write of the status changes annotations, but its spec is ignored.
+    let is_status = attributes.operation == Operation::Update(Part::Status);
+    let spec = if is_status { &old["spec"] } else { &service["spec"] };
+    let is_enabled = annotation(service, SLEEP_AFTER).is_some() && unsupported(spec).is_none();
+    is_enabled
+        && (annotation(service, SLEEP_AFTER) != annotation(old, SLEEP_AFTER)
+            || spec["selector"] != old["spec"]["selector"]
+            || unsupported(&old["spec"]).is_some())
+}
+
+/// Returns the value of [`SCALES`] for the user who writes; `None` if that user may scale every resource.
+fn scalable_resources(attributes: &Attributes<'_>) -> Option<String> {
+    if may_scale(attributes, "*", "*") {
+        return None;
+    }
+    let catalog = attributes.storage.catalog();
+    let rows = catalog.stored().filter(|row| {
+        row.namespaced && row.strategy.scale().is_some() && may_scale(attributes, &row.group, &row.plural)
+    });
+    let names: BTreeSet<_> = rows.map(|row| scales_entry(row)).collect();
+    Some(Vec::from_iter(names).join(","))
+}
+
+fn may_scale(attributes: &Attributes<'_>, group: &str, resource: &str) -> bool {
+    ["scale", ""].into_iter().any(|subresource| {
         ["update", "patch"].into_iter().any(|verb| {
-            let what = skiff_auth::Attributes {
+            attributes.may(&skiff_auth::Attributes {
                 verb,
-                group: "apps",
+                group,
                 resource,
                 subresource,
-                namespace,
+                namespace: attributes.namespace,
                 ..Default::default()
-            };
-            storage.authorize(&ctx.user, &what).is_allowed()
+            })
         })
     })
 }

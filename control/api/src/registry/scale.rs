@@ -211,20 +211,27 @@ impl Registry {
         Err(Status::modified(target.resource, target.name))
     }
 
-    /// Asks webhooks and policies whether an object may be scaled to zero.
-    pub(super) async fn admit_scale_to_zero(
+    /// Asks webhooks and policies whether an object may be scaled to `replicas`, and returns the number that they admit. They may
+    /// change it, but not from or to zero.
+    pub(super) async fn admit_scale(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
-    ) -> Result<(), Status> {
-        let old = self.get_scale(target).await?;
+        object: &Value,
+        replicas: i32,
+    ) -> Result<i32, Status> {
+        let old = of(object, &Self::scale_paths(target)?);
         let mut new = old.clone();
-        new["spec"] = json!({});
+        new["spec"] = if replicas == 0 {
+            json!({})
+        } else {
+            json!({"replicas": replicas})
+        };
         self.admit_payload(ctx, target, UPDATE, &mut new, Some(&old))
             .await?;
-        match new["spec"]["replicas"].as_i64() {
-            None | Some(0) => Ok(()),
-            Some(_) => Err(Status::forbidden(
+        match i32::try_from(new["spec"]["replicas"].as_i64().unwrap_or(0)) {
+            Ok(admitted) if admitted.signum() == replicas.signum() => Ok(admitted),
+            _ => Err(Status::forbidden(
                 target.resource,
                 target.name,
                 "admission changed the replicas",

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use skiff_json_path::{list, text};
 use skiff_resources::{Part, Resource};
 use skiff_sleep_plan::{RECORD, Record, ServiceChange, Transition, WorkloadRef};
-use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, SAVED_REPLICAS};
+use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, SAVED_REPLICAS, SLEEP_AFTER};
 use skiff_store::Txn;
 
 use super::{Registry, RequestContext, Target, api_version_of, meta};
 use crate::{
     status::Status,
-    storage::sleep::{self, annotation, set_annotation},
+    storage::sleep::{self, SCALES, annotation, scales_entry, set_annotation},
 };
 
 /// The resources that name Services which the servers dial themselves.
@@ -24,8 +24,8 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 impl Registry {
-    /// Commits a transition, and returns the Services that it changed. Webhooks and policies see only a scale to zero, as an update of
-    /// `scale`, so that none can prevent a wake.
+    /// Commits a transition, and returns the Services that it changed. Webhooks and policies see each change of replicas as an update
+    /// of `scale`, and may refuse it.
     ///
     /// # Errors
     /// 409 if an object has changed, 403 for a Service that must not sleep, and those of an update.
@@ -54,6 +54,7 @@ impl Registry {
             };
             if change.reason == Some(Reason::Draining) {
                 self.refuse_if_dialed(&target)?;
+                self.refuse_beyond_rights(&target, change.record.as_ref())?;
             }
             self.stage(nested, &target, Part::Status, &mut txn, |service| {
                 apply(change, service)
@@ -68,7 +69,8 @@ impl Registry {
                 namespace,
                 name: &reference.name,
             };
-            self.admit_scale_to_zero(ctx, &target).await?;
+            let live = self.get_value(&target).await?;
+            self.admit_scale(ctx, &target, &live, 0).await?;
             let suspend = |object: &mut Value| {
                 object["metadata"]["resourceVersion"] = json!(version);
                 sleep::suspend(resource, object);
@@ -76,9 +78,8 @@ impl Registry {
             self.stage(nested, &target, Part::Main, &mut txn, suspend).await?;
         }
         for reference in &transition.restore {
-            if self
-                .workload(namespace, reference)
-                .is_some_and(|workload| workload.saved.is_some())
+            if let Some(workload) = self.workload(namespace, reference)
+                && workload.saved.is_some()
                 && let Some(resource) = &self.resource_of(reference)
             {
                 let target = Target {
@@ -86,10 +87,12 @@ impl Registry {
                     namespace,
                     name: &reference.name,
                 };
-                self.stage(nested, &target, Part::Main, &mut txn, |object| {
-                    sleep::restore(resource, object)
-                })
-                .await?;
+                let admitted = match sleep::replicas_to_restore(resource, &workload.object) {
+                    Some(saved) => Some(self.admit_scale(ctx, &target, &workload.object, saved).await?),
+                    None => None,
+                };
+                let restore = |object: &mut Value| sleep::restore_to(resource, object, admitted);
+                self.stage(nested, &target, Part::Main, &mut txn, restore).await?;
             }
         }
         if txn.ops.is_empty() {
@@ -137,10 +140,7 @@ impl Registry {
             .filter(|row| row.namespaced && row.strategy.scale().is_some())
         {
             for object in self.containing(row, namespace, SAVED_REPLICAS)? {
-                // Some controllers copy their object's annotations to its dependents.
-                let owner = WorkloadRef::controller(&object["metadata"]["ownerReferences"])
-                    .and_then(|owner| self.resource_of(&owner));
-                if owner.is_none_or(|owner| owner.strategy.scale().is_none()) {
+                if !self.has_scalable_owner(&object) {
                     let reference = WorkloadRef::new(&api_version_of(row), &row.kind, &object["metadata"]);
                     sleeping
                         .extend(reference.map(|reference| (meta::namespace(&object).to_owned(), reference)));
@@ -160,6 +160,26 @@ impl Registry {
             .collect();
         sleeping.retain(|(_, reference)| !recorded.contains(&reference.uid));
         Ok(sleeping)
+    }
+
+    /// Refuses to drain a Service with a workload that the user who opted in may not scale.
+    fn refuse_beyond_rights(&self, service: &Target<'_>, record: Option<&Record>) -> Result<(), Status> {
+        let stored = self.try_peek("", "services", service.namespace, service.name)?;
+        let Some(permitted) = stored.as_deref().and_then(|stored| annotation(stored, SCALES)) else {
+            return Ok(());
+        };
+        let workloads = record.iter().flat_map(|record| &record.workloads);
+        for resource in workloads.filter_map(|reference| self.resource_of(reference)) {
+            let name = scales_entry(&resource);
+            if !permitted.split(',').any(|entry| entry == name) {
+                let why = format!(
+                    "the user who set {SLEEP_AFTER} on Service {} could not scale {name}; a user who can must remove it and set it again",
+                    service.name
+                );
+                return Err(Status::new(403, "Forbidden", why));
+            }
+        }
+        Ok(())
     }
 
     /// No node counts a server's calls, and a sleeping webhook could prevent its own pod.

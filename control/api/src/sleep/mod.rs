@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use http::{Method, Response};
 use serde_json::Value;
+use skiff_auth::User;
 use skiff_json_path::text;
 use skiff_resources::validate::names;
-use skiff_sleep_plan::{RECORD, Record, on_demand};
+use skiff_sleep_plan::{RECORD, Record, Transition, on_demand};
 use skiff_sleep_protocol::{Demand, Reason, Settings, Verdict};
 
 use crate::{
@@ -99,16 +100,41 @@ async fn wake(
         let revision = text(&service, "metadata.resourceVersion")
             .parse()
             .map_err(Status::internal)?;
-        let transition = step.transition(name, revision, Some(record), None);
-        match registry
-            .commit_sleep(&RequestContext::default(), namespace, &transition)
-            .await
+        match commit(
+            registry,
+            namespace,
+            step.transition(name, revision, Some(record), None),
+        )
+        .await
         {
             Err(status) if status.code == 409 => {}
-            done => return done.map(|_| Verdict::Hold),
+            done => return done,
         }
     }
     Ok(Verdict::Hold)
+}
+
+/// Commits a wake under the controller's name, so that admission sees one user whichever of the two restores the replicas.
+///
+/// If they cannot be restored, the Service still becomes Waking. The controller then retries, and records the cause in an event.
+async fn commit(registry: &Registry, namespace: &str, mut transition: Transition) -> Result<Verdict, Status> {
+    let user = User::authenticated(
+        "system:serviceaccount:kube-system:sleep-controller",
+        &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
+    );
+    let ctx = RequestContext::internal(user, "kube-controller-manager");
+    let failure = match registry.commit_sleep(&ctx, namespace, &transition).await {
+        Err(status) if status.code != 409 && !transition.restore.is_empty() => status,
+        done => return done.map(|_| Verdict::Hold),
+    };
+    transition.restore.clear();
+    registry.commit_sleep(&ctx, namespace, &transition).await?;
+    if failure.code >= 500 {
+        return Ok(Verdict::Hold);
+    }
+    Ok(Verdict::Unavailable {
+        message: failure.message,
+    })
 }
 
 /// Returns a ready pod for `services/proxy`. Wakes a sleeping Service, and waits up to its wake timeout.

@@ -12,6 +12,17 @@ use skiff_store::Range;
 use super::{Storage, key, meta, prefix};
 use crate::status::Status;
 
+/// Annotation of a Service: the resources that the user who opted in to sleep may scale, separated by commas. Sleep scales no others.
+/// It is absent if that user may scale all, or opted in under an earlier release.
+pub(crate) const SCALES: &str = "skiff.dev/sleep-scales";
+
+/// Returns the name of a resource in [`SCALES`].
+pub(crate) fn scales_entry(resource: &Resource) -> String {
+    format!("{}.{}", resource.plural, resource.group)
+        .trim_end_matches('.')
+        .to_owned()
+}
+
 pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"][key].as_str()
 }
@@ -79,8 +90,18 @@ pub(crate) fn suspend(resource: &Resource, object: &mut Value) {
 
 /// Undoes [`suspend`]. Replicas that were set since then stay.
 pub(crate) fn restore(resource: &Resource, object: &mut Value) {
-    if let (Some(saved), None | Some(0)) = (saved_replicas(object), replicas(resource, object)) {
-        set_replicas(resource, object, saved);
+    restore_to(resource, object, replicas_to_restore(resource, object));
+}
+
+/// Returns the saved replicas of a workload that has none now.
+pub(crate) fn replicas_to_restore(resource: &Resource, object: &Value) -> Option<i32> {
+    saved_replicas(object).filter(|_| matches!(replicas(resource, object), None | Some(0)))
+}
+
+/// Like [`restore`], with `count` in the place of the saved replicas.
+pub(crate) fn restore_to(resource: &Resource, object: &mut Value, count: Option<i32>) {
+    if let Some(count) = replicas_to_restore(resource, object).and(count) {
+        set_replicas(resource, object, count);
     }
     set_annotation(object, SAVED_REPLICAS, None);
 }
@@ -98,6 +119,13 @@ impl Storage {
             self.load_definitions();
             find()
         })
+    }
+
+    /// Whether an object's controller is of a kind with replicas. Some of those copy their annotations to their dependents.
+    pub(crate) fn has_scalable_owner(&self, object: &Value) -> bool {
+        WorkloadRef::controller(&object["metadata"]["ownerReferences"])
+            .and_then(|owner| self.resource_of(&owner))
+            .is_some_and(|owner| owner.strategy.scale().is_some())
     }
 
     /// Reads an owner of pods as this member has it. `None` unless it is stored in this namespace with the reference's UID.

@@ -6,6 +6,7 @@ mod controllers;
 mod csi;
 mod flow;
 mod golden;
+mod keys;
 mod node_index;
 mod nodes;
 mod pod_security;

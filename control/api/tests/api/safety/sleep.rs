@@ -1,6 +1,7 @@
 //! Scale to zero: its settings, its stored state, and the clients that may wake a Service.
 
 use anyhow::Result;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 use skiff_api::RequestContext;
 use skiff_json_path::text;
@@ -9,10 +10,11 @@ use skiff_sleep_protocol::{
     IGNORE_NAMESPACES, IGNORE_SOURCES, Reason, SAVED_REPLICAS, SLEEP_AFTER, WAKE_PATH,
 };
 
-use super::{DEFAULT, MERGE, cluster, create, grant};
-use crate::support::{Client, Cluster};
+use super::{DEFAULT, MERGE, cluster, create, grant, keys::tenant};
+use crate::support::{Client, Cluster, eventually};
 
 const SERVICE: &str = "/api/v1/namespaces/default/services/web";
+const WORKLOADS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const WORKLOAD: &str = "/apis/apps/v1/namespaces/default/deployments/web";
 const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
 const APPLY: &str = "apply-patch+yaml";
@@ -337,6 +339,130 @@ async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
         assert_eq!(fixture.demand(client).await?, "woken");
         admin.patch(SERVICE, MERGE, &annotated(key, value)).await?;
         assert_eq!(fixture.demand(client).await?, "denied");
+    }
+    fixture.cluster.stop().await;
+    Ok(())
+}
+
+/// Installs a policy that allows Deployments two replicas, and waits until it applies.
+async fn allow_two_replicas(admin: &Client) -> Result<()> {
+    const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+    let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"],
+        "resources": ["deployments", "deployments/scale"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "!has(object.spec.replicas) || object.spec.replicas <= 2"}]});
+    let binding = json!({"policyName": "few", "validationActions": ["Deny"]});
+    for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
+        let object = json!({"metadata": {"name": "few"}, "spec": spec});
+        create(admin, &format!("{GROUP}/validatingadmission{plural}"), object).await?;
+    }
+    let mut probe = deployment(3);
+    probe["metadata"]["name"] = "probe".into();
+    let dry_run = format!("{WORKLOADS}?dryRun=All");
+    eventually("the policy applies", async || {
+        Ok(admin.post(&dry_run, &probe).await?.code == 422)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wake_is_admitted_as_a_scale() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { admin, node, .. } = &fixture;
+    fixture.sleep().await?;
+    allow_two_replicas(admin).await?;
+    let demand = json!({"namespace": "default", "name": "web", "port": 80});
+    let answer = node.post(WAKE_PATH, &demand).await?.json();
+    assert!(text(&answer, "message").contains("denied request"), "{answer}");
+    assert_eq!(fixture.replicas().await?, json!([0, "3"]));
+    // In this state the controller retries, and reports the refusal.
+    let service = admin.get(SERVICE).await?.json();
+    assert_eq!(service["status"]["conditions"][0]["reason"], "Waking");
+    fixture.cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_writes_of_the_saved_replicas_get_a_workload_past_a_policy() -> Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let tenant = tenant(&cluster, &admin).await?;
+    allow_two_replicas(&admin).await?;
+    let exported = |saved: &str| {
+        let mut workload = deployment(0);
+        workload["metadata"]["annotations"] = json!({SAVED_REPLICAS: saved});
+        workload
+    };
+    assert_eq!(tenant.post(WORKLOADS, &exported("5")).await?.code, 422);
+    assert_eq!(
+        create(&tenant, WORKLOADS, exported("2")).await?["spec"]["replicas"],
+        2
+    );
+
+    let (registry, ctx) = (cluster.server.registry(), RequestContext::default());
+    let rng = &mut StdRng::seed_from_u64(1);
+    for step in 0..150 {
+        let saved = *["1", "2", "5", "+5", "0", "-1", "many"].choose(rng).unwrap();
+        let owner = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "a", "uid": "a", "controller": true}]);
+        let owned = json!({"metadata": {"ownerReferences": rng.random_bool(0.5).then_some(owner)}});
+        let apply = format!("{WORKLOAD}?fieldManager=test&force=true");
+        match rng.random_range(0..7) {
+            0 => drop(tenant.put(WORKLOAD, &exported(saved)).await?),
+            1 => drop(tenant.patch(WORKLOAD, MERGE, &exported(saved)).await?),
+            2 => drop(tenant.patch(&apply, APPLY, &exported(saved)).await?),
+            3 => drop(
+                tenant
+                    .patch(WORKLOAD, MERGE, &annotated(SAVED_REPLICAS, saved))
+                    .await?,
+            ),
+            4 => drop(tenant.patch(WORKLOAD, MERGE, &owned).await?),
+            5 => registry.restore_abandoned(&ctx, "").await?,
+            _ => {
+                let metadata = &admin.get(WORKLOAD).await?.json()["metadata"];
+                let reference = WorkloadRef::new("apps/v1", "Deployment", metadata).unwrap();
+                let transition = Transition {
+                    suspend: vec![(reference, text(metadata, "resourceVersion").into())],
+                    ..Transition::default()
+                };
+                registry.commit_sleep(&ctx, "default", &transition).await?;
+            }
+        }
+        let workload = admin.get(WORKLOAD).await?.json();
+        let saved = &workload["metadata"]["annotations"][SAVED_REPLICAS];
+        assert!(workload["spec"]["replicas"].as_i64() <= Some(2), "step {step}");
+        assert!(
+            saved.is_null() || saved == "1" || saved == "2",
+            "step {step}: {saved}"
+        );
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_drains_only_workloads_that_the_user_who_opted_in_may_scale() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { cluster, admin, .. } = &fixture;
+    let rule = json!({"apiGroups": ["", "apps"], "resources": ["services", "statefulsets/scale"], "verbs": ["patch"]});
+    grant(admin, "sets", "editor", rule).await?;
+    let editor = cluster.client(Some(&cluster.identity("editor", &[])?))?;
+    let tenant = tenant(cluster, admin).await?;
+    for (client, after, code) in [
+        (&editor, "2m", 403),
+        (&tenant, "3m", 200),
+        (&editor, "4m", 403),
+        (admin, "5m", 200),
+    ] {
+        assert_eq!(
+            client
+                .patch(SERVICE, MERGE, &annotated(SLEEP_AFTER, after))
+                .await?
+                .code,
+            200
+        );
+        let mut drain = fixture.prepare().await?;
+        drain.services[0].reason = Some(Reason::Draining);
+        drain.suspend.clear();
+        assert_eq!(fixture.commit(&drain).await, code, "{after}");
     }
     fixture.cluster.stop().await;
     Ok(())

@@ -1,0 +1,224 @@
+//! Says who may write each of skiff's own annotations, labels, finalizers and conditions, and enforces it.
+//!
+//! A tenant is a user with the role `edit` or `admin` in a namespace. Controllers and agents have more rights than that, so they may
+//! act only on keys that a tenant cannot write, or that ask for nothing beyond the writer's rights. A forbidden change is discarded
+//! and not refused, because exported manifests carry these keys, and must apply again.
+//!
+//! The test `safety::keys` fails if the source code names a key that [`KEYS`] lacks.
+
+use serde_json::Value;
+
+use self::Writer::*;
+use super::attributes::{Attributes, name_or_prefix};
+use crate::{
+    status::Status,
+    storage::sleep::{annotation, set_annotation},
+};
+
+/// The rule for a group of keys. Resources are given by their plural, and are in the core group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    /// Whoever may write the object. The key acts only within the object's namespace, or on what its writer could do directly.
+    Anyone,
+    /// Whoever may create the pod. The annotation runs a command, so to change it later needs `pods/exec`.
+    PodExec,
+    /// On this resource, only the controller with this ServiceAccount and cluster administrators write the annotation.
+    Controller(&'static str, &'static str),
+    /// On this resource, only the API server writes the annotation.
+    Server(&'static str),
+    /// An admission plugin of its own computes the annotation, or admits it as the request that it stands for.
+    Plugin,
+    /// The key is read only from this resource or subresource, which no tenant may write.
+    OutOfReach(&'static str),
+    /// The name is not a key of an API object, but a value, a path, or a field of a file or a response.
+    NotAKey,
+}
+
+/// All names with skiff's prefix. One that ends in a slash is followed by a node's name.
+pub const KEYS: &[(Writer, &[&str])] = &[
+    (
+        Anyone,
+        &[
+            // Settings of Services, workloads and pods.
+            "skiff.dev/wake-timeout",
+            "skiff.dev/sleep-ignore-sources",
+            "skiff.dev/sleep-ignore-namespaces",
+            "skiff.dev/sleep-ignore-paths",
+            "skiff.dev/sleep-ignore-user-agents",
+            "skiff.dev/keeps-data-at-zero",
+            "skiff.dev/cluster-access",
+            // Settings and requests of claims. A repository lists the namespaces that may use it.
+            "skiff.dev/volume-request",
+            "skiff.dev/snapshot",
+            "skiff.dev/restore-from",
+            "skiff.dev/follow-pod",
+            "skiff.dev/standby-interval",
+            "skiff.dev/standby-node",
+            "skiff.dev/quiesce",
+            "skiff.dev/max-pause",
+            "skiff.dev/backup-repository",
+            "skiff.dev/backup-schedule",
+            "skiff.dev/backup-keep",
+            "skiff.dev/creation-id",
+            // Settings of Ingresses and Gateways. They count only for the hosts that the namespace owns.
+            "skiff.dev/shared-with",
+            "skiff.dev/acme",
+            "skiff.dev/acme-retry",
+            // These let the ACME controller replace a Secret, and must survive its restore. The limits are counted in `kube-system`.
+            "skiff.dev/acme-sha256",
+            "skiff.dev/acme-directory",
+            // These only delay the successor or the deletion of the pod that has them.
+            "skiff.dev/sleep-exclusive",
+            "skiff.dev/volume-move",
+        ],
+    ),
+    (
+        PodExec,
+        &[
+            "skiff.dev/quiesce-pre",
+            "skiff.dev/quiesce-post",
+            "skiff.dev/quiesce-container",
+        ],
+    ),
+    (
+        Controller("services", "gateway-controller"),
+        &["skiff.dev/gateway-generation"],
+    ),
+    (
+        Controller("persistentvolumeclaims", "volume-placement-controller"),
+        &["skiff.dev/volume-status"],
+    ),
+    (
+        Server("services"),
+        &[
+            "skiff.dev/sleep-record",
+            "skiff.dev/sleep-footprint",
+            "skiff.dev/sleep-scales",
+        ],
+    ),
+    (
+        Plugin,
+        &[
+            // In `sleep.rs`.
+            "skiff.dev/sleep-after",
+            "skiff.dev/sleeping-replicas",
+            // In `ingress_claims.rs`.
+            "skiff.dev/late-claims",
+        ],
+    ),
+    (
+        OutOfReach("services/status"),
+        &["skiff.dev/Sleeping", "skiff.dev/AddressFromPool"],
+    ),
+    (
+        OutOfReach("endpointslices"),
+        &["skiff.dev/withdrawal", "skiff.dev/authorities"],
+    ),
+    (OutOfReach("ingressclasses"), &["skiff.dev/defaults"]),
+    (OutOfReach("namespaces"), &["skiff.dev/pod-ranges"]),
+    (
+        OutOfReach("nodes"),
+        &[
+            "skiff/rootless",
+            "skiff.dev/server",
+            "skiff.dev/key",
+            "skiff.dev/authority",
+            "skiff.dev/tunnel-key",
+            "skiff.dev/tunnel-endpoint",
+            "skiff.dev/relay-endpoint",
+            "skiff.dev/ingress",
+            "skiff.dev/gateway",
+            "skiff.dev/load-balancers",
+            "skiff.dev/lowest-port",
+            "skiff.dev/volume-dir",
+            "skiff.dev/volume-protocol",
+            "skiff.dev/volume-transfer-rate",
+        ],
+    ),
+    (
+        OutOfReach("persistentvolumes"),
+        &[
+            "skiff.dev/node",
+            "skiff.dev/local-volume",
+            "skiff.dev/directory-created",
+            "skiff.dev/placement",
+            "skiff.dev/placement-notes",
+            "skiff.dev/volume-copies",
+            "skiff.dev/drain",
+            "skiff.dev/retained-by-restore",
+            "report.volume.skiff.dev/",
+            "member.volume.skiff.dev/",
+        ],
+    ),
+    (
+        NotAKey,
+        &[
+            "skiff.dev/local",
+            "skiff.dev/join-token",
+            "skiff.dev/merged",
+            "skiff.dev/server-given",
+            "skiff.dev/whiteout",
+            "skiff.dev/unreadable",
+            "skiff/oci",
+        ],
+    ),
+];
+
+/// Puts back the stored value of each annotation that this writer may not set, change or remove.
+pub(super) fn discard_forbidden(attributes: &Attributes<'_>, object: &mut Value) {
+    let old = attributes.old.unwrap_or(&Value::Null);
+    for (writer, keys) in KEYS {
+        let (Controller(plural, _) | Server(plural)) = writer else {
+            continue;
+        };
+        if !attributes.resource.is("", plural) {
+            continue;
+        }
+        for key in *keys {
+            if annotation(object, key) != annotation(old, key) && !is_writer(attributes, *writer) {
+                set_annotation(object, key, annotation(old, key));
+            }
+        }
+    }
+}
+
+fn is_writer(attributes: &Attributes<'_>, writer: Writer) -> bool {
+    let Controller(_, account) = writer else {
+        // The only nested writes of a Service are the transitions of its sleep.
+        return attributes.ctx.is_nested;
+    };
+    let name = &attributes.ctx.user.name;
+    name.strip_prefix("system:serviceaccount:kube-system:") == Some(account)
+        || attributes.may(&skiff_auth::Attributes {
+            verb: "*",
+            group: "*",
+            resource: "*",
+            ..Default::default()
+        })
+}
+
+/// Refuses a new command for an existing pod from a user who may not run commands in it.
+pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    let Some(old) = attributes.old.filter(|_| attributes.resource.is("", "pods")) else {
+        return Ok(());
+    };
+    let exec = skiff_auth::Attributes {
+        verb: "create",
+        resource: "pods",
+        subresource: "exec",
+        namespace: attributes.namespace,
+        name: name_or_prefix(object),
+        ..Default::default()
+    };
+    let hooks = KEYS.iter().filter(|(writer, _)| *writer == PodExec);
+    let mut hooks = hooks.flat_map(|(_, keys)| *keys);
+    match hooks.find(|key| annotation(object, key) != annotation(old, key)) {
+        Some(key) if !attributes.may(&exec) => {
+            let why = format!(
+                "{key} runs a command in the pod, so changing it needs the permission to create pods/exec"
+            );
+            Err(Status::forbidden(attributes.resource, exec.name, &why))
+        }
+        _ => Ok(()),
+    }
+}
