@@ -53,7 +53,7 @@ impl Client {
         let cache = T::cache(&self.caches);
         let mut candidates = cache.orphans(owner.namespace(), |labels| selector::matches(wanted, labels));
         candidates.retain(|orphan| eligible(orphan));
-        candidates.extend(cache.owned_by(owner.uid()));
+        candidates.extend(cache.owned_by(owner.namespace(), owner.uid()));
         self.claim(owner, claims(owner, wanted, candidates)).await
     }
 

@@ -232,10 +232,11 @@ impl<T: Object> Cache<T> {
     }
 
     /// Like [`owned_by`](Self::owned_by), but decodes nothing.
-    pub fn members(&self, uid: &str) -> Vec<Member> {
+    pub fn members(&self, namespace: &str, uid: &str) -> Vec<Member> {
         let state = self.state.read();
         let entries = state.entries(state.indexes.by_owner.get(uid));
         entries
+            .filter(|(key, _)| key.namespace == namespace)
             .map(|(key, entry)| Member {
                 key: key.clone(),
                 labels: entry.labels.clone(),
@@ -245,8 +246,16 @@ impl<T: Object> Cache<T> {
             .collect()
     }
 
-    /// The objects whose controller has this uid.
-    pub fn owned_by(&self, uid: &str) -> Vec<Arc<T>> {
+    /// The objects whose controller is in this namespace and has this uid. A reference from another namespace counts for nothing,
+    /// because a tenant can name any uid as an owner.
+    pub fn owned_by(&self, namespace: &str, uid: &str) -> Vec<Arc<T>> {
+        let mut objects = self.naming_controller(uid);
+        objects.retain(|object| object.namespace() == namespace);
+        objects
+    }
+
+    /// The objects of all namespaces that name this uid as their controller. They must not affect that controller.
+    pub fn naming_controller(&self, uid: &str) -> Vec<Arc<T>> {
         let state = self.state.read();
         state.resolve(state.indexes.by_owner.get(uid), |_| true)
     }

@@ -20,14 +20,31 @@ fn json(object: Value) -> Bytes {
 fn own_writes_are_seen_at_once_and_by_owner() {
     let cache = Cache::<Pod>::default();
     cache.written(&pod("a", "1", 5, Some("o"))).unwrap();
-    assert_eq!(cache.owned_by("o").len(), 1);
+    assert_eq!(cache.owned_by("d", "o").len(), 1);
     assert!(cache.get("d", "a").unwrap().metadata.managed_fields.is_none());
     cache.applied(json(pod("a", "1", 4, None)));
-    assert_eq!(cache.owned_by("o").len(), 1, "an older watch event is ignored");
+    assert_eq!(
+        cache.owned_by("d", "o").len(),
+        1,
+        "an older watch event is ignored"
+    );
     cache.applied(json(pod("a", "1", 6, None)));
     assert_eq!(
-        (cache.owned_by("o").len(), cache.orphans("d", |_| true).len()),
+        (cache.owned_by("d", "o").len(), cache.orphans("d", |_| true).len()),
         (0, 1)
+    );
+}
+
+#[test]
+fn an_owner_reference_does_not_reach_into_another_namespace() {
+    let cache = Cache::<Pod>::default();
+    let mut foreign = pod("b", "2", 2, Some("o"));
+    foreign["metadata"]["namespace"] = "other".into();
+    cache.applied(json(pod("a", "1", 1, Some("o"))));
+    cache.applied(json(foreign));
+    assert_eq!(
+        (cache.owned_by("d", "o").len(), cache.members("d", "o").len()),
+        (1, 1)
     );
 }
 
@@ -110,7 +127,7 @@ fn more_objects_than_stay_decoded_are_all_there() {
         Arc::ptr_eq(&first, &cache.get("d", "p000").unwrap()),
         "what somebody holds is not decoded twice"
     );
-    assert_eq!(cache.owned_by("o").len(), 200);
+    assert_eq!(cache.owned_by("d", "o").len(), 200);
     let odd = cache.labelled("d", |labels| labels["parity"] == "1");
     assert_eq!((odd.len(), odd[0].name()), (100, "p001"));
 }
@@ -121,7 +138,7 @@ fn objects_are_found_among_those_of_other_owners_and_have_no_managed_fields() {
     for (name, owner) in [("a", "x"), ("b", "o"), ("c", "o"), ("d", "x"), ("e", "o")] {
         cache.applied(json(pod(name, name, 1, Some(owner))));
     }
-    let owned = cache.owned_by("o");
+    let owned = cache.owned_by("d", "o");
     assert_eq!(owned.iter().map(|pod| pod.name()).collect::<String>(), "bce");
     assert_eq!(owned[0].metadata.managed_fields, None);
 }
@@ -149,7 +166,7 @@ fn the_label_index_and_the_members_follow_changes_and_deletions() {
     assert_eq!(names(cache.with_any("d", &labels("xy"))), "");
     assert_eq!(names(cache.with_all("d", &labels("z"))), "ac");
     cache.mark_deleting("c");
-    let members = cache.members("o");
+    let members = cache.members("d", "o");
     let members: Vec<_> = members.iter().map(|m| (&*m.key.name, m.is_deleting)).collect();
     assert_eq!(members, [("a", false), ("c", true)]);
 }

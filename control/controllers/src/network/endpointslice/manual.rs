@@ -60,7 +60,9 @@ impl Controller {
         let Some(endpoints) = caches.endpoints.get_key(&key).filter(|e| !e.is_terminating()) else {
             return Ok(None);
         };
-        let mut existing = caches.endpoint_slices.owned_by(endpoints.uid());
+        let mut existing = caches
+            .endpoint_slices
+            .owned_by(endpoints.namespace(), endpoints.uid());
         existing.retain(|slice| !caches.endpoint_slices.is_deleting(slice));
         let service = caches.services.get_key(&key);
         let groups = if service.is_some_and(|s| is_manual(&s, &endpoints)) {

@@ -68,7 +68,9 @@ impl Controller {
         if selector_of(&service).is_none() {
             return Ok(None);
         }
-        let existing = caches.endpoint_slices.owned_by(service.uid());
+        let existing = caches
+            .endpoint_slices
+            .owned_by(service.namespace(), service.uid());
         let ours = existing
             .into_iter()
             .filter(|s| !caches.endpoint_slices.is_deleting(s))

@@ -92,12 +92,12 @@ pub async fn release(client: &Client, resolution: &Resolution, has_pool: bool) -
         true => resolution
             .foreign_gateways
             .iter()
-            .flat_map(|uid| services.owned_by(uid))
+            .flat_map(|uid| services.naming_controller(uid))
             .collect(),
         false => resolution
             .gateways
             .iter()
-            .flat_map(|gateway| services.owned_by(&gateway.meta().uid))
+            .flat_map(|gateway| services.owned_by(&gateway.meta().namespace, &gateway.meta().uid))
             .collect(),
     };
     unused.retain(|service| owner(service).is_some() && !services.is_deleting(service));
@@ -110,8 +110,12 @@ pub async fn release(client: &Client, resolution: &Resolution, has_pool: bool) -
 /// Creates or updates the Service of a Gateway. An address that cannot be had is not asked for, so the Gateway keeps the one it has.
 pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result<(), Fault> {
     let meta = gateway.meta();
-    let mut owned = client.caches.services.owned_by(&meta.uid).into_iter();
-    let old = owned.find(|service| service.namespace() == meta.namespace && owner(service).is_some());
+    let mut owned = client
+        .caches
+        .services
+        .owned_by(&meta.namespace, &meta.uid)
+        .into_iter();
+    let old = owned.find(|service| owner(service).is_some());
     let mut new = old.as_deref().cloned().unwrap_or_else(|| empty_service(meta));
     set_metadata(&mut new, gateway);
     let spec = new.spec.get_or_insert_default();

@@ -109,7 +109,10 @@ impl Tree {
                     .workload(text(&owner.object, "metadata.namespace"), &reference)
             };
             T::cache(&client.caches)
-                .owned_by(text(&owner.object, "metadata.uid"))
+                .owned_by(
+                    text(&owner.object, "metadata.namespace"),
+                    text(&owner.object, "metadata.uid"),
+                )
                 .iter()
                 .filter_map(read)
                 .collect()
@@ -130,13 +133,14 @@ impl Tree {
     }
 
     pub fn live_pods(&self, client: &Client) -> Vec<Arc<Pod>> {
-        let pods = self
-            .0
-            .iter()
-            .flat_map(|one| client.caches.pods.owned_by(text(&one.object, "metadata.uid")));
         let namespace = text(&self.0[0].object, "metadata.namespace");
-        pods.filter(|pod| service::is_live(pod) && pod.namespace() == namespace)
-            .collect()
+        let pods = self.0.iter().flat_map(|one| {
+            client
+                .caches
+                .pods
+                .owned_by(namespace, text(&one.object, "metadata.uid"))
+        });
+        pods.filter(|pod| service::is_live(pod)).collect()
     }
 
     /// Whether every controller that reports it has acted on the current spec.

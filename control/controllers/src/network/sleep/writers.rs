@@ -42,13 +42,15 @@ pub async fn mark(client: &Client, set: &ReplicaSet, victims: &[Arc<Pod>]) -> Re
 pub fn must_wait(caches: &Caches, set: &ReplicaSet) -> bool {
     let revisions = set
         .controller()
-        .map(|owner| caches.replica_sets.owned_by(&owner.uid))
+        .map(|owner| caches.replica_sets.owned_by(set.namespace(), &owner.uid))
         .unwrap_or_default();
     let others = revisions
         .iter()
         .map(|other| other.uid())
         .filter(|uid| *uid != set.uid());
-    let members = others.chain([set.uid()]).flat_map(|uid| caches.pods.members(uid));
+    let members = others
+        .chain([set.uid()])
+        .flat_map(|uid| caches.pods.members(set.namespace(), uid));
     members
         .filter(|member| member.is_deleting && !member.summary.is_terminal)
         .filter_map(|member| caches.pods.get_key(&member.key))

@@ -64,7 +64,7 @@ impl Controller {
             self.notices.lock().remove(&key);
             return Ok(None);
         };
-        let mut jobs = caches.jobs.owned_by(cron.uid());
+        let mut jobs = caches.jobs.owned_by(cron.namespace(), cron.uid());
         // A Job that this controller has deleted is gone, even if the watch has not shown that yet.
         jobs.retain(|job| job.is_terminating() || !caches.jobs.is_deleting(job));
         self.act(&cron, plan(&cron, &jobs, self.client.now())).await

@@ -116,7 +116,11 @@ impl Controller {
             self.step(&observed, &prototype).await
         };
 
-        observed.slots = self.slots(set, &prototype, client.caches.pods.owned_by(set.uid()));
+        observed.slots = self.slots(
+            set,
+            &prototype,
+            client.caches.pods.owned_by(set.namespace(), set.uid()),
+        );
         let mut new = set.clone();
         new.status = Some(plan::status(&observed, history.collision_count));
         let replicas: Vec<&Replica> = observed.slots.iter().flat_map(|slot| &slot.replicas).collect();

@@ -68,7 +68,9 @@ impl Controller {
                 .event(&*deployment, EventType::Warning, "SelectingAll", text.to_owned());
             return Ok(None);
         }
-        let mut candidates = caches.replica_sets.owned_by(deployment.uid());
+        let mut candidates = caches
+            .replica_sets
+            .owned_by(deployment.namespace(), deployment.uid());
         let selected = |labels: &Labels| selector::matches(&deployment.spec.selector, labels);
         candidates.extend(caches.replica_sets.orphans(deployment.namespace(), selected));
         let claims = ownership::claims(&*deployment, &deployment.spec.selector, candidates);
@@ -76,7 +78,7 @@ impl Controller {
         let has_pods = |uid| {
             caches
                 .pods
-                .members(uid)
+                .members(deployment.namespace(), uid)
                 .iter()
                 .any(|pod| !pod.summary.is_terminal)
         };

@@ -87,13 +87,13 @@ impl<T: Replicated> Replicator<T> {
             .pods
             .orphans(set.namespace(), |labels| owner.selects(labels));
         candidates.retain(|pod| !pods::is_terminal(pod));
-        let mut members = caches.pods.members(set.uid());
+        let mut members = caches.pods.members(set.namespace(), set.uid());
         let strays = members.iter().filter(|member| !owner.selects(&member.labels));
         candidates.extend(strays.filter_map(|member| caches.pods.get_key(&member.key)));
         if !candidates.is_empty() {
             let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
             self.client.claim(&*owner, claims).await?;
-            members = caches.pods.members(set.uid());
+            members = caches.pods.members(set.namespace(), set.uid());
             members.retain(|member| owner.selects(&member.labels));
         }
         let refused = members.iter().filter_map(|member| member.summary.refused).max();
@@ -142,7 +142,7 @@ impl<T: Replicated> Replicator<T> {
     fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
         let caches = &self.client.caches;
         let sets = match set.controller() {
-            Some(owner) => T::cache(caches).owned_by(&owner.uid),
+            Some(owner) => T::cache(caches).owned_by(set.namespace(), &owner.uid),
             None => Vec::new(),
         };
         let uids = sets.iter().map(|s| s.uid()).chain([set.uid()]);
@@ -150,7 +150,7 @@ impl<T: Replicated> Replicator<T> {
         uids.sort_unstable();
         uids.dedup();
         uids.into_iter()
-            .flat_map(|uid| caches.pods.owned_by(uid))
+            .flat_map(|uid| caches.pods.owned_by(set.namespace(), uid))
             .filter(|p| !caches.pods.is_deleting(p))
             .collect()
     }

@@ -100,7 +100,7 @@ impl Writer<'_> {
         }
         // A change to `whenDeleted: Retain` also protects the claims that no longer have a pod.
         if claims::owner(self.set, None).is_none() {
-            for claim in cache.owned_by(self.set.uid()) {
+            for claim in cache.owned_by(self.set.namespace(), self.set.uid()) {
                 if let Some((_, ordinal)) = identity::split(claim.name()) {
                     self.set_owner(&claim, &identity::pod_name(self.set, ordinal), None)
                         .await?;

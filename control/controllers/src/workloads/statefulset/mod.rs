@@ -121,7 +121,7 @@ impl Controller {
             self.step(&observed, &current_template).await
         };
 
-        observed.replicas = self.by_ordinal(set, client.caches.pods.owned_by(set.uid()));
+        observed.replicas = self.by_ordinal(set, client.caches.pods.owned_by(set.namespace(), set.uid()));
         let mut new = set.clone();
         new.status = Some(plan::status(&observed, history.collision_count));
         let replicas: Vec<&Replica> = observed.replicas.values().collect();
