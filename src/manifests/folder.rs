@@ -4,14 +4,17 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::Read as _,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+
+use super::trust::Trust;
 
 /// Of files and directories, with those that are ignored.
 const MAX_ENTRIES: usize = 10_000;
@@ -43,6 +46,7 @@ pub struct Manifest {
 #[derive(PartialEq, Eq)]
 pub struct Listing {
     dir: PathBuf,
+    trust: Trust,
     files: BTreeMap<PathBuf, Stamp>,
 }
 
@@ -54,13 +58,15 @@ struct Stamp {
 }
 
 impl Listing {
-    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks.
+    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks. Fails if a
+    /// stranger could write any of them.
     pub fn of(dir: &Path) -> Result<Self> {
+        let trust = Trust::of(dir)?;
         let (mut files, mut count) = (BTreeMap::new(), 0);
         let mut pending = vec![(dir.to_owned(), 0)];
         while let Some((dir, depth)) = pending.pop() {
             ensure!(depth <= MAX_DEPTH, "{dir:?} is more than {MAX_DEPTH} levels deep");
-            trusted_metadata(&dir)?;
+            trust.check_path(&dir)?;
             for entry in fs::read_dir(&dir).with_context(|| format!("read {dir:?}"))? {
                 count += 1;
                 ensure!(
@@ -81,9 +87,12 @@ impl Listing {
                     pending.push((path, depth + 1));
                 } else if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
                     // Only a link leads out of the directory, whose ancestors are checked above.
-                    let found = match entry.file_type() {
-                        Ok(kind) if !kind.is_symlink() => protected_metadata(&path)?,
-                        _ => trusted_metadata(&path)?,
+                    let found = match entry.metadata() {
+                        Ok(found) if !found.is_symlink() => {
+                            trust.check(&path, &found)?;
+                            found
+                        }
+                        _ => trust.check_path(&path)?,
                     };
                     ensure!(found.is_file(), "{path:?} is not a regular file");
                     let changed = (found.ctime(), found.ctime_nsec());
@@ -108,6 +117,7 @@ impl Listing {
         );
         Ok(Self {
             dir: dir.to_owned(),
+            trust,
             files,
         })
     }
@@ -118,7 +128,7 @@ impl Listing {
         let mut expanded = 0;
         for path in self.files.keys() {
             let file = path.strip_prefix(&self.dir).unwrap_or(path);
-            match read_file(path, file) {
+            match read_file(&self.trust, path, file) {
                 Ok(found) => {
                     expanded += found.iter().map(|manifest| manifest.bytes).sum::<u64>();
                     if expanded > MAX_BYTES {
@@ -151,40 +161,15 @@ impl Listing {
     }
 }
 
-/// Returns the metadata, unless any user could write to the path.
-fn protected_metadata(path: &Path) -> Result<fs::Metadata> {
-    let found = path.metadata().with_context(|| format!("read {path:?}"))?;
-    ensure!(
-        found.mode() & 0o002 == 0,
-        "every user can write to {path:?}: run `chmod o-w` on it"
-    );
-    Ok(found)
-}
-
-/// Returns the metadata, unless any user could write or replace the path: manifests are applied as cluster-admin.
-fn trusted_metadata(path: &Path) -> Result<fs::Metadata> {
-    let found = protected_metadata(path)?;
-    let resolved = path.canonicalize().with_context(|| format!("read {path:?}"))?;
-    for entry in path.ancestors().chain(resolved.ancestors()) {
-        // Anybody can create a folder in /tmp again, after a reboot has removed it.
-        let is_open = |parent: &Path| parent.metadata().is_ok_and(|found| found.mode() & 0o002 != 0);
-        if entry.parent().is_some_and(is_open) {
-            let owner = entry
-                .symlink_metadata()
-                .with_context(|| format!("read {entry:?}"))?
-                .uid();
-            ensure!(
-                [0, nix::unistd::geteuid().as_raw()].contains(&owner),
-                "{entry:?} belongs to user {owner}, in a directory that every user can write: move it elsewhere"
-            );
-        }
-    }
-    Ok(found)
-}
-
-fn read_file(path: &Path, file: &Path) -> Result<Vec<Manifest>> {
+fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>> {
+    // The path may lead elsewhere since it was listed, even to a FIFO.
+    let opened = File::options()
+        .read(true)
+        .custom_flags(OFlag::O_NONBLOCK.bits())
+        .open(path)?;
+    trust.check(path, &opened.metadata()?)?;
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    opened.take(MAX_BYTES).read_to_end(&mut bytes)?;
     let (documents, problems) =
         skiff_control::yaml::parse_all::<Value>(&bytes).map_err(|text| anyhow!(text))?;
     if let Some(problem) = problems.first() {

@@ -5,6 +5,7 @@ mod folder;
 pub mod inventory;
 mod kinds;
 pub mod prune;
+mod trust;
 
 use std::{
     path::{Path, PathBuf},

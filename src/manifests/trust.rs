@@ -1,0 +1,235 @@
+//! Decides whose files a manifests folder may hold. They are applied as cluster-admin, so no stranger may be able to write one.
+//!
+//! The trusted users are root, skiff's user, and those to whom root has given the folder or a directory above it. Every file,
+//! directory and symbolic link on the way to a manifest must belong to one of them.
+
+use std::{
+    fs::{self, Metadata},
+    os::unix::fs::MetadataExt as _,
+    path::{Component, Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, ensure};
+
+/// Linux follows as many symbolic links in one path.
+const MAX_LINKS: usize = 40;
+const GROUP_WRITE: u32 = 0o020;
+const OTHER_WRITE: u32 = 0o002;
+
+/// The users whose files may be applied from one folder.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Trust {
+    users: Vec<u32>,
+    /// The owner of `/`. In a user namespace that is the overflow ID, which all strangers have too, so it is not among `users`.
+    system: u32,
+    /// Whether the kernel lets users make hard links only to files that they may write.
+    protects_hard_links: bool,
+}
+
+impl Trust {
+    /// Finds the trusted users of a folder. Fails if a stranger has put the folder, or a directory above it, in its place.
+    pub fn of(folder: &Path) -> Result<Self> {
+        let setting = fs::read_to_string("/proc/sys/fs/protected_hardlinks");
+        let mut trust = Self {
+            users: vec![0, nix::unistd::geteuid().as_raw()],
+            system: inspect(Path::new("/"))?.uid(),
+            protects_hard_links: setting.is_ok_and(|value| value.trim() == "1"),
+        };
+        walk(folder, |path, entry, parent| {
+            if !trust.is_roots(parent) {
+                return trust.check_owner(path, entry);
+            }
+            if entry.uid() != trust.system {
+                trust.users.push(entry.uid());
+            }
+            Ok(())
+        })?;
+        Ok(trust)
+    }
+
+    /// Checks a path with all directories and links that lead to it, and returns the metadata of its target.
+    pub fn check_path(&self, path: &Path) -> Result<Metadata> {
+        let target = walk(path, |path, entry, parent| {
+            if self.is_roots(parent) && entry.uid() == self.system {
+                return Ok(());
+            }
+            self.check_owner(path, entry)
+        })?;
+        let found = inspect(&target)?;
+        self.check(&target, &found)?;
+        Ok(found)
+    }
+
+    /// Checks a file or directory by itself.
+    pub fn check(&self, path: &Path, found: &Metadata) -> Result<()> {
+        ensure!(
+            found.mode() & OTHER_WRITE == 0,
+            "every user can write to {path:?}: check its content, and run `chmod o-w` on it"
+        );
+        self.check_owner(path, found)?;
+        // A hard link does not show who made it.
+        let may_be_planted = found.mode() & GROUP_WRITE != 0 || !self.protects_hard_links;
+        ensure!(
+            found.is_dir() || found.nlink() <= 1 || !may_be_planted,
+            "{path:?} is a hard link that another user may have made: check its content, and replace it with a copy"
+        );
+        Ok(())
+    }
+
+    fn check_owner(&self, path: &Path, found: &Metadata) -> Result<()> {
+        ensure!(
+            self.users.contains(&found.uid()),
+            "{path:?} belongs to user {}, who must not administer the cluster: remove it, or check it and replace it with a copy",
+            found.uid()
+        );
+        Ok(())
+    }
+
+    /// Whether a directory belongs to the host's root, and closed to other users.
+    fn is_roots(&self, directory: &Metadata) -> bool {
+        directory.uid() == self.system && directory.mode() & OTHER_WRITE == 0
+    }
+}
+
+fn inspect(path: &Path) -> Result<Metadata> {
+    path.symlink_metadata().with_context(|| format!("read {path:?}"))
+}
+
+/// Resolves a path as the kernel does, and returns its target. `visit` gets each entry on the way, links included: its path, its
+/// metadata, and that of its directory.
+fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Result<()>) -> Result<PathBuf> {
+    let mut rest = std::path::absolute(path).with_context(|| format!("read {path:?}"))?;
+    let (mut reached, mut links) = (PathBuf::new(), 0);
+    loop {
+        let mut components = rest.components();
+        let Some(component) = components.next() else {
+            return Ok(reached);
+        };
+        let mut next = components.as_path().to_owned();
+        match component {
+            Component::Normal(name) => {
+                let entry = reached.join(name);
+                let found = inspect(&entry)?;
+                visit(&entry, &found, &inspect(&reached)?)?;
+                if found.is_symlink() {
+                    links += 1;
+                    ensure!(
+                        links <= MAX_LINKS,
+                        "{path:?} leads through more than {MAX_LINKS} links"
+                    );
+                    next = entry
+                        .read_link()
+                        .with_context(|| format!("read {entry:?}"))?
+                        .join(next);
+                } else {
+                    reached = entry;
+                }
+            }
+            Component::ParentDir => drop(reached.pop()),
+            Component::RootDir => reached = "/".into(),
+            Component::CurDir | Component::Prefix(_) => {}
+        }
+        rest = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
+
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+    use crate::manifests::read_whole;
+
+    const OWNER: u32 = 47_001;
+    const STRANGER: u32 = 47_002;
+    const MANIFEST: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
+
+    fn chmod(path: &Path, mode: u32) {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// Makes a folder in `home` whose one manifest is behind random directories and links. Returns the folder, and all entries on the way.
+    fn generate(rng: &mut StdRng, home: &Path) -> (PathBuf, Vec<PathBuf>) {
+        let mut entries = Vec::new();
+        let mut place = |parent: &Path, name: &str, is_dir: bool| {
+            let mut at = parent.join(name);
+            while rng.random_bool(0.4) {
+                let aside = home.join(entries.len().to_string());
+                fs::create_dir(&aside).unwrap();
+                chmod(&aside, 0o755);
+                let target = aside.join("target");
+                let depth = at.parent().unwrap().strip_prefix(home).unwrap().iter().count();
+                let relative = Path::new(&"../".repeat(depth)).join(target.strip_prefix(home).unwrap());
+                symlink(if rng.random() { &relative } else { &target }, &at).unwrap();
+                entries.extend([at, aside]);
+                at = target;
+            }
+            if is_dir {
+                fs::create_dir(&at)
+            } else {
+                fs::write(&at, MANIFEST)
+            }
+            .unwrap();
+            chmod(&at, 0o755);
+            entries.push(at.clone());
+            at
+        };
+        let above = place(home, "above", true);
+        let folder = place(&above, "folder", true);
+        let below = place(&folder, "below", true);
+        place(&below, "a.yaml", false);
+        (home.join("above/folder"), entries)
+    }
+
+    #[test]
+    fn a_manifest_is_refused_if_a_stranger_owns_anything_on_the_way_to_it() {
+        if !nix::unistd::geteuid().is_root() {
+            return skiff_test_skip::unmet("needs root, to make files of other users");
+        }
+        for seed in 0..50 {
+            let dir = tempfile::tempdir().unwrap();
+            let home = dir.path().join("home");
+            fs::create_dir(&home).unwrap();
+            chmod(dir.path(), 0o755);
+            chmod(&home, 0o755);
+            let (folder, entries) = generate(&mut StdRng::seed_from_u64(seed), &home);
+            let give = |path: &Path, user| lchown(path, Some(user), None).unwrap();
+            entries.iter().chain([&home]).for_each(|entry| give(entry, OWNER));
+            assert_eq!(read_whole(&folder).unwrap().len(), 1, "seed {seed}");
+            for entry in &entries {
+                give(entry, STRANGER);
+                let error = read_whole(&folder).err().map(|error| error.to_string());
+                assert!(
+                    error.is_some_and(|error| error.contains("user 47002")),
+                    "seed {seed}: {entry:?}"
+                );
+                give(entry, OWNER);
+            }
+            // Root has not given away what lies in a directory like /tmp.
+            chmod(dir.path(), 0o1777);
+            assert!(read_whole(&folder).is_err(), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_hard_link_is_refused_if_another_user_could_have_made_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("a.yaml");
+        fs::write(&file, MANIFEST).unwrap();
+        fs::hard_link(&file, dir.path().join("other")).unwrap();
+        let mut trust = Trust::of(dir.path()).unwrap();
+        for (mode, is_protected, is_accepted) in
+            [(0o644, true, true), (0o664, true, false), (0o644, false, false)]
+        {
+            chmod(&file, mode);
+            trust.protects_hard_links = is_protected;
+            assert_eq!(
+                trust.check_path(&file).is_ok(),
+                is_accepted,
+                "{mode:o} {is_protected}"
+            );
+        }
+    }
+}
