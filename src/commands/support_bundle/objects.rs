@@ -139,7 +139,11 @@ fn select(value: &Value, allowed: &Value) -> Value {
                 } else {
                     allowed
                 };
-                Some((name.as_str(), select(field, allowed)))
+                let selected = match field {
+                    Value::String(image) if name == "image" => redact::image(image).into(),
+                    _ => select(field, allowed),
+                };
+                Some((name.as_str(), selected))
             })
             .collect(),
         Value::String(text) => redact::text(text).into(),
