@@ -2,20 +2,21 @@
 //!
 //! A 429 rarely gets this far: the client itself waits for its `Retry-After` and repeats the request.
 
-use std::{fmt::Debug, time::Duration};
+use std::time::Duration;
 
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
 use kube::{
-    Api, Resource,
+    Api,
     runtime::watcher::{self, Event},
 };
-use serde::de::DeserializeOwned;
 use skiff_backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
+
+use crate::items::{self, Watched};
 
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 /// Short, because a node without its watches routes to pods that are gone.
@@ -32,23 +33,18 @@ pub fn backoff(max: Duration) -> Backoff {
 
 /// Lists and then watches for ever. After a failure it resumes at the last resource version, and lists again only if that has
 /// expired. The delay is part of the stream, so a `select!` around it keeps serving its other branches.
-pub fn watch<K>(api: Api<K>, config: watcher::Config) -> BoxStream<'static, Event<K>>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let events = watcher::watcher(api, config.timeout(rand::random_range(WATCH_SECONDS))).boxed();
+///
+/// [`items`] describes what becomes of an object that cannot be decoded.
+pub fn watch<K: Watched>(api: Api<K>, config: watcher::Config) -> BoxStream<'static, Event<K>> {
+    let events = items::watch(api, config.timeout(rand::random_range(WATCH_SECONDS))).boxed();
     let state = (events, backoff(MAX_WATCH_DELAY), Instant::now());
     let events = stream::unfold(state, |(mut events, mut backoff, mut failed_at)| async move {
         loop {
             match events.next().await? {
                 // It precedes every attempt to list, so it is no sign of success.
                 Ok(Event::Init) => return Some((Event::Init, (events, backoff, failed_at))),
-                Ok(mut event) => {
+                Ok(event) => {
                     backoff.reset();
-                    if let Event::Apply(object) | Event::InitApply(object) = &mut event {
-                        // Often the larger half of an object, and no part of the agent reads it.
-                        object.meta_mut().managed_fields = None;
-                    }
                     return Some((event, (events, backoff, failed_at)));
                 }
                 Err(error) => {

@@ -16,6 +16,7 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use parking_lot::RwLock;
+use skiff_node_client::readiness::PendingList;
 use skiff_pod_spec::{
     Capacity,
     pod::{self, name, namespace, uid},
@@ -94,7 +95,10 @@ impl Pods {
             let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
             manager.pods.write().insert(uid, running);
         }
-        let task = manager.clone().run(context, leftovers, done, finished);
+        let first_list = context.node.first_lists.require("Pods");
+        let task = manager
+            .clone()
+            .run(context, first_list, leftovers, done, finished);
         tasks.spawn_essential("pods", task);
         Ok(manager)
     }
@@ -185,6 +189,7 @@ impl Pods {
     async fn run(
         self,
         context: Arc<Context>,
+        first_list: PendingList,
         mut leftovers: Leftovers,
         done: mpsc::UnboundedSender<String>,
         mut finished: mpsc::UnboundedReceiver<String>,
@@ -198,13 +203,13 @@ impl Pods {
         let mut trim_at = None;
         let mut arrivals = Arrivals::default();
         let mut lookup = std::pin::pin!(Fuse::terminated());
-        let mut is_listed = false;
+        let mut first_list = Some(first_list);
         loop {
             self.admit(&context, &mut arrivals, &done);
             if arrivals.start_lookup() {
                 lookup.set(admit::look_up_node(Arc::clone(&context)).fuse());
             }
-            if is_listed && arrivals.is_empty() {
+            if first_list.is_none() && arrivals.is_empty() {
                 self.is_synced.store(true, Ordering::Release);
             }
             let event = tokio::select! {
@@ -230,13 +235,19 @@ impl Pods {
                 Some(Event::InitApply(pod)) => listing.push(pod),
                 Some(Event::InitDone) => {
                     let mut listed: BTreeSet<_> = listing.iter().map(|pod| uid(pod).to_owned()).collect();
-                    self.sweep(&context, &listed);
+                    // An undecodable pod whose UID is illegible may be any of the pods that seem to be gone.
+                    let shows_deletions = !listed.contains("");
+                    if shows_deletions {
+                        self.sweep(&context, &listed);
+                    }
                     arrivals.retain(|uid| listed.contains(uid));
                     self.take(&context, std::mem::take(&mut listing), &mut arrivals, &done);
-                    is_listed = true;
-                    let old = std::mem::take(&mut leftovers);
-                    listed.extend(self.pods.read().keys().cloned());
-                    tokio::spawn(old.remove_unknown(Arc::clone(&context), listed));
+                    first_list = None;
+                    if shows_deletions {
+                        let old = std::mem::take(&mut leftovers);
+                        listed.extend(self.pods.read().keys().cloned());
+                        tokio::spawn(old.remove_unknown(Arc::clone(&context), listed));
+                    }
                 }
                 Some(Event::Apply(pod)) => self.take(&context, vec![pod], &mut arrivals, &done),
                 Some(Event::Delete(pod)) => {
@@ -259,7 +270,8 @@ impl Pods {
         done: &mpsc::UnboundedSender<String>,
     ) {
         let mut unknown = Vec::new();
-        for pod in pods {
+        // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version that it got.
+        for pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
             if pod::ended(&pod).is_some() {
                 context.allocations.release(uid(&pod));
             }

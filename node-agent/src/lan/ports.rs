@@ -26,6 +26,7 @@ use skiff_gateway_config::MARKER_SERVICE;
 use skiff_netns_proxy::{
     self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
 };
+use skiff_node_client::items;
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
@@ -173,9 +174,9 @@ async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) ->
     let client = Client::try_from(settings)?;
     let (services, writer) = reflector::store::<Service>();
     let mut service_events =
-        pin!(watcher(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
+        pin!(items::watch(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
     let (ingresses, writer) = reflector::store::<Ingress>();
-    let mut ingress_events = pin!(watcher(Api::all(client), watcher::Config::default()).reflect(writer));
+    let mut ingress_events = pin!(items::watch(Api::all(client), watcher::Config::default()).reflect(writer));
     let (mut ports, mut has_ingress, mut is_first) = (None::<Ports>, None, true);
     loop {
         tokio::select! {

@@ -66,7 +66,7 @@ macro_rules! caches {
                     let (caches, api, stop) = (self.clone(), api.clone(), stop.clone());
                     tasks.spawn(async move {
                         tokio::select! {
-                            () = caches.$field.feed(&*api) => {}
+                            () = caches.$field.feed(&api) => {}
                             () = stop.cancelled() => {}
                         }
                     });

@@ -9,6 +9,7 @@ use k8s_openapi::{
 };
 use parking_lot::Mutex;
 use serde_json::json;
+use skiff_decode::Undecodable;
 use skiff_events::{Correlator, Occurrence, Write};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,16 @@ use crate::{Api, PatchKind};
 const QUEUE_CAPACITY: usize = 4096;
 /// Events written at the same time.
 const PARALLEL: NonZeroUsize = NonZeroUsize::new(16).unwrap();
+
+/// Logs and counts an object that a controller skips, and writes its Event in the background.
+pub fn report_undecodable(api: &Arc<dyn Api>, object: Undecodable) {
+    let api = api.clone();
+    object.report("skiff-controllers", |event| async move {
+        if let Err(error) = api.create(resource_of::<Event>(), event).await {
+            tracing::debug!(%error, "event not written");
+        }
+    });
+}
 
 /// Normal or Warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

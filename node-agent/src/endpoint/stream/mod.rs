@@ -299,6 +299,12 @@ impl Node for Streams {
         let mut metrics = self.traffic.metrics().await;
         metrics.gauge("skiff_pods", "Pods of this node", self.pods.list().len() as u64);
         metrics.append(descriptors::metrics());
+        let skipped = skiff_decode::Metric::counts().into_iter();
+        metrics.counters(
+            "skiff_undecodable_objects_total",
+            skiff_decode::Metric::HELP,
+            skipped.map(|(kind, count)| (vec![("kind", kind)], count)),
+        );
         metrics.collector(self.volumes.stats().metrics());
         metrics.into_text()
     }

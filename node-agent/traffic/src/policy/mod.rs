@@ -26,6 +26,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, Client, runtime::watcher::Config};
 use skiff_error_chain::chain;
+use skiff_node_client::readiness::PendingList;
 use skiff_pod_network::{PodAddress, policy::Rules};
 use skiff_pod_spec::pod::uid;
 use tokio::{
@@ -177,6 +178,7 @@ pub(crate) fn start(
     let tasks = context.tasks.clone();
     let (client, node) = (context.node.client.clone(), context.node.name.clone());
     let lacks_policies = Arc::clone(&context.lacks_policies);
+    let first_list = context.node.first_lists.require("NetworkPolicies");
     let own = {
         let context = Arc::clone(&context);
         async move || {
@@ -191,7 +193,18 @@ pub(crate) fn start(
         let network = context.network().await;
         network.set_rules(rules).await.map_err(Arc::new)
     };
-    let task = async move { follow(client, &node, own, set, pod_events, lacks_policies).await };
+    let task = async move {
+        follow(
+            client,
+            &node,
+            own,
+            set,
+            pod_events,
+            lacks_policies,
+            Some(first_list),
+        )
+        .await
+    };
     tasks.spawn_essential("network policies", task);
 }
 
@@ -204,6 +217,7 @@ async fn follow(
     set: impl AsyncFn(Rules) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
     lacks_policies: Arc<AtomicBool>,
+    mut first_list: Option<PendingList>,
 ) {
     let mut watches = Watches::new(client, node);
     let mut due = None;
@@ -212,6 +226,7 @@ async fn follow(
     let mut in_force = None;
     loop {
         let has_policies = watches.policies.is_listed;
+        first_list.take_if(|_| has_policies);
         lacks_policies.store(
             watches.policies.is_listed && watches.policies.objects.is_empty(),
             Ordering::Relaxed,

@@ -34,6 +34,7 @@ use skiff_netns_proxy::{
     dns::Dns,
     succession::{self, Loading},
 };
+use skiff_node_client::readiness::PendingList;
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
 use tokio::sync::{oneshot, watch};
@@ -142,6 +143,7 @@ pub(crate) fn start(
         announcer,
         selection,
         succession::loading(crate::SERVICES),
+        context.node.first_lists.require("Services and their endpoints"),
     );
     context.tasks.spawn_essential("services", task);
     announcing
@@ -166,8 +168,9 @@ async fn run(
     announcer: Announcer,
     mut selection: Selection,
     loading: Loading,
+    first_list: PendingList,
 ) {
-    let mut loading = Some(loading);
+    let (mut loading, mut first_list) = (Some(loading), Some(first_list));
     let services: Api<Service> = Api::all(context.node.client.clone());
     let mut services = skiff_node_client::retry::watch(services, watcher::Config::default());
     let mut own = context.node.object.subscribe();
@@ -255,6 +258,7 @@ async fn run(
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
         selection.select(&cache, &mut dirty, names.is_used());
+        first_list.take_if(|_| cache.services_listed && cache.covered.is_some());
         let ready = cache.covered.is_some() && applied.reservations.is_ready();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;

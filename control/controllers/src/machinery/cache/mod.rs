@@ -10,6 +10,8 @@
 //!
 //! A delete returns no object, so it is remembered by uid ([`Cache::mark_deleting`]) until the watch shows it.
 //!
+//! An object that cannot be decoded is reported, and keeps its last decodable version: it exists, so no listener may see it deleted.
+//!
 //! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so ([`entry`]). A cluster of 100 000 pods
 //! is thus not held three times in memory.
 
@@ -29,9 +31,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::RwLock;
 use serde_json::Value;
+use skiff_decode::Undecodable;
 use tokio::{sync::watch, time::Instant};
 
-use super::{COALESCE_DELAY, Key, Meta, Object, pods::Summary, resource_of, selector::Labels};
+use super::{
+    COALESCE_DELAY, Key, Meta, Object, events::report_undecodable, pods::Summary, resource_of,
+    selector::Labels,
+};
 use crate::{Api, WatchEvent};
 use entry::{DecodedObjects, Entry, decode};
 use index::{Indexes, Keys, label_terms, owner_term};
@@ -329,11 +335,20 @@ impl<T: Object> Cache<T> {
         Ok(object)
     }
 
-    fn applied(&self, json: Bytes) {
-        let meta = match Meta::of(&json) {
-            Ok(meta) => meta,
-            Err(error) => return tracing::warn!(kind = T::KIND, %error, "object can't be decoded"),
-        };
+    /// Stores an object of the watch. Returns it if it is skipped.
+    fn applied(&self, json: Bytes) -> Option<Undecodable> {
+        let error = self.try_apply(json.clone()).err()?;
+        let object: Value = serde_json::from_slice(&json).unwrap_or_default();
+        Some(Undecodable::new(
+            T::API_VERSION,
+            T::KIND,
+            &object["metadata"],
+            error,
+        ))
+    }
+
+    fn try_apply(&self, json: Bytes) -> Result<(), serde_json::Error> {
+        let meta = Meta::of(&json)?;
         let key = Key::new(&*meta.namespace, &*meta.name);
         let revision = meta.revision();
         let (old, object) = {
@@ -346,25 +361,24 @@ impl<T: Object> Cache<T> {
                 state.deleting.remove(&*meta.uid);
             }
             let listing = state.listing;
-            if let Some(entry) = state.objects.get_mut(&key)
-                && entry.revision >= revision
-            {
-                entry.listing = listing;
+            if let Some(entry) = state.objects.get_mut(&key) {
+                if entry.revision >= revision || *entry.uid == *meta.uid {
+                    entry.listing = listing;
+                }
                 if entry.revision == revision {
                     // The event of our own write: share the store's bytes.
                     entry.json = json;
+                    return Ok(());
                 }
-                return;
-            }
-            match decode::<T>(&json, &meta) {
-                Ok(object) => (state.insert(json, &object), object),
-                Err(error) => {
-                    tracing::warn!(kind = T::KIND, %key, %error, "object can't be decoded");
-                    return;
+                if entry.revision > revision {
+                    return Ok(());
                 }
             }
+            let object = decode::<T>(&json, &meta)?;
+            (state.insert(json, &object), object)
         };
         self.notify(old.as_ref(), Some(&object));
+        Ok(())
     }
 
     fn removed(&self, json: &Bytes) {
@@ -400,7 +414,7 @@ impl<T: Object> Cache<T> {
     }
 
     /// Watches the resource until the future is dropped.
-    pub async fn feed(&self, api: &dyn Api) {
+    pub async fn feed(&self, api: &Arc<dyn Api>) {
         let resource = resource_of::<T>();
         loop {
             let mut events = api.watch(resource, self.wanted);
@@ -409,12 +423,14 @@ impl<T: Object> Cache<T> {
                 let batch = tokio::select! {
                     batch = events.next() => batch,
                     _ = check.tick() => {
-                        self.check_unconfirmed(api).await;
+                        self.check_unconfirmed(&**api).await;
                         continue;
                     }
                 };
                 let Some(batch) = batch else { break };
-                batch.into_iter().for_each(|event| self.take(event));
+                for skipped in batch.into_iter().filter_map(|event| self.take(event)) {
+                    report_undecodable(api, skipped);
+                }
                 if !*self.synced.borrow() {
                     // The batches of a list are always ready.
                     tokio::task::yield_now().await;
@@ -428,16 +444,18 @@ impl<T: Object> Cache<T> {
         }
     }
 
-    fn take(&self, event: WatchEvent) {
+    /// Applies an event. Returns its object if that is skipped.
+    fn take(&self, event: WatchEvent) -> Option<Undecodable> {
         match event {
             WatchEvent::Listing => self.state.write().listing += 1,
-            WatchEvent::Applied(json) => self.applied(json),
+            WatchEvent::Applied(json) => return self.applied(json),
             WatchEvent::Deleted(json) => self.removed(&json),
             WatchEvent::Synced => {
                 self.drop_absent();
                 self.synced.send_replace(true);
             }
         }
+        None
     }
 
     /// Drops the objects that the last list did not include, unless they were written since.
@@ -479,7 +497,8 @@ impl<T: Object> Cache<T> {
         };
         for (key, uid) in suspects {
             match api.get(resource_of::<T>(), &key.namespace, &key.name).await {
-                Ok(value) => self.applied(value.to_string().into()),
+                // The watch reports an object that is skipped.
+                Ok(value) => _ = self.applied(value.to_string().into()),
                 Err(error) if error.code == 404 => self.forget(&key, &uid),
                 Err(_) => continue,
             }

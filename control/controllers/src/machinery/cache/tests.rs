@@ -59,6 +59,20 @@ fn a_former_revision_is_not_kept_decoded() {
 }
 
 #[test]
+fn an_undecodable_object_keeps_its_last_version_until_it_is_deleted() {
+    let cache = Cache::<Pod>::default();
+    cache.applied(json(pod("a", "1", 5, None)));
+    let mut odd = pod("a", "1", 6, None);
+    odd["spec"] = json!(1);
+    cache.take(WatchEvent::Listing);
+    assert!(cache.take(WatchEvent::Applied(json(odd.clone()))).is_some());
+    cache.take(WatchEvent::Synced);
+    assert_eq!(cache.get("d", "a").unwrap().revision(), 5);
+    cache.take(WatchEvent::Deleted(json(odd)));
+    assert_eq!(cache.len(), 0);
+}
+
+#[test]
 fn a_late_write_result_does_not_bring_back_a_deleted_object() {
     let cache = Cache::<Pod>::default();
     cache.applied(json(pod("a", "1", 5, None)));

@@ -7,8 +7,11 @@ use jiff::Timestamp;
 use skiff_gateway::{Kind, Resolution, Resolver};
 use tokio::sync::watch;
 
-use super::{installed_kinds, resource};
-use crate::{Api, WatchEvent, machinery::seconds};
+use super::{decode, installed_kinds, resource};
+use crate::{
+    Api, WatchEvent,
+    machinery::{events::report_undecodable, seconds},
+};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The pause after a panic, during which nodes keep their configuration.
@@ -36,14 +39,14 @@ pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output)
         let resolver = Resolver::new(has_pool, output.borrow().as_deref());
         tokio::select! {
             () = changed => {}
-            () = follow(&*api, &kinds, resolver, &output) => {}
+            () = follow(&api, &kinds, resolver, &output) => {}
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Returns when a watch has fallen behind, so that everything must be listed again.
-async fn follow(api: &dyn Api, kinds: &BTreeSet<Kind>, mut resolver: Resolver, output: &Output) {
+async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolver, output: &Output) {
     if kinds.is_empty() {
         output.send_replace(Some(Arc::new(resolver.resolve(""))));
         return std::future::pending().await;
@@ -75,10 +78,11 @@ async fn follow(api: &dyn Api, kinds: &BTreeSet<Kind>, mut resolver: Resolver, o
             continue;
         }
         let (objects, is_listed) = (std::mem::take(&mut objects), unlisted.is_empty());
+        let api = api.clone();
         let work = tokio::task::spawn_blocking(move || {
             for (kind, json, exists) in objects {
-                if let Err(error) = resolver.set(kind, json, exists) {
-                    tracing::warn!(kind = kind.name(), %error, "object can't be decoded");
+                if let Some(skipped) = decode::set(&mut resolver, kind, json, exists) {
+                    report_undecodable(&api, skipped);
                 }
             }
             let is_due = is_listed && (is_first || resolver.has_changes());

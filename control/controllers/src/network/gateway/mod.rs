@@ -2,6 +2,7 @@
 //!
 //! `skiff-gateway` decides; `follow` feeds it, and this controller writes.
 
+mod decode;
 mod follow;
 mod services;
 mod writer;

@@ -60,8 +60,11 @@ impl Controller {
         let resource = resource_of::<Pod>();
         let live = self.client.api.list(resource, claim.namespace()).await;
         let live = live.map_err(api_error("list", resource, claim.namespace(), ""))?;
-        let mut live = live.iter().filter_map(|pod| Pod::deserialize(&**pod).ok());
-        Ok(live.any(|pod| holds(&pod, claim)))
+        // A pod that cannot be decoded, or the placeholder of an unreadable one, may use any claim.
+        let may_hold = |pod: Pod| pod.spec.is_none() || holds(&pod, claim);
+        Ok(live
+            .iter()
+            .any(|pod| Pod::deserialize(&**pod).map_or(true, may_hold)))
     }
 }
 

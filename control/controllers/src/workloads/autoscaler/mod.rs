@@ -72,7 +72,7 @@ impl machinery::Controller for Controller {
                 .process(&self.queue, PARALLEL, all, |key| self.reconcile(key))
                 .await;
         };
-        tokio::join!(self.autoscalers.feed(&*self.client.api), process);
+        tokio::join!(self.autoscalers.feed(&self.client.api), process);
     }
 }
 
