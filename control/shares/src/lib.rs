@@ -1,0 +1,43 @@
+//! Shares a bounded resource among tenants, which are namespaces or users.
+//!
+//! [`Turns`] holds the rule, and does no I/O. [`Limiter`] applies it to permits, and [`Backlog`] to a queue that may drop items.
+//!
+//! - A lone tenant can use all of its [`Limits`], and its work starts in the order of arrival.
+//! - A free slot goes to the tenant that holds the fewest, and among equals to each in turn.
+//! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
+
+mod backlog;
+mod limiter;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+pub use backlog::Backlog;
+pub use limiter::{Limiter, Permit};
+pub use turns::{Ticket, Turns};
+
+/// How much work may run at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The slots that all tenants share. `total - 1` further ones are reserved, one for each tenant that holds nothing. So fewer
+    /// than twice as many items run, and a total of 1 is a lock.
+    pub total: usize,
+    /// The most slots of one tenant.
+    pub per_tenant: usize,
+}
+
+impl Limits {
+    /// Returns limits under which one tenant can have all `total` slots.
+    pub const fn new(total: usize) -> Self {
+        Self {
+            total,
+            per_tenant: total,
+        }
+    }
+
+    /// Whether a tenant that holds `own` of the `all` taken slots may take another.
+    fn allows(&self, own: usize, all: usize) -> bool {
+        let has_reserve = || own == 0 && all - self.total + 1 < self.total;
+        own < self.per_tenant && (all < self.total || has_reserve())
+    }
+}
