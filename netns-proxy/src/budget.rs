@@ -9,17 +9,18 @@
 //! ```
 //! - A [`Pool`] grows until an eighth of the budget is left. Beyond that it holds no more than it leaves free.
 //! - Of the last quarter that is open to a pool, a [`Holder`] holds no more than a quarter of what it leaves.
+//! - Of the last sixteenth, the same goes for all pods of a namespace together, because a tenant can have many.
 
 use std::{
     collections::HashMap,
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
     io,
     net::{IpAddr, Ipv6Addr},
     sync::LazyLock,
 };
 
 use nix::sys::resource::{Resource, getrlimit};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use crate::exposition::Exposition;
 
@@ -38,6 +39,16 @@ const REFRESH_INTERVAL: u32 = 32;
 
 /// The budget of this process. It is unlimited until [`Budget::follow_process_limit`] is called.
 pub static DESCRIPTORS: LazyLock<Budget> = LazyLock::new(|| Budget::new(usize::MAX / 2));
+
+/// The namespace of the last pod at each address of this node. The node's pod ranges bound its size.
+static POD_NAMESPACES: LazyLock<RwLock<HashMap<IpAddr, Holder>>> = LazyLock::new(RwLock::default);
+
+/// Notes that a local pod of `namespace` has this address, so that what it holds also counts against the namespace.
+pub fn note_pod(address: IpAddr, namespace: &str) {
+    POD_NAMESPACES
+        .write()
+        .insert(address.to_canonical(), Holder::namespace_of(namespace));
+}
 
 /// A purpose of descriptors. A flood in one pool leaves room in the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -109,6 +120,14 @@ impl Holder {
         })
     }
 
+    /// Returns the namespace of a holder that is a local pod.
+    pub(crate) fn pod_namespace(self) -> Option<Self> {
+        match self {
+            Self::Address(address) => POD_NAMESPACES.read().get(&address).copied(),
+            Self::Namespace(_) | Self::Process => None,
+        }
+    }
+
     /// The namespace of the object `namespace/name`.
     pub fn namespace_of(object: &str) -> Self {
         let namespace = object.split('/').next();
@@ -140,6 +159,8 @@ struct Ledger {
     refused: [u64; LABELS.len()],
     /// Has no entry for a holder without descriptors.
     holders: HashMap<(Pool, Holder), usize>,
+    /// The sums of the holders that are pods, by their namespace.
+    namespaces: HashMap<(Pool, Holder), usize>,
 }
 
 impl Ledger {
@@ -169,27 +190,41 @@ impl Ledger {
         self.holders.get(&(pool, holder)).copied().unwrap_or(0)
     }
 
-    fn allows(&self, pool: Pool, holder: Holder, count: usize) -> bool {
+    fn allows(&self, pool: Pool, holder: Holder, namespace: Option<Holder>, count: usize) -> bool {
         let (room, size) = self.room(pool);
-        room.checked_sub(count).is_some_and(|left| {
-            left >= size / 4
-                || holder == Holder::Process
-                || self.held_by(pool, holder) + count <= MIN_SHARE.max(left / 4)
-        })
+        let Some(left) = room.checked_sub(count) else {
+            return false;
+        };
+        let is_light = |held: usize| held + count <= MIN_SHARE.max(left / 4);
+        let is_light_namespace =
+            |namespace| is_light(self.namespaces.get(&(pool, namespace)).copied().unwrap_or(0));
+        (left >= size / 4 || holder == Holder::Process || is_light(self.held_by(pool, holder)))
+            && (left >= size / 16 || namespace.is_none_or(is_light_namespace))
     }
 
-    fn add(&mut self, pool: Pool, holder: Holder, count: usize) {
+    fn add(&mut self, pool: Pool, holder: Holder, namespace: Option<Holder>, count: usize) {
         self.held[pool as usize] += count;
         *self.holders.entry((pool, holder)).or_default() += count;
+        if let Some(namespace) = namespace {
+            *self.namespaces.entry((pool, namespace)).or_default() += count;
+        }
     }
 
-    fn remove(&mut self, pool: Pool, holder: Holder, count: usize) {
+    fn remove(&mut self, pool: Pool, holder: Holder, namespace: Option<Holder>, count: usize) {
         self.held[pool as usize] -= count;
-        if let Some(held) = self.holders.get_mut(&(pool, holder)) {
-            *held -= count;
-            if *held == 0 {
-                self.holders.remove(&(pool, holder));
-            }
+        subtract(&mut self.holders, (pool, holder), count);
+        if let Some(namespace) = namespace {
+            subtract(&mut self.namespaces, (pool, namespace), count);
+        }
+    }
+}
+
+/// Lowers a count, and removes its entry at zero.
+pub(crate) fn subtract<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K, count: usize) {
+    if let Some(held) = counts.get_mut(&key) {
+        *held -= count;
+        if *held == 0 {
+            counts.remove(&key);
         }
     }
 }
@@ -218,21 +253,23 @@ impl Budget {
     /// # Errors
     /// The pool or the holder has its share. The refusal is counted.
     pub fn take(&'static self, pool: Pool, holder: Holder, count: usize) -> Result<Permit, OverBudget> {
+        let namespace = holder.pod_namespace();
         let mut ledger = self.0.lock();
         match &mut ledger.age {
             Some(REFRESH_INTERVAL..) => ledger.refresh(),
             Some(age) => *age += 1,
             None => {}
         }
-        if !ledger.allows(pool, holder, count) {
+        if !ledger.allows(pool, holder, namespace, count) {
             ledger.refused[pool as usize] += 1;
             return Err(OverBudget);
         }
-        ledger.add(pool, holder, count);
+        ledger.add(pool, holder, namespace, count);
         Ok(Permit {
             budget: self,
             pool,
             holder,
+            namespace,
             count,
         })
     }
@@ -284,24 +321,30 @@ pub struct Permit {
     budget: &'static Budget,
     pool: Pool,
     holder: Holder,
+    /// The holder's namespace, if it is a pod. Its address may pass to another pod before the permit is dropped.
+    namespace: Option<Holder>,
     count: usize,
 }
 
 impl Permit {
     /// Moves the descriptors to another holder, whatever its share.
     pub fn transfer(mut self, to: Holder) -> Self {
+        let namespace = to.pod_namespace();
         let mut ledger = self.budget.0.lock();
-        ledger.remove(self.pool, self.holder, self.count);
-        ledger.add(self.pool, to, self.count);
+        ledger.remove(self.pool, self.holder, self.namespace, self.count);
+        ledger.add(self.pool, to, namespace, self.count);
         drop(ledger);
-        self.holder = to;
+        (self.holder, self.namespace) = (to, namespace);
         self
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.0.lock().remove(self.pool, self.holder, self.count);
+        self.budget
+            .0
+            .lock()
+            .remove(self.pool, self.holder, self.namespace, self.count);
     }
 }
 
@@ -394,5 +437,26 @@ mod tests {
             [64, 1024, 4096, 1 << 20].map(size_within),
             [32, 768, 3072, 1_032_192]
         );
+    }
+
+    #[test]
+    fn any_number_of_pods_of_one_namespace_leave_descriptors_for_another_namespace() {
+        let pod = |number: u8, namespace| {
+            let address = IpAddr::from([10, 201, 0, number]);
+            note_pod(address, namespace);
+            Holder::pod(address)
+        };
+        for pods in [1, 5, 30, 250] {
+            let budget = budget();
+            let red =
+                Vec::from_iter((1..=pods).flat_map(|number| flood(budget, Pool::Egress, pod(number, "red"))));
+            assert!(red.len() >= SIZE * 5 / 8);
+            assert!(
+                flood(budget, Pool::Egress, pod(0, "blue")).len() >= SIZE / 100,
+                "{pods} pods"
+            );
+            drop(red);
+            assert!(budget.0.lock().namespaces.is_empty());
+        }
     }
 }

@@ -4,9 +4,12 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::budget::{DESCRIPTORS, Holder, Permit, Pool};
+use crate::budget::{DESCRIPTORS, Holder, Permit, Pool, subtract};
 
 /// A fixed number of slots, with a limit per address.
+///
+/// A few pods of one namespace can take all of them. So a quarter as many are reserved for the pods of namespaces that hold less
+/// than a sixteenth.
 #[derive(Debug)]
 pub struct SlotLimiter {
     most: usize,
@@ -22,6 +25,8 @@ struct Usage {
     all: usize,
     /// Per holder that has any.
     by: HashMap<Holder, usize>,
+    /// The sums of the holders that are pods, by their namespace.
+    by_namespace: HashMap<Holder, usize>,
 }
 
 /// A slot, released on drop.
@@ -29,6 +34,7 @@ struct Usage {
 pub struct Share {
     shares: Arc<SlotLimiter>,
     whose: Holder,
+    namespace: Option<Holder>,
     _permit: Option<Permit>,
 }
 
@@ -59,9 +65,14 @@ impl SlotLimiter {
 
     /// Like [`Self::take`], for any holder.
     pub fn take_for(self: &Arc<Self>, whose: Holder) -> Option<Share> {
+        let namespace = whose.pod_namespace();
         let mut taken = self.taken.lock();
         let own = taken.by.get(&whose).copied().unwrap_or(0);
-        if own >= self.most_of_one || taken.all >= self.most {
+        let may_use_reserve = |namespace| {
+            let held = taken.by_namespace.get(&namespace).copied().unwrap_or(0);
+            held < self.most / 16 && taken.all - self.most < self.most / 4
+        };
+        if own >= self.most_of_one || (taken.all >= self.most && !namespace.is_some_and(may_use_reserve)) {
             return None;
         }
         let permit = self
@@ -70,9 +81,13 @@ impl SlotLimiter {
         let permit = permit.transpose().ok()?;
         taken.all += 1;
         taken.by.insert(whose, own + 1);
+        if let Some(namespace) = namespace {
+            *taken.by_namespace.entry(namespace).or_default() += 1;
+        }
         Some(Share {
             shares: Arc::clone(self),
             whose,
+            namespace,
             _permit: permit,
         })
     }
@@ -82,11 +97,9 @@ impl Drop for Share {
     fn drop(&mut self) {
         let mut taken = self.shares.taken.lock();
         taken.all -= 1;
-        if let Some(own) = taken.by.get_mut(&self.whose) {
-            *own -= 1;
-            if *own == 0 {
-                taken.by.remove(&self.whose);
-            }
+        subtract(&mut taken.by, self.whose, 1);
+        if let Some(namespace) = self.namespace {
+            subtract(&mut taken.by_namespace, namespace, 1);
         }
     }
 }
@@ -109,5 +122,21 @@ mod tests {
         drop((held, others));
         let taken = shares.taken.lock();
         assert!(taken.all == 0 && taken.by.is_empty());
+    }
+
+    #[test]
+    fn any_number_of_pods_of_one_namespace_leave_slots_for_another_namespace() {
+        for (most, pods) in [(256, 4), (1024, 5), (1024, 250), (8192, 40)] {
+            let shares = SlotLimiter::new(most, most / 4);
+            let flood = |number: u8, namespace| {
+                let address = IpAddr::from([10, 202, 0, number]);
+                crate::budget::note_pod(address, namespace);
+                Vec::from_iter(std::iter::from_fn(|| shares.take(address)))
+            };
+            let red = Vec::from_iter((1..=pods).flat_map(|number| flood(number, "red")));
+            assert_eq!((red.len(), flood(0, "blue").len()), (most, most / 16));
+            drop(red);
+            assert!(shares.taken.lock().by_namespace.is_empty());
+        }
     }
 }

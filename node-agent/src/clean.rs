@@ -49,9 +49,11 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
         .filter(|mount| first.is_none() && !mounts_of_host.contains(mount))
     {
         // A purge reports one that stays.
-        let _ = runtime.block_on(skiff_tasks::offload::on_host_path(&mount.clone(), move || {
-            volume::unmount(&mount)
-        }));
+        let _ = runtime.block_on(skiff_tasks::offload::on_host_path(
+            "",
+            &mount.clone(),
+            move || volume::unmount(&mount),
+        ));
     }
     // Without waiting for an unmount that hangs.
     runtime.shutdown_background();

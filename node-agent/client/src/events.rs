@@ -15,22 +15,27 @@ use kube::{
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_events::{Correlator, Occurrence, Write};
+use skiff_shares::{Backlog, Limits};
 use skiff_tasks::Tasks;
-use tokio::sync::mpsc;
 use tracing::debug;
 
 /// The name of Kubernetes' node agent, because tools filter on it.
 const COMPONENT: &str = "kubelet";
 
-/// Events that wait to be written; more are dropped. Source: the kubelet's queue.
+/// Events that wait to be written. Beyond it, the namespace with the most loses one. Source: the kubelet's queue.
 const QUEUE: usize = 1000;
+/// The events of a namespace are written one at a time, so that their counts arrive in order.
+const WRITERS: Limits = Limits {
+    total: 4,
+    per_tenant: 1,
+};
 
 /// Queues events for writing. Cheap to clone; never blocks.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     /// Applied before the queue, so that one object's flood does not crowd out the events of others.
     correlator: Arc<Mutex<Correlator>>,
-    sender: mpsc::Sender<Queued>,
+    backlog: Arc<Backlog<Queued>>,
 }
 
 #[derive(Debug)]
@@ -44,17 +49,20 @@ struct Queued {
 impl Recorder {
     /// Starts the writer. Needs a running tokio runtime.
     pub(crate) fn start(client: Client, node: String, tasks: &Tasks) -> Self {
-        let (sender, mut receiver) = mpsc::channel(QUEUE);
+        let backlog = Arc::new(Backlog::new(QUEUE, WRITERS));
+        let queued = Arc::clone(&backlog);
         tasks.spawn(async move {
-            while let Some(event) = receiver.recv().await {
-                if let Err(error) = write(&client, &node, event).await {
+            let (client, node) = (&client, &node);
+            let write = |event| async move {
+                if let Err(error) = write(client, node, event).await {
                     debug!(%error, "write an event");
                 }
-            }
+            };
+            queued.run(write).await;
         });
         Self {
             correlator: Arc::default(),
-            sender,
+            backlog,
         }
     }
 
@@ -112,14 +120,15 @@ impl Recorder {
         }) else {
             return;
         };
+        let namespace = about.namespace.clone().unwrap_or_default();
         let event = Queued {
             about,
             warning,
             reason: reason.into(),
             write,
         };
-        if self.sender.try_send(event).is_err() {
-            debug!(reason, "event dropped");
+        if let Some(dropped) = self.backlog.push(&namespace, event) {
+            debug!(reason = dropped.reason, "event dropped");
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Requests to the API server. They are untyped, because a typed client for each of six kinds adds much code to the binary.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::{Method, header::CONTENT_TYPE};
 use k8s_openapi::api::core::v1::SecretReference;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use skiff_shares::{Limiter, Limits};
 
 use crate::{error::Error, messages::Map};
 
@@ -15,7 +15,7 @@ pub(crate) const STORAGE: &str = "/apis/storage.k8s.io/v1";
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Limits the watches, which share a connection with the node's lease.
-static WATCHES: Semaphore = Semaphore::const_new(32);
+static WATCHES: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(32)));
 
 pub(crate) struct Api(pub kube::Client);
 
@@ -93,8 +93,8 @@ impl Api {
     }
 
     /// Waits until the object at `path` has another resource version. Returns `None` if the watch ends first.
-    pub async fn changed(&self, path: &str, version: &Value) -> Option<()> {
-        let _permit = WATCHES.acquire().await;
+    pub async fn changed(&self, namespace: &str, path: &str, version: &Value) -> Option<()> {
+        let _permit = WATCHES.acquire(namespace).await;
         let (collection, name) = path.rsplit_once('/')?;
         let request = http::Request::get(format!(
             "{collection}?watch=true&fieldSelector=metadata.name%3D{name}"

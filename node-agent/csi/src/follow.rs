@@ -59,9 +59,10 @@ impl Follower {
             let woken = async {
                 match &outcome {
                     Ok(version) => {
+                        let namespace = skiff_pod_spec::pod::namespace(&self.request.pod);
                         self.context
                             .api
-                            .changed(&self.request.claim_path()?, version.as_ref()?)
+                            .changed(namespace, &self.request.claim_path()?, version.as_ref()?)
                             .await?
                     }
                     Err(error) => {

@@ -58,7 +58,7 @@ pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
 /// Detaches the mounts that drivers have left. Takes at most ten seconds, but a hung filesystem keeps a blocking thread.
 pub async fn unmount_all(data_dir: &Path) {
     let unmount = async |path: PathBuf| {
-        if let Err(error) = on_host_path(&path.clone(), move || detach(&path, 2)).await {
+        if let Err(error) = on_host_path("", &path.clone(), move || detach(&path, 2)).await {
             warn!(%error, "failed to unmount a CSI volume");
         }
     };

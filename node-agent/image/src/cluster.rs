@@ -40,8 +40,7 @@ impl ImageStore {
             ..Names::new(&parsed, digests)
         };
         let (mut search, mut digests) = (Search::new(), vec![digest.to_owned()]);
-        let busy = self.busy(&parsed[0].whole());
-        let _alone = busy.lock().await;
+        let _turn = self.pull_turn(&parsed[0].whole()).await;
         if let Some(image) = self.reuse(names(&digests)).await? {
             return Ok(image);
         }
@@ -68,11 +67,8 @@ impl ImageStore {
     pub async fn copy_blobs(&self, blobs: &[Blob], nodes: Vec<String>) -> io::Result<()> {
         let holders = Holders::new(self, "", nodes);
         for blob in blobs {
-            let (key, busy) = (
-                BlobKey::pushed(&blob.digest)?,
-                self.busy(&format!("copy {}", blob.digest)),
-            );
-            let _alone = busy.lock().await;
+            let key = BlobKey::pushed(&blob.digest)?;
+            let _alone = self.lock(&format!("copy {}", blob.digest)).await;
             if self.on_disk(move |store| store.touch_blob(&key)).await.ok() != Some(blob.size) {
                 holders
                     .read(&blob.digest, |chunks| self.save_blob(chunks, blob))
@@ -147,6 +143,10 @@ impl<'a> Holders<'a> {
 }
 
 impl LayerSource for Holders<'_> {
+    fn name(&self) -> String {
+        "the cluster".into()
+    }
+
     async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
         let unpack = |chunks| async move {
             let (to, unpacked) = self.store.unpacker(diff_id, None);

@@ -1,9 +1,8 @@
 //! The steps of a pull that do not depend on where the blobs come from.
 
 use std::{
-    fs::File,
     io::{self, Read},
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 use bytes::Bytes;
@@ -17,20 +16,20 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use crate::{
     BlobKey, BlobWriter, Error, Image, ImageStore, Progress,
     index::{Index, Names, Record},
-    locks::Purpose,
     manifest::{Descriptor, ImageConfig, Manifest},
+    turns::NEIGHBOUR_TIMEOUT,
 };
 
 /// Layers fetched and unpacked at once.
 const PARALLEL_LAYERS: usize = 4;
 /// Chunks of a layer that may wait for the thread that consumes them.
 const QUEUED_CHUNKS: usize = 4;
-/// How long a pull waits for another process that fetches the same layer, and may be stopped.
-const FETCH_LOCK_TIMEOUT: Duration = Duration::from_secs(120);
-const FETCH_LOCK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Delivers layers.
 pub trait LayerSource: Sync {
+    /// Names the source, without secrets. Sources of one name deliver a blob equally fast.
+    fn name(&self) -> String;
+
     /// Fetches a layer and unpacks it, with [`ImageStore::unpacker`].
     fn layer(&self, blob: &Descriptor, diff_id: &str) -> impl Future<Output = Result<(), Error>> + Send;
 }
@@ -123,10 +122,11 @@ impl ImageStore {
                     .map(|(_, blob)| blob.size)
                     .fold(0, u64::saturating_add),
             );
+            let deadline = Instant::now() + NEIGHBOUR_TIMEOUT;
             // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
             let layers: Vec<_> = missing
                 .iter()
-                .map(|(diff_id, blob)| self.fetch_once(source, blob, diff_id, progress))
+                .map(|(diff_id, blob)| self.fetch_once(source, blob, diff_id, deadline, progress))
                 .collect();
             stream::iter(layers)
                 .buffer_unordered(PARALLEL_LAYERS)
@@ -150,30 +150,18 @@ impl ImageStore {
         source: &impl LayerSource,
         blob: &Descriptor,
         diff_id: &str,
+        deadline: Instant,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let busy = self.busy(diff_id);
-        let _alone = (busy.lock().await, self.lock_fetch(diff_id).await);
+        // A layer can be packed into a blob of any size, so the blob is part of the source.
+        let origin = format!("{} {}", source.name(), blob.digest);
+        let _turn = self.layer_turn(diff_id, &origin, deadline).await;
         let wanted = diff_id.to_owned();
         if self.on_disk(move |store| store.has_layer(&wanted)).await {
             progress.advance(blob.size);
             return Ok(());
         }
         source.layer(blob, diff_id).await
-    }
-
-    async fn lock_fetch(&self, diff_id: &str) -> Option<File> {
-        let deadline = Instant::now() + FETCH_LOCK_TIMEOUT;
-        loop {
-            let layer = [self.layer_dir(diff_id)];
-            match self
-                .on_disk(move |store| store.inner.locks.try_exclusive(&layer, Purpose::Fetch))
-                .await
-            {
-                Ok(None) if Instant::now() < deadline => tokio::time::sleep(FETCH_LOCK_INTERVAL).await,
-                lock => return lock.ok().flatten(),
-            }
-        }
     }
 
     /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is dropped.

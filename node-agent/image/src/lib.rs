@@ -28,6 +28,7 @@ mod stack;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod user_files;
 
 use std::{
@@ -41,6 +42,7 @@ use std::{
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
+use skiff_shares::Limiter;
 
 pub use archive::{Archive, Section, Upload};
 pub use blobs::{BlobKey, BlobReader, BlobWriter, Chunks};
@@ -205,6 +207,8 @@ impl Error {
 pub struct ImageStore {
     inner: Arc<Inner>,
     peers: Option<Arc<dyn Peers>>,
+    /// The namespace that pulls are made for; empty for a command.
+    namespace: Arc<str>,
 }
 
 struct Inner {
@@ -216,6 +220,8 @@ struct Inner {
     _tmp_lock: File,
     /// One lock per layer or image that is being fetched, so that a concurrent pull finds the work done.
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// The slots of running pulls, by namespace.
+    pulls: Limiter,
     locks: Arc<Locks>,
     /// The blobs that peers may read while they arrive.
     growing: Mutex<HashMap<BlobKey, Weak<BlobReader>>>,
@@ -244,11 +250,13 @@ impl ImageStore {
             _tmp_lock: tmp_lock,
             tmp,
             busy: Mutex::default(),
+            pulls: Limiter::new(turns::PULLS),
             growing: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
             peers: None,
+            namespace: "".into(),
         })
     }
 
@@ -428,13 +436,6 @@ impl ImageStore {
             index.add_names(id, names);
             Ok(Some(self.held_image(id, &index.images[id])))
         })
-    }
-
-    /// The lock of something that is being fetched.
-    fn busy(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut busy = self.inner.busy.lock();
-        busy.retain(|_, lock| Arc::strong_count(lock) > 1);
-        busy.entry(key.to_owned()).or_default().clone()
     }
 }
 

@@ -91,7 +91,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let name = container.image.clone().unwrap_or_default();
     if let Some(path) = name.strip_prefix(BUNDLE) {
         let dir = PathBuf::from(path);
-        let found = on_host_path(path.as_ref(), move || bundle(dir)).await;
+        let found = on_host_path(pod::namespace(pod), path.as_ref(), move || bundle(dir)).await;
         return found.map_err(|error| PullFailure {
             reason: "ErrImagePull",
             message: error.to_string(),
@@ -187,20 +187,15 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         (_, _, resolution) => resolution,
     };
     event(false, "Pulling", format!("Pulling image \"{name}\""));
-    let begin = Instant::now();
+    let (begin, images) = (Instant::now(), puller.images.for_namespace(pod::namespace(pod)));
     let image = if let Ok(Resolution::Found { digest, nodes, .. }) = resolution {
-        puller
-            .images
+        images
             .pull_from_cluster(&name, &digest, nodes)
             .await
             .map_err(|error| fail(&error, ""))?
     } else {
         let keyring = pull_secrets(puller, pod).await;
-        match puller
-            .images
-            .pull_with(&name, &keyring, &Progress::default())
-            .await
-        {
+        match images.pull_with(&name, &keyring, &Progress::default()).await {
             Ok(image) => image,
             Err(error) if matches!(local, Local::Pulled | Local::Imported(_)) => {
                 return Err(fail(

@@ -13,18 +13,26 @@ use hyper::body::{Frame, Incoming};
 use serde::{Serialize, de::DeserializeOwned};
 use skiff_image::{BlobKey, Chunks, ImageStore, Origin};
 use skiff_image_protocol::{Pin, Prune, Pruned, Resolution};
+use skiff_shares::{Limiter, Limits};
 use skiff_streaming::transfer::{self, Body, Caller, Handler, json_response};
 
 use crate::{Cluster, uploads::Uploads};
 
 const MAX_REQUEST_BYTES: usize = 4 << 20;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The streams of blobs that are still arriving, by peer. They are as slow as a tenant's registry, so they leave a quarter of the
+/// transfer streams to complete blobs and to volumes.
+const GROWING_READS: Limits = Limits {
+    total: 24,
+    per_tenant: 12,
+};
 
 /// Holds this node's copies of cluster images, and its cache for peers. It serves while it lives.
 pub struct Holder {
     cluster: Cluster,
     store: ImageStore,
     uploads: Uploads,
+    growing_reads: Limiter,
     in_use: Box<dyn Fn() -> Option<Vec<String>> + Send + Sync>,
 }
 
@@ -38,6 +46,7 @@ impl Holder {
     ) -> Arc<Self> {
         let holder = Arc::new(Self {
             uploads: Uploads::new(store.clone()),
+            growing_reads: Limiter::new(GROWING_READS),
             in_use: Box::new(in_use),
             cluster,
             store,
@@ -60,9 +69,20 @@ impl Holder {
                     offset.parse().map_err(|_| ErrorKind::InvalidInput)?,
                 );
                 let blob = store.on_disk(move |store| store.open_blob(&key)).await?;
+                let (size, mut permit) = (blob.size(), None);
+                if let (None, Caller::Node(peer)) = (size, from) {
+                    permit = Some(
+                        self.growing_reads
+                            .try_acquire(peer)
+                            .ok_or(ErrorKind::ResourceBusy)?,
+                    );
+                }
+                let chunks = blob.chunks(offset).inspect(move |_| {
+                    let _moved_in = &permit;
+                });
                 Ok(sized(
-                    blob.size().map(|size| size.saturating_sub(offset)),
-                    streamed(blob.chunks(offset)),
+                    size.map(|size| size.saturating_sub(offset)),
+                    streamed(chunks.boxed()),
                 ))
             }
             ("POST", ["scrub", digest]) => json(store.scrub_blob(digest).await?),

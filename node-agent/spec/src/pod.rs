@@ -1,5 +1,7 @@
 //! Accessors of a Pod.
 
+use std::borrow::Cow;
+
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 /// The role of a container in its pod.
@@ -17,30 +19,46 @@ pub enum Kind {
 
 /// Returns all containers of a pod in order, with their roles.
 pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
-    let Some(spec) = &pod.spec else {
-        return Vec::new();
-    };
-    let init = spec.init_containers.iter().flatten().map(|container| {
+    let all = containers_named(pod, |_| true);
+    all.map(|(kind, container)| (kind, container.into_owned()))
+        .collect()
+}
+
+/// Returns one container of a pod with its role, and copies no other.
+pub fn container<'p>(pod: &'p Pod, name: &str) -> Option<(Kind, Cow<'p, Container>)> {
+    containers_named(pod, |other| other == name).next()
+}
+
+fn containers_named(
+    pod: &Pod,
+    is_wanted: impl Fn(&str) -> bool + Copy,
+) -> impl Iterator<Item = (Kind, Cow<'_, Container>)> {
+    let init = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.init_containers.iter().flatten());
+    let init = init.map(|container| {
         let sidecar = container.restart_policy.as_deref() == Some("Always");
         (
             if sidecar { Kind::Sidecar } else { Kind::Init },
-            container.clone(),
+            Cow::Borrowed(container),
         )
     });
-    let main = spec
-        .containers
-        .iter()
-        .map(|container| (Kind::Main, container.clone()));
+    let main = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let main = main.map(|container| (Kind::Main, Cow::Borrowed(container)));
     // An ephemeral container has the fields of a container and one more.
-    let ephemeral = spec
-        .ephemeral_containers
+    let ephemeral = pod
+        .spec
         .iter()
-        .flatten()
+        .flat_map(|spec| spec.ephemeral_containers.iter().flatten())
+        .filter(move |container| is_wanted(&container.name))
         .filter_map(|container| {
             let value = serde_json::to_value(container).ok()?;
-            Some((Kind::Ephemeral, serde_json::from_value(value).ok()?))
+            Some((Kind::Ephemeral, Cow::Owned(serde_json::from_value(value).ok()?)))
         });
-    init.chain(main).chain(ephemeral).collect()
+    init.chain(main)
+        .filter(move |(_, container)| is_wanted(&container.name))
+        .chain(ephemeral)
 }
 
 /// Returns the pod's namespace, or `default` if it has none.
@@ -79,10 +97,7 @@ pub fn own_users(pod: &Pod) -> bool {
 
 /// Returns the `fieldPath` for an event about a container.
 pub fn field_path(container: &Container, pod: &Pod) -> String {
-    let kind = containers(pod)
-        .into_iter()
-        .find(|(_, other)| other.name == container.name)
-        .map(|(kind, _)| kind);
+    let kind = self::container(pod, &container.name).map(|(kind, _)| kind);
     let list = match kind {
         Some(Kind::Init | Kind::Sidecar) => "initContainers",
         Some(Kind::Ephemeral) => "ephemeralContainers",

@@ -7,11 +7,12 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use skiff_shares::{Limiter, Limits};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Semaphore,
@@ -27,7 +28,7 @@ static SLOTS: Semaphore = Semaphore::const_new(32);
 const SLOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Limits the threads of [`on_host_path`], which can outlast their pods.
-static HOST_PATH_THREADS: Semaphore = Semaphore::const_new(512);
+static HOST_PATH_THREADS: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(512)));
 const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lanes of [`on_path`].
@@ -93,14 +94,15 @@ pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + 
 pub struct Unresponsive(PathBuf);
 
 /// Like [`on_path`] with a timeout, for a path that a user has named. `work` may go on after its pod is gone, so it must not touch
-/// the pod's directories.
+/// the pod's directories. Its thread counts against `namespace`, which is empty for the node's own work.
 pub async fn on_host_path<T: Send + 'static>(
+    namespace: &str,
     path: &Path,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Unresponsive> {
     let done = timeout(HOST_PATH_TIMEOUT, async {
         let turn = Lane::of(path).0.lock_owned().await;
-        let thread = HOST_PATH_THREADS.acquire().await;
+        let thread = HOST_PATH_THREADS.acquire(namespace).await;
         run(move || {
             let _held = (turn, thread);
             work()

@@ -196,6 +196,9 @@ impl Traffic {
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let attached = self.network().await.attach(pod::uid(pod), netns).await;
         let address = attached.map_err(AttachError::Network)?;
+        for ip in address.all() {
+            skiff_netns_proxy::budget::note_pod(ip, pod::namespace(pod));
+        }
         self.services
             .sleepers
             .note_pod(pod::uid(pod), pod::namespace(pod), Some(address.all().collect()));

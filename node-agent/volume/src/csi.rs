@@ -61,12 +61,17 @@ pub(super) async fn publish(
 }
 
 /// Checks that a container's CSI volumes respond. A start that hangs on one cannot be cancelled, and would prevent its unpublishing.
-pub async fn check_csi_mounts(mounted: &Mounted, container: &Container) -> Result<(), BindError> {
+pub async fn check_csi_mounts(
+    namespace: &str,
+    mounted: &Mounted,
+    container: &Container,
+) -> Result<(), BindError> {
     for mount in container.volume_mounts.as_deref().unwrap_or_default() {
         let path = mounted.path(&mount.name)?.to_owned();
         if path.iter().any(|part| part == "kubernetes.io~csi") {
             // Not in the lane of `path`, which the teardown needs. An error is a response too.
-            let response = on_host_path(&path.join("statfs"), move || rustix::fs::statfs(path).is_ok()).await;
+            let lane = path.join("statfs");
+            let response = on_host_path(namespace, &lane, move || rustix::fs::statfs(path).is_ok()).await;
             response.map_err(|_| BindError::Unresponsive(mount.name.clone()))?;
         }
     }

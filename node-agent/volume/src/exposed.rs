@@ -140,7 +140,7 @@ impl Entry {
             (self.plugin == "nfs" || source.is_dir())
                 .then(|| clone_tree(&source, Some(MountPropagationFlags::PRIVATE)))
         };
-        let shown = match skiff_tasks::offload::on_host_path(&self.source, clone).await {
+        let shown = match skiff_tasks::offload::on_host_path("", &self.source, clone).await {
             Ok(Some(tree)) => on_path(&lane, move || self.attach(&tree?)).await,
             Ok(None) => Ok(()),
             Err(error) => Err(io::Error::other(error)),

@@ -3,7 +3,7 @@
 //! A server may stop answering at any time, so calls that reach it run in child processes, which can be killed. Such a process may
 //! outlive its agent and mount late. That is harmless: deletion stops at a mount point, and a deleted directory takes no mount.
 
-use std::{ffi::OsStr, fs, io, net::Ipv6Addr, process::Stdio, time::Duration};
+use std::{ffi::OsStr, fs, io, net::Ipv6Addr, process::Stdio, sync::LazyLock, time::Duration};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, PersistentVolume, Pod, Volume};
@@ -11,7 +11,8 @@ use kube::ResourceExt as _;
 use rustix::fs::{Mode, OFlags, open};
 use skiff_host_paths::is_mount_point;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
-use tokio::{process::Command, sync::Semaphore, time::timeout};
+use skiff_shares::{Limiter, Limits};
+use tokio::{process::Command, time::timeout};
 
 use crate::{
     error::Error,
@@ -27,7 +28,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 /// Limits the threads that wait to end a session with a server.
-static RELEASES: Semaphore = Semaphore::const_new(512);
+static RELEASES: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(512)));
 
 /// Why an export cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -171,7 +172,7 @@ pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
         Ok(last)
     };
     if let Some(last) = unblock(detach).await.map_err(Error::Remove)? {
-        let permit = RELEASES.acquire().await;
+        let permit = RELEASES.acquire(&volume.record.namespace).await;
         // Not a thread of the runtime, which `skiff down` would wait for.
         std::thread::Builder::new()
             .spawn(move || drop((last, permit)))

@@ -51,7 +51,8 @@ impl Request<'_> {
     /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step that is to be undone.
     pub async fn save_record(&self, plugin: &dyn Plugin, handle: Option<&str>) -> Result<(), Error> {
         let (dir, name) = (self.dirs.data.clone(), self.volume.name.clone());
-        let record = Record::new(plugin.name(), handle);
+        let mut record = Record::new(plugin.name(), handle);
+        record.namespace = skiff_pod_spec::pod::namespace(self.pod).to_owned();
         self.on_pod_dir(move || record.save(&dir, &name)).await
     }
 
@@ -62,7 +63,8 @@ impl Request<'_> {
         work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let owned = path.to_owned();
-        let done = offload::on_host_path(path, move || work(&owned));
+        let namespace = skiff_pod_spec::pod::namespace(self.pod);
+        let done = offload::on_host_path(namespace, path, move || work(&owned));
         self.leaving
             .run_until_cancelled(done)
             .await

@@ -33,6 +33,9 @@ pub(crate) struct Record {
     /// The plugin's own name for the storage, such as that of a PersistentVolume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handle: Option<String>,
+    /// The pod's namespace, whose share a teardown uses. It is empty in the records of 0.3.0 and earlier.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
 }
 
 impl Record {
@@ -41,6 +44,7 @@ impl Record {
             version: VERSION,
             plugin: plugin.to_owned(),
             handle: handle.map(str::to_owned),
+            namespace: String::new(),
         }
     }
 

@@ -18,8 +18,9 @@ use kube::{
 };
 use parking_lot::Mutex;
 use rustls::ClientConfig;
+use skiff_shares::{Limiter, Limits};
 use skiff_streaming::Duplex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
 
 use self::http2::Connection;
@@ -41,7 +42,8 @@ pub struct Transport {
     tls: Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
     /// The connections that take new requests, oldest first.
     open: Mutex<Vec<Connection>>,
-    permits: Semaphore,
+    /// By the namespace that a request is about.
+    permits: Limiter,
     /// Notified of each 401.
     pub(crate) unauthorized: Arc<Notify>,
 }
@@ -62,7 +64,7 @@ impl Transport {
             dial: Box::new(move || dial().map_ok(|socket| Box::new(socket) as _).boxed()),
             tls: Box::new(tls),
             open: Mutex::default(),
-            permits: Semaphore::new(MAX_REQUESTS),
+            permits: Limiter::new(Limits::new(MAX_REQUESTS)),
             unauthorized: Arc::default(),
         })
     }
@@ -82,7 +84,7 @@ impl Transport {
     async fn call(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let _permit = match is_urgent(request.uri()) {
             true => None,
-            false => Some(self.permits.acquire().await?),
+            false => Some(self.permits.acquire(namespace(request.uri())).await),
         };
         *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).try_into()?;
         let transport = Arc::clone(&self);
@@ -130,6 +132,13 @@ impl Transport {
             stream
         })
     }
+}
+
+/// Returns the namespace in the path of a request, or an empty string.
+fn namespace(uri: &Uri) -> &str {
+    let rest = uri.path().split_once("/namespaces/");
+    rest.and_then(|(_, rest)| rest.split('/').next())
+        .unwrap_or_default()
 }
 
 /// Heartbeats, renewals, watches and demands never queue behind pods.

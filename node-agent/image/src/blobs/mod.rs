@@ -233,8 +233,8 @@ impl ImageStore {
 
     /// Deletes a blob of cluster images if it no longer has its digest, so that the leader or a push replaces it.
     pub async fn scrub_blob(&self, digest: &str) -> io::Result<()> {
-        let (key, busy) = (BlobKey::pushed(digest)?, self.busy("scrub"));
-        let alone = busy.lock_owned().await;
+        let key = BlobKey::pushed(digest)?;
+        let alone = self.lock("scrub").await;
         self.on_disk(move |store| {
             let (path, _alone) = (store.blob_path(&key), alone);
             let file = File::open(&path)?;

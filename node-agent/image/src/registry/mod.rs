@@ -12,6 +12,8 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod tls;
+#[cfg(test)]
+mod turn_tests;
 
 use reqwest::StatusCode;
 
@@ -38,8 +40,7 @@ pub async fn pull(
     keyring: &Keyring,
     progress: &Progress,
 ) -> Result<Image, Error> {
-    let busy = store.busy(&reference.whole());
-    let _alone = busy.lock().await;
+    let _turn = store.pull_turn(&reference.whole()).await;
     let pull = Pull {
         store,
         reference,
@@ -207,6 +208,17 @@ struct Puller<'a> {
 }
 
 impl LayerSource for Puller<'_> {
+    fn name(&self) -> String {
+        let Session {
+            root, credentials, ..
+        } = self.session;
+        // The image's repository also names the upstream of a mirror. A registry may limit the rate of each user.
+        format!(
+            "{root} {} {credentials:?}",
+            crate::repository(self.pull.reference)
+        )
+    }
+
     async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
         let Pull { store, progress, .. } = *self.pull;
         let mut share = self.share(&blob.digest, blob.size, Some(diff_id)).await;

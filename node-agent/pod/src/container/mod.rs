@@ -130,7 +130,13 @@ async fn prepare(
     let edits = devices::allocate(context, pod, &request.container).await?;
     let pid_of = target(&request).await?;
     let dirs = context.config.dirs.pod(pod);
-    Box::pin(volume::check_csi_mounts(&request.mounted, &request.container)).await?;
+    let namespace = skiff_pod_spec::pod::namespace(pod);
+    Box::pin(volume::check_csi_mounts(
+        namespace,
+        &request.mounted,
+        &request.container,
+    ))
+    .await?;
     Box::pin(volume::check_nfs_servers(
         &dirs,
         pod,

@@ -8,7 +8,7 @@ use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::{pod, resources::pod_level};
 use skiff_runtime::supervisor::ContainerState;
 use skiff_tasks::offload::in_place;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, info, warn};
 
 use super::{Worker, container_name, hold};
@@ -62,10 +62,13 @@ impl Worker {
             }
         }
         let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
-        tokio::spawn(async move {
+        let key = name.clone();
+        let task = tokio::spawn(async move {
             let result = context.puller.ensure(&pod, &container).await;
             let _ = sender.send(Msg::Image(name, container.image, result));
         });
+        // This ends the pull of an image that the container no longer has.
+        self.pulls.insert(key, AbortOnDropHandle::new(task));
     }
 
     pub(super) fn start_container(&mut self, name: String) {

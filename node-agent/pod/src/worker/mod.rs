@@ -13,17 +13,14 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::RwLock;
 use skiff_error_chain::chain;
 use skiff_image_pull::Source;
-use skiff_pod_spec::{
-    PodDirs,
-    pod::{self, Kind},
-};
+use skiff_pod_spec::{PodDirs, pod};
 use skiff_runtime::supervisor::ContainerState;
 use skiff_volume::{self as volume, Mounted};
 use tokio::{
     sync::{mpsc, watch},
     task::AbortHandle,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument as _, debug, info, info_span, warn};
 
 use crate::{
@@ -68,6 +65,7 @@ pub(crate) fn start(
         mounted: None,
         volume_pull_backoff_s: 0,
         sources: HashMap::new(),
+        pulls: HashMap::new(),
         tasks: HashMap::new(),
         exits: HashMap::new(),
         stops: HashMap::new(),
@@ -121,6 +119,8 @@ struct Worker {
     volume_pull_backoff_s: u32,
     /// Images by container.
     sources: HashMap<String, Source>,
+    /// The latest pull of each container. A pull holds a slot of its namespace, so it ends with the pod.
+    pulls: HashMap<String, AbortOnDropHandle<()>>,
     /// Probes and hooks by container; ended with the instance.
     tasks: HashMap<String, Vec<AbortHandle>>,
     /// Cancelled when the instance has ended.
@@ -165,6 +165,7 @@ impl Worker {
             }
             if plan.finished {
                 self.leaving.cancel();
+                self.pulls.clear();
                 self.context.allocations.release(pod::uid(&self.pod));
             }
             self.announce(&plan);
@@ -446,23 +447,11 @@ impl Worker {
     }
 
     fn container(&self, name: &str) -> Option<Container> {
-        pod::containers(&self.pod)
-            .into_iter()
-            .find(|(_, container)| container.name == name)
-            .map(|(_, c)| c)
+        pod::container(&self.pod, name).map(|(_, container)| container.into_owned())
     }
 
     fn event(&self, container: Option<&Container>, warning: bool, reason: &str, message: String) {
-        let field = container.map(|container| {
-            let ephemeral = pod::containers(&self.pod)
-                .iter()
-                .any(|(kind, other)| *kind == Kind::Ephemeral && other.name == container.name);
-            if ephemeral {
-                format!("spec.ephemeralContainers{{{}}}", container.name)
-            } else {
-                pod::field_path(container, &self.pod)
-            }
-        });
+        let field = container.map(|container| pod::field_path(container, &self.pod));
         self.context
             .node
             .events

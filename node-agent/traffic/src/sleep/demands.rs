@@ -15,11 +15,9 @@ use skiff_netns_proxy::{
     Proxy,
     hold::{Demand, Verdict},
 };
+use skiff_shares::{Limiter, Limits};
 use skiff_sleep_protocol::{self as protocol, WAKE_PATH};
-use tokio::{
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 /// Each takes a connection to the server.
@@ -36,7 +34,7 @@ type Key = (String, u16);
 
 /// Runs until it is cancelled.
 pub(crate) async fn run(proxy: Arc<Proxy>, client: Client) {
-    let permits = Semaphore::new(MAX_REQUESTS);
+    let permits = Limiter::new(Limits::new(MAX_REQUESTS));
     // A port has an entry for as long as it has a round.
     let mut waiting: HashMap<Key, VecDeque<Demand>> = HashMap::new();
     let mut rounds = FuturesUnordered::new();
@@ -77,12 +75,13 @@ fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
 /// Service may have gone back to sleep.
 async fn round(
     client: &Client,
-    permits: &Semaphore,
+    permits: &Limiter,
     first: Demand,
     mut rest: VecDeque<Demand>,
 ) -> (Key, VecDeque<Demand>) {
     let key = (first.service.clone(), first.port);
-    let permit = permits.acquire().await;
+    let namespace = first.service.split('/').next().unwrap_or_default();
+    let permit = permits.acquire(namespace).await;
     let verdict = timeout(REQUEST_TIMEOUT, post(client, &first))
         .await
         .ok()

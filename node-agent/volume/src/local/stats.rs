@@ -5,8 +5,15 @@ use std::{collections::BTreeMap, fmt};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
+use skiff_shares::{Limiter, Limits, Permit};
 
 use super::{StoreError, Usage, Volume};
+
+/// The volumes that are measured at once. Each occupies a blocking thread for as long as it has files.
+const MEASUREMENTS: Limits = Limits {
+    total: 2,
+    per_tenant: 1,
+};
 
 type Labels = [(&'static str, String); 2];
 
@@ -77,16 +84,25 @@ fn labels(namespace: &str, claim: &str) -> Labels {
 }
 
 /// The samples by the name of a provisioned volume, or for CSI by `<pod UID>/<name in the pod>`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Stats {
     samples: Mutex<BTreeMap<String, Sample>>,
-    measuring: tokio::sync::Mutex<()>,
+    measuring: Limiter,
+}
+
+impl Default for Stats {
+    fn default() -> Self {
+        Self {
+            samples: Mutex::default(),
+            measuring: Limiter::new(MEASUREMENTS),
+        }
+    }
 }
 
 impl Stats {
-    /// Waits until no other volume is being measured, so that measurements occupy one blocking thread at most.
-    pub(crate) async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.measuring.lock().await
+    /// Waits until a volume of this namespace may be measured.
+    pub(crate) async fn turn(&self, namespace: &str) -> Permit {
+        self.measuring.acquire(namespace).await
     }
 
     pub(crate) fn set(&self, volume: &str, sample: Option<Sample>) {

@@ -264,7 +264,8 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
     };
     let size = Quantity(info.capacity);
     let capacity = quantity::value(&size).and_then(|bytes| u64::try_from(bytes).ok());
-    let _turn = context.stats.turn().await;
+    let namespace = claim.namespace.as_deref().unwrap_or_default();
+    let _turn = context.stats.turn(namespace).await;
     let began = Instant::now();
     let (key, reference) = (name.clone(), claim.clone());
     let sample = unblock(move || {
