@@ -5,6 +5,9 @@ mod cache;
 mod scope;
 mod select;
 #[cfg(test)]
+mod share_tests;
+mod shares;
+#[cfg(test)]
 mod tests;
 
 use std::{
@@ -28,7 +31,8 @@ use kube::{Api, Client, runtime::watcher::Config};
 use skiff_error_chain::chain;
 use skiff_node_client::readiness::PendingList;
 use skiff_pod_network::{PodAddress, policy::Rules};
-use skiff_pod_spec::pod::uid;
+use skiff_pod_spec::pod::{namespace, uid};
+use skiff_tasks::offload::in_place;
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -39,6 +43,7 @@ use self::{
     cache::WatchCache,
     scope::{PeerNeeds, Scope},
     select::{PodFacts, RuleInputs},
+    shares::Shares,
 };
 use crate::context::Context;
 
@@ -47,6 +52,12 @@ use crate::context::Context;
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// No rules are applied while a watch is listing. After this many updates in a row that start one, the node watches everything, so
+/// that a namespace which keeps changing its peers does not hold up the others.
+const MAX_UNSETTLED_UPDATES: u32 = 16;
+/// How long the node then keeps those watches.
+const WIDE_PERIOD: Duration = Duration::from_secs(300);
+const CLOSED_MESSAGE: &str = "The NetworkPolicies of this namespace are too large for this node, so they allow no traffic; use fewer rules, peers or ports";
 
 /// The result of one update of the rules, which every waiting pod gets.
 type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
@@ -58,6 +69,10 @@ struct Watches {
     policies: WatchCache<NetworkPolicy, NetworkPolicy>,
     namespaces: Option<WatchCache<Namespace, Namespace>>,
     pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
+    /// The updates that have started a watch since all watches were last listed.
+    unsettled: u32,
+    /// Until then all pods and namespaces are watched.
+    wide_until: Instant,
 }
 
 impl Watches {
@@ -69,6 +84,8 @@ impl Watches {
             node: node.to_owned(),
             namespaces: None,
             pods: BTreeMap::new(),
+            unsettled: 0,
+            wide_until: Instant::now(),
         }
     }
 
@@ -90,11 +107,16 @@ impl Watches {
 
     /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
     /// because rules from a part of the peers would deny the rest.
-    fn rules(&mut self, own: &[PodFacts]) -> Option<Rules> {
+    fn rules(&mut self, own: &[PodFacts]) -> Option<Shares> {
+        if self.unsettled >= MAX_UNSETTLED_UPDATES {
+            (self.unsettled, self.wide_until) = (0, Instant::now() + WIDE_PERIOD);
+        }
+        let is_wide = Instant::now() < self.wide_until;
         let needs = PeerNeeds::of(self.policies.objects.values(), own);
-        if !needs.has_namespace_selectors() {
+        if !is_wide && !needs.has_namespace_selectors() {
             self.namespaces = None;
         } else if self.namespaces.is_none() {
+            self.unsettled += 1;
             let keep = |namespace: &Namespace| Some(namespace.clone());
             self.namespaces = Some(WatchCache::watch(
                 Api::all(self.client.clone()),
@@ -107,12 +129,21 @@ impl Watches {
         }
         let none = BTreeMap::new();
         let namespaces = self.namespaces.as_ref().map_or(&none, |cache| &cache.objects);
-        let scopes = needs.scopes(namespaces);
+        let scopes = if is_wide {
+            [Scope::default()].into()
+        } else {
+            needs.scopes(namespaces)
+        };
+        self.unsettled += u32::from(scopes.iter().any(|scope| !self.pods.contains_key(scope)));
         self.pods.retain(|scope, _| scopes.contains(scope));
         for scope in scopes {
             let watch = |scope: &Scope| watch_pods(self.client.clone(), scope, self.node.clone());
             self.pods.entry(scope).or_insert_with_key(watch);
         }
+        if !self.are_listed() {
+            return None;
+        }
+        self.unsettled = 0;
         let others: Vec<_> = self
             .pods
             .values()
@@ -124,7 +155,7 @@ impl Watches {
             others: &others,
             namespaces,
         };
-        self.are_listed().then(|| inputs.rules())
+        Some(inputs.rules())
     }
 }
 
@@ -179,8 +210,9 @@ pub(crate) fn start(
     let (client, node) = (context.node.client.clone(), context.node.name.clone());
     let lacks_policies = Arc::clone(&context.lacks_policies);
     let first_list = context.node.first_lists.require("NetworkPolicies");
+    let local_pods = Arc::new(local_pods);
     let own = {
-        let context = Arc::clone(&context);
+        let (context, local_pods) = (Arc::clone(&context), Arc::clone(&local_pods));
         async move || {
             let addresses = context.network().await.addresses().await;
             let pods = local_pods();
@@ -189,9 +221,16 @@ pub(crate) fn start(
                 .collect()
         }
     };
-    let set = async move |rules| {
+    let set = async move |Update { rules, closed }| {
         let network = context.network().await;
-        network.set_rules(rules).await.map_err(Arc::new)
+        network.set_rules(rules).await.map_err(Arc::new)?;
+        for pod in local_pods() {
+            if closed.iter().any(|closed| closed == namespace(&pod)) {
+                let events = &context.node.events;
+                events.pod(&pod, None, true, "NetworkPolicyTooLarge", CLOSED_MESSAGE.into());
+            }
+        }
+        Ok(())
     };
     let task = async move {
         follow(
@@ -208,13 +247,45 @@ pub(crate) fn start(
     tasks.spawn_essential("network policies", task);
 }
 
+/// The rules for the kernel, and the namespaces that are closed in them.
+#[derive(Clone, PartialEq)]
+struct Update {
+    rules: Rules,
+    closed: Vec<String>,
+}
+
+/// Calls `set` with the rules, unless they are `in_force`. While they are too large for the kernel, closes the namespace that has the
+/// most. Returns the last update and its outcome.
+async fn apply(
+    mut shares: Shares,
+    in_force: Option<&Update>,
+    set: &impl AsyncFn(Update) -> ApplyResult,
+) -> (Update, ApplyResult) {
+    loop {
+        let update = Update {
+            rules: shares.all(),
+            closed: shares.closed(),
+        };
+        if in_force == Some(&update) {
+            return (update, Ok(()));
+        }
+        let outcome = set(update.clone()).await;
+        let is_too_large = outcome
+            .as_ref()
+            .is_err_and(|error| error.source.raw_os_error() == Some(libc::EMSGSIZE));
+        if !is_too_large || !shares.close_largest() {
+            return (update, outcome);
+        }
+    }
+}
+
 /// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API, which learns their
 /// addresses late.
 async fn follow(
     client: Client,
     node: &str,
     own: impl AsyncFn() -> Vec<PodFacts>,
-    set: impl AsyncFn(Rules) -> ApplyResult,
+    set: impl AsyncFn(Update) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
     lacks_policies: Arc<AtomicBool>,
     mut first_list: Option<PendingList>,
@@ -246,25 +317,21 @@ async fn follow(
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
                 let own = own().await;
                 // Each watch that finishes its list is a change, and so is the deletion of the policy that needs one.
-                let Some(rules) = watches.rules(&own) else {
+                let Some(shares) = in_place(|| watches.rules(&own)) else {
                     due = None;
                     continue;
                 };
-                let outcome = if in_force.as_ref() == Some(&rules) {
-                    Ok(())
-                } else {
-                    set(rules.clone()).await
-                };
+                let (update, outcome) = apply(shares, in_force.as_ref(), &set).await;
                 due = outcome.as_ref().err().map(|error| {
                     warn!(error = chain(error), "failed to apply NetworkPolicies");
                     Instant::now() + RETRY_DELAY
                 });
                 for (address, answer) in waiting.drain(..) {
-                    let has_rules = rules.contains_key(&address.v4.into());
+                    let has_rules = update.rules.contains_key(&address.v4.into());
                     let _ = answer.send(if has_rules { outcome.clone() } else { Ok(()) });
                 }
                 quiet_from = Instant::now() + DEBOUNCE;
-                in_force = outcome.is_ok().then_some(rules);
+                in_force = outcome.is_ok().then_some(update);
                 false
             }
         };

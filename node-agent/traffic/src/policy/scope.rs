@@ -18,6 +18,8 @@ use super::select::PodFacts;
 
 /// Each scope is a watch with its own connection, so more than these are merged into wider ones.
 const MAX_SCOPES: usize = 8;
+/// With more peers than this a node watches all pods, which is cheaper than to merge their scopes.
+const MAX_PEERS: usize = 4096;
 
 /// The pods of one watch. The default is all pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +79,10 @@ impl<'a> PeerNeeds<'a> {
 
     /// Returns at most [`MAX_SCOPES`] scopes that hold every peer.
     pub fn scopes(&self, namespaces: &BTreeMap<String, Namespace>) -> BTreeSet<Scope> {
-        let mut exact = BTreeSet::from_iter(self.all_pods.then(Scope::default));
+        if self.all_pods || self.peers.len() > MAX_PEERS {
+            return [Scope::default()].into();
+        }
+        let mut exact = BTreeSet::new();
         for (own, peer) in &self.peers {
             let labels = peer.pod_selector.as_ref().map(query).unwrap_or_default();
             let names = match &peer.namespace_selector {
@@ -86,7 +91,14 @@ impl<'a> PeerNeeds<'a> {
                     let selected = namespaces
                         .iter()
                         .filter(|(_, one)| selects(selector, one.labels()));
-                    selected.map(|(name, _)| Some(name.clone())).collect()
+                    let names =
+                        Vec::from_iter(selected.take(MAX_SCOPES + 1).map(|(name, _)| Some(name.clone())));
+                    // Scopes of that many namespaces would be merged anyway.
+                    if names.len() > MAX_SCOPES {
+                        vec![None]
+                    } else {
+                        names
+                    }
                 }
             };
             exact.extend(names.into_iter().map(|namespace| Scope {

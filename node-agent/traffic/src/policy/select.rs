@@ -2,9 +2,11 @@
 //!
 //! Source: Kubernetes, "Network Policies": a pod that some policy selects for a direction may do there what any of these policies
 //! allows, and nothing else.
+//!
+//! Each namespace is evaluated alone, within a [`Budget`]. Beyond that its policies allow nothing.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     net::IpAddr,
 };
 
@@ -12,13 +14,14 @@ use ipnet::IpNet;
 use k8s_openapi::{
     api::{
         core::v1::{Namespace, Pod},
-        networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort},
+        networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
     },
-    apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
+    apimachinery::pkg::util::intstr::IntOrString,
 };
 use kube::ResourceExt as _;
-use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange, Rules};
-use skiff_pod_spec::selector::selects;
+use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange};
+
+use super::shares::{Budget, OverBudget, Share, Shares};
 
 /// The fields of a pod that policies depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +30,7 @@ pub(super) struct PodFacts {
     /// One address per IP family.
     pub addresses: Vec<IpAddr>,
     pub labels: BTreeMap<String, String>,
-    /// Name, protocol and number of its named ports.
+    /// Name, protocol and number of its named ports, ordered by the first two.
     ports: Vec<(String, u8, u16)>,
 }
 
@@ -61,11 +64,13 @@ impl PodFacts {
                 let number = u16::try_from(port.container_port).ok()?;
                 Some((port.name.clone()?, protocol(port.protocol.as_deref())?, number))
             });
+        let mut ports = Vec::from_iter(ports);
+        ports.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
         Self {
             namespace: pod.namespace().unwrap_or_default(),
             addresses: addresses.into_iter().collect(),
             labels: pod.labels().clone(),
-            ports: ports.collect(),
+            ports,
         }
     }
 
@@ -74,8 +79,13 @@ impl PodFacts {
     }
 
     fn named_port(&self, name: &str, protocol: u8) -> Option<u16> {
-        let mut ports = self.ports.iter();
-        let found = ports.find(|(own, own_protocol, _)| own == name && *own_protocol == protocol);
+        let first = self
+            .ports
+            .partition_point(|port| (port.0.as_str(), port.1) < (name, protocol));
+        let found = self
+            .ports
+            .get(first)
+            .filter(|port| port.0 == name && port.1 == protocol);
         found.map(|(.., number)| *number)
     }
 }
@@ -100,92 +110,170 @@ pub(super) struct RuleInputs<'w> {
     pub namespaces: &'w BTreeMap<String, Namespace>,
 }
 
-/// The two directions of a rule.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    Ingress,
-    Egress,
+impl RuleInputs<'_> {
+    /// Returns the rules of this node's pods.
+    pub fn rules(&self) -> Shares {
+        let all = || self.own.iter().chain(self.others.iter().copied());
+        let (own, pods) = (by_namespace(self.own.iter()), by_namespace(all()));
+        let mut policies: BTreeMap<&str, Vec<&NetworkPolicySpec>> = BTreeMap::new();
+        for policy in self.policies.values() {
+            let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+            policies.entry(namespace).or_default().extend(&policy.spec);
+        }
+        let known = all().count() + self.namespaces.len();
+        let shares = own.iter().filter_map(|(&namespace, own)| {
+            let mut evaluation = Evaluation {
+                namespace,
+                namespaces: self.namespaces,
+                pods: &pods,
+                budget: Budget::new(own.len(), known),
+            };
+            Some(evaluation.share(own, policies.get(namespace)?))
+        });
+        Shares(shares.collect())
+    }
 }
 
-impl RuleInputs<'_> {
-    fn pods(&self) -> impl Iterator<Item = &PodFacts> {
-        self.own.iter().chain(self.others.iter().copied())
+fn by_namespace<'w>(pods: impl Iterator<Item = &'w PodFacts>) -> BTreeMap<&'w str, Vec<&'w PodFacts>> {
+    let mut groups: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for pod in pods {
+        groups.entry(&pod.namespace).or_default().push(pod);
+    }
+    groups
+}
+
+/// Whether a policy has this type, `Ingress` or `Egress`.
+fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
+    policy.policy_types.iter().flatten().any(|kind| kind == direction)
+}
+
+/// The other end of one rule. Both fields are `None` if the rule names no peer, and so allows any.
+#[derive(Default)]
+struct Peers<'w> {
+    pods: Option<Vec<&'w PodFacts>>,
+    addresses: Option<Vec<AddressRange>>,
+}
+
+/// A policy, with the positions of the local pods that it selects.
+type Selection<'p> = (&'p NetworkPolicySpec, Vec<usize>);
+
+/// The evaluation of the policies of one namespace.
+struct Evaluation<'w> {
+    namespace: &'w str,
+    namespaces: &'w BTreeMap<String, Namespace>,
+    /// The pods of this node and of others, by namespace.
+    pods: &'w BTreeMap<&'w str, Vec<&'w PodFacts>>,
+    budget: Budget,
+}
+
+impl<'w> Evaluation<'w> {
+    /// Returns the rules of `own`, the namespace's pods on this node.
+    fn share(&mut self, own: &[&PodFacts], policies: &[&NetworkPolicySpec]) -> Share {
+        let mut rules = vec![PodRules::default(); own.len()];
+        let outcome = match self.isolate(own, policies, &mut rules) {
+            Ok(selections) => selections
+                .iter()
+                .try_for_each(|selection| self.allow(own, selection, &mut rules)),
+            // Any pod may be selected by the policies that were not looked at.
+            Err(over) => {
+                rules.fill(PodRules {
+                    ingress: Some(Vec::new()),
+                    egress: Some(Vec::new()),
+                });
+                Err(over)
+            }
+        };
+        let addresses = own.iter().map(|pod| pod.addresses.clone());
+        let pods = addresses
+            .zip(rules)
+            .filter(|(_, rules)| *rules != PodRules::default());
+        Share::new(self.namespace, pods.collect(), outcome)
     }
 
-    /// Returns the rules of this node's pods.
-    pub fn rules(&self) -> Rules {
-        self.own
-            .iter()
-            .flat_map(|pod| {
-                let rules = Some(self.rules_of(pod)).filter(|rules| *rules != PodRules::default());
-                let each = pod.addresses.iter();
-                each.filter_map(move |address| Some((*address, rules.clone()?)))
-            })
-            .collect()
-    }
-
-    fn rules_of(&self, pod: &PodFacts) -> PodRules {
-        let mut rules = PodRules::default();
-        let own = self
-            .policies
-            .values()
-            .filter(|policy| policy.namespace().as_ref() == Some(&pod.namespace));
-        for policy in own {
-            let Some(spec) = &policy.spec else { continue };
-            let everything = LabelSelector::default();
-            if !selects(spec.pod_selector.as_ref().unwrap_or(&everything), &pod.labels) {
-                continue;
-            }
-            let types = spec.policy_types.as_deref().unwrap_or_default();
-            if types.iter().any(|kind| kind == "Ingress") {
-                let allowed = rules.ingress.get_or_insert_default();
-                for rule in spec.ingress.iter().flatten() {
-                    allowed.extend(self.allowed(
-                        pod,
-                        Direction::Ingress,
-                        rule.from.as_deref(),
-                        rule.ports.as_deref(),
-                    ));
+    /// Restricts the directions of the pods that each policy selects.
+    fn isolate<'p>(
+        &mut self,
+        own: &[&PodFacts],
+        policies: &[&'p NetworkPolicySpec],
+        rules: &mut [PodRules],
+    ) -> Result<Vec<Selection<'p>>, OverBudget> {
+        let mut selections = Vec::new();
+        for &policy in policies {
+            let mut selected = Vec::new();
+            for (position, pod) in own.iter().enumerate() {
+                if !self.budget.selects(policy.pod_selector.as_ref(), &pod.labels)? {
+                    continue;
                 }
-            }
-            if types.iter().any(|kind| kind == "Egress") {
-                let allowed = rules.egress.get_or_insert_default();
-                for rule in spec.egress.iter().flatten() {
-                    allowed.extend(self.allowed(
-                        pod,
-                        Direction::Egress,
-                        rule.to.as_deref(),
-                        rule.ports.as_deref(),
-                    ));
+                if restricts(policy, "Ingress") {
+                    rules[position].ingress.get_or_insert_default();
                 }
+                if restricts(policy, "Egress") {
+                    rules[position].egress.get_or_insert_default();
+                }
+                selected.push(position);
+            }
+            if !selected.is_empty() {
+                self.budget.keep(selected.len())?;
+                selections.push((policy, selected));
             }
         }
-        rules
+        Ok(selections)
     }
 
-    /// Returns the traffic that one rule of a policy allows for a pod.
+    /// Adds the traffic that a policy allows to the rules of its pods.
+    fn allow(
+        &mut self,
+        own: &[&PodFacts],
+        (policy, selected): &Selection<'_>,
+        rules: &mut [PodRules],
+    ) -> Result<(), OverBudget> {
+        for rule in policy
+            .ingress
+            .iter()
+            .flatten()
+            .filter(|_| restricts(policy, "Ingress"))
+        {
+            let peers = self.peers(rule.from.as_deref())?;
+            for &position in selected {
+                let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
+                self.budget.keep_rules(&allowed)?;
+                rules[position].ingress.get_or_insert_default().extend(allowed);
+            }
+        }
+        for rule in policy
+            .egress
+            .iter()
+            .flatten()
+            .filter(|_| restricts(policy, "Egress"))
+        {
+            let peers = self.peers(rule.to.as_deref())?;
+            let allowed = self.allowed(&peers, rule.ports.as_deref(), None)?;
+            for &position in selected {
+                self.budget.keep_rules(&allowed)?;
+                rules[position]
+                    .egress
+                    .get_or_insert_default()
+                    .extend_from_slice(&allowed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the traffic that one rule allows. `receiver` is the pod of an ingress rule; the receivers of an egress rule are its peers.
     fn allowed(
-        &self,
-        pod: &PodFacts,
-        direction: Direction,
-        peers: Option<&[NetworkPolicyPeer]>,
+        &mut self,
+        peers: &Peers<'w>,
         ports: Option<&[NetworkPolicyPort]>,
-    ) -> Vec<Allow> {
-        // An empty list equals an absent one: any peer, any port.
-        let peers = peers.filter(|peers| !peers.is_empty());
-        let ports = ports.filter(|ports| !ports.is_empty());
-        let chosen = peers.map(|peers| self.chosen_pods(&pod.namespace, peers));
-        let others = peers.map(|peers| {
-            let blocks = peers
-                .iter()
-                .filter_map(|peer| peer.ip_block.as_ref())
-                .flat_map(block);
-            let pods = chosen.iter().flatten().flat_map(|pod| pod.ranges());
-            policy::merged(blocks.chain(pods).collect())
-        });
-        let Some(ports) = ports else {
-            return vec![Allow { others, ports: None }];
+        receiver: Option<&PodFacts>,
+    ) -> Result<Vec<Allow>, OverBudget> {
+        // An empty list equals an absent one: any port.
+        let Some(ports) = ports.filter(|ports| !ports.is_empty()) else {
+            return Ok(vec![Allow {
+                others: peers.addresses.clone(),
+                ports: None,
+            }]);
         };
+        self.budget.spend(ports.len())?;
         let mut plain = Vec::new();
         let mut allowed = Vec::new();
         for port in ports {
@@ -197,68 +285,101 @@ impl RuleInputs<'_> {
                 first,
                 last,
             };
-            match &port.port {
-                None => plain.push(range(0, u16::MAX)),
-                Some(IntOrString::Int(first)) => {
+            match (&port.port, receiver) {
+                (None, _) => plain.push(range(0, u16::MAX)),
+                (Some(IntOrString::Int(first)), _) => {
                     let last = port.end_port.unwrap_or(*first);
                     if let (Ok(first), Ok(last)) = (u16::try_from(*first), u16::try_from(last)) {
                         plain.push(range(first, last));
                     }
                 }
                 // A named port resolves on the receiving pod.
-                Some(IntOrString::String(name)) if direction == Direction::Ingress => {
+                (Some(IntOrString::String(name)), Some(pod)) => {
                     plain.extend(pod.named_port(name, protocol).map(|number| range(number, number)));
                 }
-                Some(IntOrString::String(name)) => {
-                    let receivers: Vec<&PodFacts> = match &chosen {
-                        Some(chosen) => chosen.clone(),
-                        None => self.pods().collect(),
-                    };
-                    let mut by_number: BTreeMap<u16, Vec<AddressRange>> = BTreeMap::new();
-                    for receiver in receivers {
-                        if let Some(number) = receiver.named_port(name, protocol) {
-                            by_number.entry(number).or_default().extend(receiver.ranges());
-                        }
+                (Some(IntOrString::String(name)), None) => {
+                    for (number, addresses) in self.listeners(peers, name, protocol)? {
+                        self.budget.keep(addresses.len())?;
+                        allowed.push(Allow {
+                            others: Some(policy::merged(addresses)),
+                            ports: Some(vec![range(number, number)]),
+                        });
                     }
-                    allowed.extend(by_number.into_iter().map(|(number, addresses)| Allow {
-                        others: Some(policy::merged(addresses)),
-                        ports: Some(vec![range(number, number)]),
-                    }));
                 }
             }
         }
         if !plain.is_empty() {
             allowed.push(Allow {
-                others,
+                others: peers.addresses.clone(),
                 ports: Some(plain),
             });
         }
-        allowed
+        Ok(allowed)
     }
 
-    /// Returns the pods that `peers` select, for a policy in `namespace`.
-    fn chosen_pods(&self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<&PodFacts> {
-        let mut chosen = Vec::new();
-        for peer in peers.iter().filter(|peer| peer.ip_block.is_none()) {
-            let namespaces: BTreeSet<&str> = match &peer.namespace_selector {
-                None => [namespace].into(),
-                Some(selector) => self
-                    .namespaces
-                    .iter()
-                    .filter(|(_, object)| selects(selector, object.labels()))
-                    .map(|(name, _)| name.as_str())
-                    .collect(),
-            };
-            let is_chosen = |pod: &&PodFacts| {
-                namespaces.contains(pod.namespace.as_str())
-                    && peer
-                        .pod_selector
-                        .as_ref()
-                        .is_none_or(|selector| selects(selector, &pod.labels))
-            };
-            chosen.extend(self.pods().filter(is_chosen));
+    /// Returns the addresses of the peers that have a named port, by its number.
+    fn listeners(
+        &mut self,
+        peers: &Peers<'w>,
+        name: &str,
+        protocol: u8,
+    ) -> Result<BTreeMap<u16, Vec<AddressRange>>, OverBudget> {
+        let any = self.pods.values().flatten().take_while(|_| peers.pods.is_none());
+        let mut by_number: BTreeMap<u16, Vec<AddressRange>> = BTreeMap::new();
+        for pod in peers.pods.iter().flatten().chain(any) {
+            self.budget.spend(1)?;
+            if let Some(number) = pod.named_port(name, protocol) {
+                by_number.entry(number).or_default().extend(pod.ranges());
+            }
         }
-        chosen
+        Ok(by_number)
+    }
+
+    /// Resolves the peers of a rule.
+    fn peers(&mut self, peers: Option<&[NetworkPolicyPeer]>) -> Result<Peers<'w>, OverBudget> {
+        // An empty list equals an absent one: any peer.
+        let Some(peers) = peers.filter(|peers| !peers.is_empty()) else {
+            return Ok(Peers::default());
+        };
+        // `seen` keeps a pod that many peers select from taking memory for each.
+        let (mut pods, mut seen, mut ranges) = (Vec::new(), HashSet::new(), Vec::new());
+        for peer in peers {
+            if let Some(ip_block) = &peer.ip_block {
+                self.budget
+                    .keep(1 + ip_block.except.as_ref().map_or(0, Vec::len))?;
+                ranges.extend(block(ip_block));
+                continue;
+            }
+            for namespace in self.namespaces_of(peer)? {
+                for &pod in self.pods.get(namespace).into_iter().flatten() {
+                    if self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)?
+                        && seen.insert(std::ptr::from_ref(pod))
+                    {
+                        self.budget.spend(Budget::STEPS_PER_PEER)?;
+                        ranges.extend(pod.ranges());
+                        pods.push(pod);
+                    }
+                }
+            }
+        }
+        Ok(Peers {
+            pods: Some(pods),
+            addresses: Some(policy::merged(ranges)),
+        })
+    }
+
+    /// Returns the namespaces in which a peer selects pods.
+    fn namespaces_of(&mut self, peer: &NetworkPolicyPeer) -> Result<Vec<&'w str>, OverBudget> {
+        let Some(selector) = &peer.namespace_selector else {
+            return Ok(vec![self.namespace]);
+        };
+        let mut names = Vec::new();
+        for (name, namespace) in self.namespaces {
+            if self.budget.selects(Some(selector), namespace.labels())? {
+                names.push(name.as_str());
+            }
+        }
+        Ok(names)
     }
 }
 

@@ -24,12 +24,12 @@ use skiff_pod_network::policy::{AddressRange, Allow, PortRange, Rules};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    PodEvent, follow,
+    PodEvent, Update, follow,
     select::{PodFacts, RuleInputs},
 };
 
 /// Returns a pod whose address is not in its status yet.
-fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodFacts {
+pub(super) fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodFacts {
     let object = json!({
         "metadata": {"name": name, "namespace": namespace, "labels": {"app": name}},
         "spec": {"containers": [{"name": "c", "ports": [{"name": "http", "containerPort": port}]}]},
@@ -63,7 +63,7 @@ fn rules(spec: Value) -> Rules {
         others: &others.each_ref(),
         namespaces: &namespaces,
     };
-    inputs.rules()
+    inputs.rules().all()
 }
 
 const WEB: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
@@ -209,7 +209,8 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
         others: &[],
         namespaces: &BTreeMap::new(),
     }
-    .rules();
+    .rules()
+    .all();
     let web: Vec<IpAddr> = ["10.0.0.2", "fd00::2"].map(|text| text.parse().unwrap()).into();
     assert_eq!(rules.keys().copied().collect::<Vec<_>>(), web);
     assert_eq!(rules[&web[0]], rules[&web[1]]);
@@ -258,7 +259,7 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
             "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "far"}}}]}]}}));
     let own = async || vec![pod("a", "web", "10.0.0.2", 80), pod("b", "web", "10.0.0.3", 80)];
     let (given, mut taken) = mpsc::unbounded_channel();
-    let set = async |rules| {
+    let set = async |Update { rules, .. }| {
         given.send(rules).unwrap();
         kernel.clone().map_err(|operation| {
             let source = std::io::ErrorKind::Unsupported.into();
