@@ -1,8 +1,7 @@
 //! Events (`kubectl describe`): recorded without waiting. A [`Correlator`] counts, combines and limits them.
 
-use std::{num::NonZeroUsize, sync::Arc};
+use std::sync::Arc;
 
-use futures::StreamExt;
 use k8s_openapi::{
     api::core::v1::{Event, EventSource, ObjectReference},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -11,16 +10,17 @@ use parking_lot::Mutex;
 use serde_json::json;
 use skiff_decode::Undecodable;
 use skiff_events::{Correlator, Occurrence, Write};
-use tokio::sync::mpsc;
+use skiff_shares::{Backlog, Limits};
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, Clock, Object, resource_of, seconds};
 use crate::{Api, PatchKind};
 
-/// The most Events that wait to be written. More are dropped, because Events must never slow their sender.
+/// The most Events that wait to be written. Beyond it the namespace with the most loses one, because Events must never slow
+/// their sender.
 const QUEUE_CAPACITY: usize = 4096;
 /// Events written at the same time.
-const PARALLEL: NonZeroUsize = NonZeroUsize::new(16).unwrap();
+const WRITERS: Limits = Limits::new(16);
 
 /// Logs and counts an object that a controller skips, and writes its Event in the background.
 pub fn report_undecodable(api: &Arc<dyn Api>, object: Undecodable) {
@@ -44,8 +44,7 @@ pub enum EventType {
 /// Records events.
 #[derive(Clone)]
 pub struct Recorder {
-    send: mpsc::Sender<QueuedEvent>,
-    receive: Arc<Mutex<Option<mpsc::Receiver<QueuedEvent>>>>,
+    backlog: Arc<Backlog<QueuedEvent>>,
     correlator: Arc<Mutex<Correlator>>,
     clock: Clock,
 }
@@ -71,10 +70,8 @@ struct Identity {
 impl Recorder {
     /// A recorder; [`Recorder::run`] writes what it records.
     pub fn new(clock: Clock) -> Self {
-        let (send, receive) = mpsc::channel(QUEUE_CAPACITY);
         Self {
-            send,
-            receive: Arc::new(Mutex::new(Some(receive))),
+            backlog: Arc::new(Backlog::new(QUEUE_CAPACITY, WRITERS)),
             correlator: Arc::default(),
             clock,
         }
@@ -131,22 +128,14 @@ impl Recorder {
             component,
             write,
         };
-        if self.send.try_send(event).is_err() {
-            tracing::debug!(reason, "event dropped");
+        if let Some(dropped) = self.backlog.push(object.namespace(), event) {
+            tracing::debug!(reason = dropped.identity.reason, "event dropped");
         }
     }
 
     /// Writes events until `stop`.
     pub async fn run(&self, stop: CancellationToken) {
-        let Some(mut receive) = self.receive.lock().take() else {
-            return;
-        };
-        let events = futures::stream::poll_fn(|context| receive.poll_recv(context));
-        let writing = events.for_each_concurrent(Some(PARALLEL.get()), write);
-        tokio::select! {
-            () = writing => {}
-            () = stop.cancelled() => {}
-        }
+        stop.run_until_cancelled(self.backlog.run(write)).await;
     }
 }
 

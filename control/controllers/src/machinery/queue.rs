@@ -1,16 +1,20 @@
 //! A queue of keys: each at most once, never while it is being worked on, again later after a failure.
+//!
+//! Namespaces take turns, and one whose reconciles hang leaves workers for the others. [`skiff_shares`] has the rule.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, HashMap, HashSet},
     hash::Hash,
+    sync::Arc,
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use rand::RngExt;
+use skiff_shares::{Limits, Turns};
 use tokio::{sync::Notify, time::Instant};
 
-use super::metrics::QueueMetrics;
+use super::{Key, metrics::QueueMetrics};
 
 const BACKOFF_START: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(60);
@@ -20,41 +24,47 @@ const PAUSE_PER_OBJECT: Duration = Duration::from_micros(100);
 const PACED_FROM: u32 = 200;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
+/// A key of a [`Queue`].
+pub trait QueueKey: Clone + Eq + Hash {
+    /// Returns the namespace whose share of the workers the key uses. All keys without one have a single share.
+    fn tenant(&self) -> &str;
+}
+
+impl QueueKey for Key {
+    fn tenant(&self) -> &str {
+        &self.namespace
+    }
+}
+
+impl QueueKey for Arc<Key> {
+    fn tenant(&self) -> &str {
+        &self.namespace
+    }
+}
+
+/// The name of a namespace or of an API group.
+impl QueueKey for String {
+    fn tenant(&self) -> &str {
+        self
+    }
+}
+
+/// The only key of a controller.
+impl QueueKey for &str {
+    fn tenant(&self) -> &str {
+        ""
+    }
+}
+
 /// The queue of one controller; one consumer.
 pub struct Queue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
-    share: Option<Share<K>>,
-}
-
-/// A limit on the workers that the keys of one tenant occupy.
-struct Share<K> {
-    tenant: fn(&K) -> &str,
-    limit: usize,
-}
-
-impl<K> Share<K> {
-    /// Returns the position of the first ready key among those whose tenant has the fewest running, if that is below the limit.
-    fn choose(&self, state: &State<K>) -> Option<usize> {
-        let mut running: HashMap<&str, usize> = HashMap::new();
-        for key in &state.active {
-            *running.entry((self.tenant)(key)).or_default() += 1;
-        }
-        let (mut chosen, mut fewest) = (None, self.limit);
-        for (position, (key, _)) in state.ready.iter().enumerate() {
-            match running.get((self.tenant)(key)) {
-                None => return Some(position),
-                Some(&count) if count < fewest => (chosen, fewest) = (Some(position), count),
-                Some(_) => {}
-            }
-        }
-        chosen
-    }
 }
 
 struct State<K> {
     /// With the time at which each was queued.
-    ready: VecDeque<(K, Instant)>,
+    ready: Turns<(K, Instant)>,
     queued: HashSet<K>,
     active: HashSet<K>,
     /// Added while active: to run once more afterwards.
@@ -68,11 +78,11 @@ struct State<K> {
     metrics: Option<QueueMetrics>,
 }
 
-impl<K: Clone + Eq + Hash> Default for Queue<K> {
+impl<K: QueueKey> Default for Queue<K> {
     fn default() -> Self {
         Self {
             state: Mutex::new(State {
-                ready: VecDeque::new(),
+                ready: Turns::new(Limits::new(usize::MAX)),
                 queued: HashSet::new(),
                 active: HashSet::new(),
                 dirty: HashSet::new(),
@@ -84,18 +94,16 @@ impl<K: Clone + Eq + Hash> Default for Queue<K> {
                 metrics: None,
             }),
             changed: Notify::new(),
-            share: None,
         }
     }
 }
 
-impl<K: Clone + Eq + Hash> Queue<K> {
-    /// Creates a queue that runs at most `limit` keys of one tenant at a time, and prefers the tenant with the fewest running.
-    pub fn fair(tenant: fn(&K) -> &str, limit: usize) -> Self {
-        Self {
-            share: Some(Share { tenant, limit }),
-            ..Self::default()
-        }
+impl<K: QueueKey> Queue<K> {
+    /// Creates a queue that runs at most `limit` keys of one namespace at a time.
+    pub fn with_namespace_limit(limit: usize) -> Self {
+        let queue = Self::default();
+        queue.state.lock().ready.limits.per_tenant = limit;
+        queue
     }
 
     /// Asks for a run of `key`.
@@ -123,14 +131,16 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Starts to count into `metrics`, and queues again the keys that a previous consumer left unfinished.
-    pub(super) fn attach(&self, metrics: &QueueMetrics) {
+    /// Sets the number of workers, starts to count into `metrics`, and queues again the keys that a previous consumer left unfinished.
+    pub(super) fn attach(&self, workers: usize, metrics: &QueueMetrics) {
         let mut state = self.state.lock();
+        state.ready.limits.total = workers;
         metrics
             .depth
-            .set(i64::try_from(state.ready.len()).unwrap_or(i64::MAX));
+            .set(i64::try_from(state.ready.waiting()).unwrap_or(i64::MAX));
         state.metrics = Some(metrics.clone());
         for key in std::mem::take(&mut state.active) {
+            state.ready.finish(key.tenant());
             state.add(key);
         }
     }
@@ -149,8 +159,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
                     state.due.remove(&key);
                     state.add(key);
                 }
-                let position = self.share.as_ref().map_or(Some(0), |share| share.choose(&state));
-                if let Some((key, queued)) = position.and_then(|position| state.ready.remove(position)) {
+                if let Some((_, (key, queued))) = state.ready.start() {
                     if let Some(metrics) = &state.metrics {
                         metrics.depth.dec();
                         metrics.waited.observe((now - queued).as_secs_f64());
@@ -203,7 +212,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 
     /// How many keys wait to run now.
     pub fn depth(&self) -> usize {
-        self.state.lock().ready.len()
+        self.state.lock().ready.waiting()
     }
 }
 
@@ -216,7 +225,7 @@ impl<K> Drop for State<K> {
     }
 }
 
-impl<K: Clone + Eq + Hash> State<K> {
+impl<K: QueueKey> State<K> {
     /// Returns whether the consumer must be woken.
     fn add(&mut self, key: K) -> bool {
         if self.active.contains(&key) {
@@ -230,7 +239,7 @@ impl<K: Clone + Eq + Hash> State<K> {
         }
         let new = self.queued.insert(key.clone());
         if new {
-            self.ready.push_back((key, Instant::now()));
+            self.ready.push(key.tenant(), (key.clone(), Instant::now()));
             if let Some(metrics) = &self.metrics {
                 metrics.depth.inc();
                 metrics.adds.inc();
@@ -252,7 +261,9 @@ impl<K: Clone + Eq + Hash> State<K> {
     }
 
     fn finish(&mut self, key: K) {
-        self.active.remove(&key);
+        if self.active.remove(&key) {
+            self.ready.finish(key.tenant());
+        }
         if self.dirty.remove(&key) {
             self.add(key);
         }
@@ -336,15 +347,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_tenant_whose_keys_hang_occupies_only_its_share() {
-        let queue = Queue::<&str>::fair(|key| &key[..1], 2);
-        for key in ["a1", "a2", "a3", "b1"] {
-            queue.add(key);
+        let (queue, key) = (Queue::with_namespace_limit(2), |name: &str| {
+            Key::new(&name[..1], name)
+        });
+        for name in ["a1", "a2", "a3", "b1"] {
+            queue.add(key(name));
         }
-        for key in ["a1", "b1", "a2"] {
-            assert_eq!(queue.next().await, key);
+        for name in ["a1", "b1", "a2"] {
+            assert_eq!(queue.next().await, key(name));
         }
         assert!(tokio::time::timeout(BACKOFF_CAP, queue.next()).await.is_err());
-        queue.done("a1", None);
-        assert_eq!(queue.next().await, "a3");
+        queue.done(key("a1"), None);
+        assert_eq!(queue.next().await, key("a3"));
     }
 }

@@ -1,13 +1,13 @@
 //! Runs a reconcile function over a queue.
 
-use std::{fmt::Display, hash::Hash, panic::AssertUnwindSafe, time::Duration};
+use std::{fmt::Display, panic::AssertUnwindSafe, time::Duration};
 
 use futures::{FutureExt as _, StreamExt, stream::FuturesUnordered};
 use skiff_error_chain::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::Instrument as _;
 
-use super::{Error, Metrics, Queue, metrics::QueueMetrics};
+use super::{Error, Metrics, Queue, metrics::QueueMetrics, queue::QueueKey};
 
 /// The result of a reconcile: the delay after which to run again without a change, or the error.
 pub type Outcome = Result<Option<Duration>, Error>;
@@ -30,8 +30,10 @@ impl Worker {
         }
     }
 
-    /// Reconciles the keys of `queue`, up to `parallel` at a time and never one key twice at once. The keys that `all` returns are
-    /// added at the start and on a slow timer.
+    /// Reconciles the keys of `queue`, never one key twice at once. The keys that `all` returns are added at the start and on a slow
+    /// timer.
+    ///
+    /// Up to `parallel` keys run at a time. Unless that is 1, namespaces with no running key get [further workers](skiff_shares::Limits).
     pub async fn process<K, Fut>(
         &self,
         queue: &Queue<K>,
@@ -39,17 +41,17 @@ impl Worker {
         all: impl Fn() -> Vec<K>,
         reconcile: impl Fn(K) -> Fut,
     ) where
-        K: Clone + Eq + Hash + Display,
+        K: QueueKey + Display,
         Fut: Future<Output = Outcome>,
     {
-        queue.attach(&self.metrics);
+        queue.attach(parallel, &self.metrics);
         let mut running = FuturesUnordered::new();
         let mut resync = tokio::time::interval(RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 Some(()) = running.next(), if !running.is_empty() => {}
-                key = queue.next(), if running.len() < parallel => {
+                key = queue.next() => {
                     let span = tracing::info_span!("reconcile", controller = self.name, %key);
                     let run = reconcile(key.clone());
                     running.push(self.reconcile(queue, key, run).instrument(span));
@@ -60,12 +62,7 @@ impl Worker {
     }
 
     /// Reconciles one key, and returns it to the queue. A panic counts as a failure of this key alone.
-    async fn reconcile<K: Clone + Eq + Hash>(
-        &self,
-        queue: &Queue<K>,
-        key: K,
-        run: impl Future<Output = Outcome>,
-    ) {
+    async fn reconcile<K: QueueKey>(&self, queue: &Queue<K>, key: K, run: impl Future<Output = Outcome>) {
         let started = Instant::now();
         let outcome = AssertUnwindSafe(run).catch_unwind().await;
         let elapsed = started.elapsed();
@@ -97,5 +94,45 @@ impl Worker {
     pub(super) fn report_panic(&self) {
         self.metrics.panics.inc();
         tracing::error!(controller = self.name, "controller panicked and will retry");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+    use crate::machinery::Key;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_flood_of_hanging_reconciles_delays_the_keys_of_another_namespace() {
+        for seed in 0..20 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (parallel, red, blue) = (
+                random.random_range(2..40),
+                random.random_range(40..2000),
+                random.random_range(1..50),
+            );
+            let keys = |namespace, count| {
+                (0..count).map(move |number: usize| Key::new(namespace, number.to_string()))
+            };
+            let all = || keys("red", red).chain(keys("blue", blue)).collect();
+            let (hanging, done) = (&AtomicUsize::new(0), &AtomicUsize::new(0));
+            let reconcile = |key: Key| async move {
+                if key.namespace == "red" {
+                    hanging.fetch_add(1, Ordering::Relaxed);
+                    std::future::pending::<()>().await;
+                }
+                done.fetch_add(1, Ordering::Relaxed);
+                Ok(None)
+            };
+            let (worker, queue) = (Worker::new("test", &Metrics::default()), Queue::default());
+            let process = worker.process(&queue, parallel, all, reconcile);
+            let _ = tokio::time::timeout(Duration::from_millis(1), process).await;
+            let counts = [hanging, done].map(|count| count.load(Ordering::Relaxed));
+            assert_eq!(counts, [parallel, blue], "seed {seed}");
+        }
     }
 }

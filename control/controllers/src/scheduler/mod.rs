@@ -35,6 +35,7 @@ mod write;
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -45,6 +46,8 @@ use work::Work;
 
 /// The profile's name: pods that ask for another scheduler are left to it.
 const NAME: &str = "default-scheduler";
+/// The time that the pods of one namespace get in one pass.
+const NAMESPACE_SLICE: Duration = Duration::from_millis(250);
 
 /// The scheduler.
 pub struct Scheduler {
@@ -83,7 +86,7 @@ impl machinery::Controller for Scheduler {
         loop {
             let changes = std::mem::take(&mut *self.inbox.changes.lock());
             work.apply_changes(changes);
-            work.place_due();
+            work.place_due(NAMESPACE_SLICE);
             let next = work.next_deadline();
             let timer = async {
                 match next {

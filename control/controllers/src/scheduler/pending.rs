@@ -29,6 +29,8 @@ struct Waiting {
     /// If set, it is retried only after a change, or at this time.
     parked_until: Option<Instant>,
     arrival: u64,
+    /// When a pass first left the pod out, since its last attempt.
+    deferred: Option<Instant>,
     /// Whether a new or changed volume or StorageClass may let it fit.
     awaits_storage: bool,
 }
@@ -60,6 +62,7 @@ impl Pending {
             back_off: now,
             parked_until: None,
             arrival: self.arrivals,
+            deferred: None,
             awaits_storage: false,
             pod: pod.clone(),
         };
@@ -133,12 +136,20 @@ impl Pending {
         });
     }
 
-    /// The pods to try now: by priority, then in order of arrival.
+    /// Notes that a pass has left out a pod that is due. The next pass takes it before the pods of its priority that were tried.
+    pub fn defer(&mut self, uid: &str, now: Instant) {
+        if let Some(waiting) = self.pods.get_mut(uid) {
+            waiting.deferred.get_or_insert(now);
+        }
+    }
+
+    /// The pods to try now: by priority, then those that were deferred, then in order of arrival.
     pub fn due(&self, now: Instant) -> Vec<Arc<Pod>> {
         let mut due = BTreeMap::new();
         for waiting in self.pods.values().filter(|w| w.when() <= now) {
+            let since = waiting.deferred.unwrap_or(now);
             due.insert(
-                (std::cmp::Reverse(priority(&waiting.pod)), waiting.arrival),
+                (std::cmp::Reverse(priority(&waiting.pod)), since, waiting.arrival),
                 waiting.pod.clone(),
             );
         }
@@ -170,6 +181,7 @@ impl Pending {
         if let Some(waiting) = self.pods.get_mut(uid) {
             let delay = skiff_backoff::delay(BACKOFF_START, BACKOFF_CAP, waiting.attempts);
             waiting.attempts += 1;
+            waiting.deferred = None;
             waiting.back_off = now + delay;
         }
     }

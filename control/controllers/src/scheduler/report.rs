@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use skiff_error_chain::chain;
-use tokio::sync::Semaphore;
+use skiff_shares::{Limiter, Limits};
 
 use super::{NAME, nominations::recorded_node, write::modify};
 use crate::{
@@ -101,7 +101,7 @@ impl Report {
 /// Orders the writes of reports: one at a time for each pod, and of those that queue up only the last.
 pub struct Reporter {
     client: Client,
-    permits: Arc<Semaphore>,
+    permits: Limiter,
     /// UIDs of the pods with a write under way, and the report to write next.
     writing: HashMap<String, Option<Report>>,
 }
@@ -111,7 +111,7 @@ impl Reporter {
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            permits: Arc::new(Semaphore::new(PARALLEL)),
+            permits: Limiter::new(Limits::new(PARALLEL)),
             writing: HashMap::new(),
         }
     }
@@ -135,7 +135,7 @@ impl Reporter {
         Some(async move {
             // A preemption does not wait behind the conditions of other pods.
             let _permit = if report.victims.is_empty() {
-                permits.acquire().await.ok()
+                Some(permits.acquire(report.pod.namespace()).await)
             } else {
                 None
             };

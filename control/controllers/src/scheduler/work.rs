@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::FutureExt as _;
@@ -167,10 +168,19 @@ impl Work {
         }
     }
 
-    /// Tries every pod that is due, the highest priority first.
-    pub fn place_due(&mut self) {
+    /// Tries the pods that are due, the highest priority first. A namespace whose pods have taken `slice` has the others left for the
+    /// next pass, so that its flood does not keep the scheduler from the pods that arrive meanwhile.
+    pub fn place_due(&mut self, slice: Duration) {
         let now = Instant::now();
-        for pod in self.pending.due(now) {
+        let mut spent: HashMap<&str, Duration> = HashMap::new();
+        let due = self.pending.due(now);
+        for pod in &due {
+            let namespace = pod.namespace();
+            if spent.get(namespace).is_some_and(|spent| *spent >= slice) {
+                self.pending.defer(pod.uid(), now);
+                continue;
+            }
+            let (began, pod) = (Instant::now(), Arc::clone(pod));
             match self.choose(&pod) {
                 Ok(choice) => {
                     let assumed = Assumed {
@@ -185,6 +195,7 @@ impl Work {
                 }
                 Err(refusal) => self.park(pod, refusal, now),
             }
+            *spent.entry(namespace).or_default() += began.elapsed();
         }
         self.flush_batch();
     }

@@ -16,7 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     Api, ResourceKind, WatchEvent,
-    machinery::{COALESCE_DELAY, Meta, Queue},
+    machinery::{COALESCE_DELAY, Meta, Queue, queue::QueueKey},
 };
 
 /// How long a kind is still watched after its definition is deleted, to receive the deletions that preceded that.
@@ -47,6 +47,34 @@ impl Borrow<str> for Uid {
 impl fmt::Display for Uid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// An object that needs a decision.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Due {
+    pub uid: Uid,
+    namespace: String,
+}
+
+impl Due {
+    fn of(entry: &Entry) -> Self {
+        Self {
+            uid: entry.uid.clone(),
+            namespace: entry.namespace.clone(),
+        }
+    }
+}
+
+impl QueueKey for Due {
+    fn tenant(&self) -> &str {
+        &self.namespace
+    }
+}
+
+impl fmt::Display for Due {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.uid.fmt(f)
     }
 }
 
@@ -104,7 +132,7 @@ pub struct Graph {
     /// The kinds that are stored now.
     kinds: RwLock<Vec<Arc<ResourceKind>>>,
     state: Mutex<State>,
-    queue: Arc<Queue<Uid>>,
+    queue: Arc<Queue<Due>>,
     /// The initial kinds that are not listed yet; `None` before the start.
     missing: watch::Sender<Option<HashSet<Arc<ResourceKind>>>>,
     on_removed: RwLock<Vec<OnRemoved>>,
@@ -120,8 +148,15 @@ struct State {
 
 impl Graph {
     /// Returns the queue of objects that need a decision.
-    pub fn queue(&self) -> Arc<Queue<Uid>> {
+    pub fn queue(&self) -> Arc<Queue<Due>> {
         self.queue.clone()
+    }
+
+    /// Queues those of these objects that are in the graph. The others need no decision.
+    pub fn enqueue(&self, uids: &[Uid]) {
+        for entry in uids.iter().filter_map(|uid| self.entry(uid)) {
+            self.queue.add(Due::of(&entry));
+        }
     }
 
     /// Calls `listener` with the namespace of each deleted object.
@@ -177,8 +212,9 @@ impl Graph {
     }
 
     /// Returns all objects that may need a decision.
-    pub fn all(&self) -> Vec<Uid> {
-        self.state.lock().entries.keys().cloned().collect()
+    pub fn all(&self) -> Vec<Due> {
+        let state = self.state.lock();
+        state.entries.values().map(|entry| Due::of(entry)).collect()
     }
 
     /// Watches every kind, including those added later, until the future is dropped.
@@ -246,7 +282,7 @@ impl Graph {
             .entries
             .values()
             .filter(is_owned)
-            .for_each(|entry| self.queue.add(entry.uid.clone()));
+            .for_each(|entry| self.queue.add(Due::of(entry)));
     }
 
     async fn follow(&self, api: &dyn Api, kind: &Arc<ResourceKind>) {
@@ -339,9 +375,9 @@ impl Graph {
         state.entries.insert(entry.uid.clone(), entry.clone());
         drop(state);
         if needs_decision {
-            self.queue.add(entry.uid.clone());
+            self.queue.add(Due::of(&entry));
         }
-        concerned.into_iter().for_each(|uid| self.queue.add(uid));
+        self.enqueue(&concerned);
     }
 
     fn note_deleted(&self, kind: &ResourceKind, uid: &str) {
@@ -362,7 +398,7 @@ impl Graph {
             }
         }
         drop(state);
-        concerned.into_iter().for_each(|uid| self.queue.add(uid));
+        self.enqueue(&concerned);
         self.on_removed
             .read()
             .iter()
@@ -381,7 +417,7 @@ impl Graph {
         absent
             .iter()
             .for_each(|entry| self.remove(entry.uid.as_str(), &entry.namespace));
-        self.all().into_iter().for_each(|uid| self.queue.add(uid));
+        self.all().into_iter().for_each(|due| self.queue.add(due));
     }
 }
 

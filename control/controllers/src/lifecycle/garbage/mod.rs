@@ -25,7 +25,7 @@ use plan::{Decision, OwnerState, decide};
 pub struct Controller {
     client: Client,
     graph: Arc<Graph>,
-    queue: Arc<Queue<Uid>>,
+    queue: Arc<Queue<graph::Due>>,
 }
 
 impl machinery::Controller for Controller {
@@ -34,7 +34,7 @@ impl machinery::Controller for Controller {
         self.graph.synced().await;
         let all = || self.graph.all();
         worker
-            .process(&self.queue, 32, all, |uid| self.reconcile(uid))
+            .process(&self.queue, 32, all, |due| self.reconcile(due))
             .await;
     }
 }
@@ -46,11 +46,11 @@ impl Controller {
         Self { client, graph, queue }
     }
 
-    async fn reconcile(&self, uid: Uid) -> Outcome {
-        let Some(subgraph) = self.graph.subgraph_of(&uid) else {
+    async fn reconcile(&self, due: graph::Due) -> Outcome {
+        let Some(subgraph) = self.graph.subgraph_of(&due.uid) else {
             return Ok(None);
         };
-        self.queue.pace(&uid, subgraph.dependents.len());
+        self.queue.pace(&due, subgraph.dependents.len());
         let mut owners = Vec::new();
         if !subgraph.entry.deleting {
             for owner in &*subgraph.entry.owners {
@@ -60,7 +60,7 @@ impl Controller {
         match decide(&subgraph, &owners) {
             Decision::Nothing => Ok(None),
             Decision::Enqueue(others) => {
-                others.into_iter().for_each(|other| self.queue.add(other));
+                self.graph.enqueue(&others);
                 Ok(None)
             }
             Decision::Delete(propagation) => self.delete(&subgraph.entry, propagation).await,
@@ -68,7 +68,8 @@ impl Controller {
             Decision::Orphan(dependents) => {
                 for dependent in dependents {
                     if let Some(dependent) = self.graph.entry(&dependent) {
-                        self.drop_owners(&dependent, std::slice::from_ref(&uid)).await?;
+                        self.drop_owners(&dependent, std::slice::from_ref(&due.uid))
+                            .await?;
                     }
                 }
                 self.drop_finalizer(&subgraph.entry, "orphan").await

@@ -23,6 +23,12 @@ const QUARANTINE: Duration = Duration::from_secs(40);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct All;
 
+impl machinery::queue::QueueKey for All {
+    fn tenant(&self) -> &str {
+        ""
+    }
+}
+
 impl fmt::Display for All {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("all")

@@ -28,6 +28,12 @@ struct Claim {
     service: Key,
 }
 
+impl machinery::queue::QueueKey for Claim {
+    fn tenant(&self) -> &str {
+        &self.service.namespace
+    }
+}
+
 impl fmt::Display for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.address, self.service)

@@ -23,6 +23,16 @@ pub enum Work {
     Node(String),
 }
 
+impl crate::machinery::queue::QueueKey for Work {
+    fn tenant(&self) -> &str {
+        match self {
+            Self::Service(key) => &key.namespace,
+            Self::Abandoned(namespace) => namespace,
+            Self::Node(_) => "",
+        }
+    }
+}
+
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

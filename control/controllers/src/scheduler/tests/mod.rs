@@ -1,6 +1,7 @@
 mod csi;
 mod preemption;
 mod resources;
+mod turns;
 mod volumes;
 
 use std::{collections::BTreeMap, time::Duration};

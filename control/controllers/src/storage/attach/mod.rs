@@ -51,6 +51,12 @@ enum Task {
     Wake,
 }
 
+impl machinery::queue::QueueKey for Task {
+    fn tenant(&self) -> &str {
+        ""
+    }
+}
+
 impl fmt::Display for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -79,7 +79,7 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue = Arc::new(Queue::<Key>::fair(|key| &key.namespace, PARALLEL_PER_NAMESPACE));
+        let queue = Arc::new(Queue::<Key>::with_namespace_limit(PARALLEL_PER_NAMESPACE));
         let changed = queue.clone();
         let autoscalers = Cache::<HorizontalPodAutoscaler>::default();
         autoscalers.listen(move |old, new| {

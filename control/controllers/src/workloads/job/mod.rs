@@ -48,6 +48,12 @@ static NO_SELECTOR: LabelSelector = LabelSelector {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Orphan(Key);
 
+impl machinery::queue::QueueKey for Orphan {
+    fn tenant(&self) -> &str {
+        &self.0.namespace
+    }
+}
+
 impl fmt::Display for Orphan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pod {}", self.0)
