@@ -96,6 +96,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         volumes::check_resize(storage, resource, object, old)?;
         super::node_features::check(storage, resource, object, old)?;
     }
+    pod::check_size(attributes, object)?;
     escalation::check(storage, ctx, resource, object, old)?;
     certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;

@@ -1,4 +1,4 @@
-//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`).
+//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`), and the size of a pod.
 
 use serde_json::{Value, json};
 
@@ -9,6 +9,41 @@ const CRITICAL: [(&str, i64); 2] = [
     ("system-cluster-critical", 2_000_000_000),
     ("system-node-critical", 2_000_001_000),
 ];
+
+/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and time go by these.
+const MAX_PARTS: usize = 256;
+
+/// Refuses a pod that gets more containers or volumes than [`MAX_PARTS`]. A stored pod with more can still be updated.
+pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    if !attributes.resource.is("", "pods") {
+        return Ok(());
+    }
+    let containers = [
+        "spec.initContainers",
+        "spec.containers",
+        "spec.ephemeralContainers",
+    ];
+    for (what, fields) in [("containers", &containers[..]), ("volumes", &["spec.volumes"])] {
+        let count = |pod: &Value| -> usize {
+            fields
+                .iter()
+                .map(|field| skiff_json_path::list(pod, field).len())
+                .sum()
+        };
+        if count(object) > attributes.old.map_or(0, count).max(MAX_PARTS) {
+            let why = format!(
+                "a pod may have at most {MAX_PARTS} {what}, but this one has {}",
+                count(object)
+            );
+            return Err(Status::forbidden(
+                attributes.resource,
+                name_or_prefix(object),
+                &why,
+            ));
+        }
+    }
+    Ok(())
+}
 
 /// Adds the tolerations that evict a pod from a lost node after five minutes, unless it has its own.
 pub(super) fn add_default_tolerations(pod: &mut Value) {

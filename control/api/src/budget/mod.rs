@@ -66,6 +66,13 @@ impl Pool {
     }
 }
 
+/// Returns the name of a user's tenant. That of a ServiceAccount is its user name up to the namespace.
+pub(crate) fn tenant(user: &User) -> &str {
+    let account = user.service_account();
+    let shared = account.and_then(|(_, name)| user.name.strip_suffix(name));
+    shared.unwrap_or(&user.name)
+}
+
 type Key = (Pool, String);
 
 /// The pools that are in use on a server.
@@ -171,11 +178,7 @@ impl Budget {
     /// Returns an empty reservation.
     pub(crate) fn reservation(&self, pool: Pool) -> Reservation {
         let account = self.0.as_ref().map(|(budgets, user)| {
-            let tenant = match user.service_account() {
-                Some((namespace, _)) => format!("system:serviceaccounts:{namespace}"),
-                None => user.name.clone(),
-            };
-            let key = (pool, tenant);
+            let key = (pool, tenant(user).to_owned());
             let mut accounts = budgets.accounts.lock();
             accounts.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let account = Arc::new(Account {

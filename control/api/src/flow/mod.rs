@@ -11,6 +11,7 @@ mod metrics;
 mod seats;
 
 use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -141,7 +142,8 @@ impl FlowControl {
             Status::new(429, "TooManyRequests", message).retry_after(1)
         };
         let (flow, width) = (schema.flow(&call.user, &call.info), width(storage, call));
-        let admission = self.seats.lock().enter(&schema.level, flow, width);
+        let tenant = tenant(call);
+        let admission = self.seats.lock().enter(&schema.level, flow, tenant, width);
         let permit = |ticket| Permit(Held::Level(self.seats.clone(), ticket));
         let permit = match admission {
             Admission::Exempt => return Ok(None),
@@ -160,6 +162,16 @@ impl FlowControl {
         };
         metrics.dispatched(schema);
         Ok(Some(permit))
+    }
+}
+
+/// Returns the hash of the tenant that a request is made for. A node works for the namespaces of its pods.
+fn tenant(call: &Call) -> u64 {
+    let namespace = call.user.node().map(|_| &call.info.namespace);
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    match namespace {
+        Some(namespace) => hasher.hash_one(("nodes", namespace)),
+        None => hasher.hash_one(crate::budget::tenant(&call.user)),
     }
 }
 

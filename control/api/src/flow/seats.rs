@@ -5,9 +5,12 @@
 //!
 //! A flow joins the shortest of a few queues that its hash selects (shuffle sharding), so a flood fills only those. The next request
 //! comes from the queue that has been given the fewest seats.
+//!
+//! That is not enough against a tenant whose requests hang in a webhook, or who has a flow for each of many ServiceAccounts. So a
+//! level that queues has a reserve of a quarter of its seats, on which tenants with few requests run while the level is full.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, VecDeque, hash_map::Entry},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::Arc,
 };
@@ -16,6 +19,8 @@ use tokio::sync::oneshot;
 
 /// The largest part of a level that one request takes, as in Kubernetes. A wider one would make all others wait for it.
 const MAX_WIDTH_PERCENT: usize = 15;
+/// A tenant with this many requests in a level, running or waiting, cannot use its reserve.
+const RESERVE_PER_TENANT: usize = 4;
 
 /// The settings of a limited priority level, in seats.
 #[derive(Clone)]
@@ -38,7 +43,9 @@ pub(super) struct Queuing {
 /// A request that has entered. It must be passed to [`Seats::leave`] once.
 pub(super) struct Ticket {
     level: Arc<str>,
+    tenant: u64,
     width: usize,
+    is_on_reserve: bool,
     /// Its queue and its number there, if it had to wait.
     place: Option<(u64, u64)>,
 }
@@ -69,6 +76,10 @@ struct Queue {
 struct Level {
     limits: Limits,
     used: usize,
+    /// The seats of the reserve that are in use. They are not part of `used`.
+    reserve_used: usize,
+    /// The running and waiting requests of each tenant that has any.
+    requests: HashMap<u64, usize>,
     queues: HashMap<u64, Queue>,
     /// `served` of the queue that was served last.
     served: u64,
@@ -84,8 +95,7 @@ pub(super) struct Seats {
 impl Seats {
     /// Applies new settings. A removed level finishes its requests, lends nothing, and is dropped by a later call.
     pub fn configure(&mut self, limits: &[Limits]) {
-        self.levels
-            .retain(|level| level.used > 0 || !level.queues.is_empty());
+        self.levels.retain(|level| !level.requests.is_empty());
         for level in &mut self.levels {
             level.limits.lendable = 0;
         }
@@ -95,6 +105,8 @@ impl Seats {
                 None => self.levels.push(Level {
                     limits,
                     used: 0,
+                    reserve_used: 0,
+                    requests: HashMap::new(),
                     queues: HashMap::new(),
                     served: 0,
                 }),
@@ -108,17 +120,27 @@ impl Seats {
     }
 
     /// Seats, queues or refuses a request that wants `width` seats.
-    pub fn enter(&mut self, level: &str, flow: u64, width: usize) -> Admission {
+    pub fn enter(&mut self, level: &str, flow: u64, tenant: u64, width: usize) -> Admission {
         let Some(at) = self.find(level) else {
             return Admission::Exempt;
         };
+        let admission = self.place(at, flow, tenant, width);
+        if !matches!(admission, Admission::Refused(_)) {
+            *self.levels[at].requests.entry(tenant).or_default() += 1;
+        }
+        admission
+    }
+
+    fn place(&mut self, at: usize, flow: u64, tenant: u64, width: usize) -> Admission {
         let limits = &self.levels[at].limits;
         let width = width
             .min((limits.nominal * MAX_WIDTH_PERCENT).div_ceil(100))
             .max(1);
         let mut ticket = Ticket {
             level: limits.name.clone(),
+            tenant,
             width,
+            is_on_reserve: false,
             place: None,
         };
         if self.levels[at].queues.is_empty() && self.has_room(at, width) {
@@ -129,6 +151,11 @@ impl Seats {
         let Some(queuing) = level.limits.queuing else {
             return Admission::Refused("concurrency-limit");
         };
+        if level.has_reserve_for(tenant, width) {
+            level.reserve_used += width;
+            ticket.is_on_reserve = true;
+            return Admission::Seated(ticket);
+        }
         let length = |queue: &u64| level.queues.get(queue).map_or(0, |queue| queue.waiters.len());
         let shortest = hand(flow, queuing).min_by_key(length);
         let Some(queue) = shortest.filter(|queue| length(queue) < queuing.length) else {
@@ -156,7 +183,15 @@ impl Seats {
             return;
         };
         let level = &mut self.levels[at];
-        if ticket
+        if let Entry::Occupied(mut requests) = level.requests.entry(ticket.tenant) {
+            *requests.get_mut() -= 1;
+            if *requests.get() == 0 {
+                requests.remove();
+            }
+        }
+        if ticket.is_on_reserve {
+            level.reserve_used -= ticket.width;
+        } else if ticket
             .place
             .and_then(|(queue, number)| level.take(queue, number))
             .is_none()
@@ -172,7 +207,11 @@ impl Seats {
             let waiting = level.queues.values().map(|queue| queue.waiters.len());
             (
                 &*level.limits.name,
-                [level.limits.nominal, level.used, waiting.sum()],
+                [
+                    level.limits.nominal,
+                    level.used + level.reserve_used,
+                    waiting.sum(),
+                ],
             )
         })
     }
@@ -217,6 +256,12 @@ impl Seats {
 }
 
 impl Level {
+    fn has_reserve_for(&self, tenant: u64, width: usize) -> bool {
+        let reserve = self.limits.nominal / 4;
+        let requests = self.requests.get(&tenant).copied().unwrap_or(0);
+        requests < RESERVE_PER_TENANT.min(reserve) && self.reserve_used + width <= reserve
+    }
+
     /// Returns queue, number and width of the request whose turn it is.
     fn next(&self) -> Option<(u64, u64, usize)> {
         let heads = self.queues.iter();
@@ -281,13 +326,13 @@ mod tests {
     #[test]
     fn a_flood_fills_only_its_own_queues_and_another_flow_overtakes_it() {
         let mut seats = seats(&[("a", 1, 0)]);
-        let mut running = seated(seats.enter("a", 1, 1));
+        let mut running = seated(seats.enter("a", 1, 1, 1));
         let mut waiting = Vec::new();
-        while let Admission::Queued(ticket, receiver) = seats.enter("a", 1, 1) {
+        while let Admission::Queued(ticket, receiver) = seats.enter("a", 1, 1, 1) {
             waiting.push((1, ticket, receiver));
         }
         assert_eq!(waiting.len(), 10);
-        let Admission::Queued(ticket, receiver) = seats.enter("a", 2, 1) else {
+        let Admission::Queued(ticket, receiver) = seats.enter("a", 2, 2, 1) else {
             panic!("not queued");
         };
         waiting.push((2, ticket, receiver));
@@ -308,11 +353,11 @@ mod tests {
     fn a_level_borrows_idle_lendable_seats_and_the_lender_never_waits_for_them() {
         let mut seats = seats(&[("a", 2, 0), ("b", 4, 3)]);
         for _ in 0..5 {
-            seated(seats.enter("a", 1, 1));
+            seated(seats.enter("a", 1, 1, 1));
         }
-        assert!(matches!(seats.enter("a", 1, 1), Admission::Queued(..)));
+        assert!(matches!(seats.enter("a", 1, 1, 1), Admission::Queued(..)));
         for _ in 0..4 {
-            seated(seats.enter("b", 1, 1));
+            seated(seats.enter("b", 1, 1, 1));
         }
     }
 
@@ -320,7 +365,7 @@ mod tests {
     fn the_largest_lists_leave_seats_for_other_requests() {
         let mut seats = seats(&[("a", 100, 0)]);
         for width in [5000, 5000, 1] {
-            seated(seats.enter("a", 1, width));
+            seated(seats.enter("a", 1, 1, width));
         }
     }
 
@@ -332,18 +377,46 @@ mod tests {
         for _ in 0..20_000 {
             if random.random_bool(0.55) {
                 let level = ["a", "b"][random.random_range(0..2)];
-                match seats.enter(level, random.random_range(0..3), random.random_range(1..12)) {
+                match seats.enter(
+                    level,
+                    random.random_range(0..3),
+                    random.random_range(0..30),
+                    random.random_range(1..12),
+                ) {
                     Admission::Seated(ticket) | Admission::Queued(ticket, _) => entered.push(ticket),
                     Admission::Refused(_) | Admission::Exempt => {}
                 }
             } else if !entered.is_empty() {
                 seats.leave(&entered.swap_remove(random.random_range(0..entered.len())));
             }
-            for (_, [_, used, waiting]) in seats.load() {
-                assert!(used <= 35 && (used > 0 || waiting == 0), "{used} {waiting}");
+            for level in &seats.levels {
+                assert!(level.used <= 35 && (level.used > 0 || level.queues.is_empty()));
+                assert!(level.reserve_used <= level.limits.nominal / 4);
             }
         }
         entered.iter().for_each(|ticket| seats.leave(ticket));
         assert!(seats.load().all(|(_, [_, used, waiting])| used + waiting == 0));
+        assert!(seats.levels.iter().all(|level| level.requests.is_empty()));
+    }
+
+    #[test]
+    fn whatever_one_tenant_holds_or_queues_in_any_flows_another_is_seated_at_once() {
+        for seed in 0..30 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut seats = seats(&[("a", random.random_range(8..250), 0)]);
+            let mut red = Vec::new();
+            for _ in 0..1500 {
+                if random.random_bool(0.8) {
+                    match seats.enter("a", random.random(), 1, random.random_range(1..50)) {
+                        Admission::Seated(ticket) | Admission::Queued(ticket, _) => red.push(ticket),
+                        Admission::Refused(_) | Admission::Exempt => {}
+                    }
+                } else if !red.is_empty() {
+                    seats.leave(&red.swap_remove(random.random_range(0..red.len())));
+                }
+                let blue = seated(seats.enter("a", 2, 2, 1));
+                seats.leave(&blue);
+            }
+        }
     }
 }

@@ -1,16 +1,16 @@
 //! Get, list and watch.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use futures::{StreamExt as _, stream};
 use http::Response;
 use skiff_resources::Resource;
-use tokio::sync::Semaphore;
+use skiff_shares::{Limiter, Limits};
 
 use super::exchange::{target, view};
 use crate::{
     app::App,
-    budget::{Pool, Reservation, SMALL, backlog},
+    budget::{Pool, Reservation, SMALL, backlog, tenant},
     handlers::websocket::{Handshake, watch_events},
     redact,
     registry::api_version_of,
@@ -50,7 +50,7 @@ fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
 const MIN_STREAMED_BYTES: usize = 256 << 10;
 
 /// Bounds the large lists that are being converted or compressed, which takes several times their size in memory.
-static RENDERING: Semaphore = Semaphore::const_new(2);
+static RENDERING: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(2)));
 
 pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
     let (accepted, mut view) = view(&call, resource)?;
@@ -103,7 +103,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         return render();
     }
     // It may take seconds, for which Raft's tasks on this runtime must not wait.
-    let permit = RENDERING.acquire().await;
+    let permit = RENDERING.acquire(tenant(&call.user)).await;
     let span = tracing::Span::current();
     let rendered = tokio::task::spawn_blocking(move || {
         let _permit = permit;

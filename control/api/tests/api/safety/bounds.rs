@@ -71,3 +71,39 @@ async fn a_seccomp_profile_path_must_stay_in_its_directory() -> anyhow::Result<(
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_has_a_bounded_number_of_containers_and_volumes() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let list = |prefix: &str, count, mut item: serde_json::Value| {
+        Vec::from_iter((0..count).map(|number| {
+            item["name"] = format!("{prefix}{number}").into();
+            item.clone()
+        }))
+    };
+    let containers = |prefix, count| list(prefix, count, json!({"image": "i"}));
+    let pod = |init, main, volumes| {
+        json!({"metadata": {"name": "p"}, "spec": {"automountServiceAccountToken": false,
+            "initContainers": containers("i", init), "containers": containers("c", main),
+            "volumes": list("v", volumes, json!({"emptyDir": {}}))}})
+    };
+    let pods = format!("{DEFAULT}/pods");
+    for (large, what) in [(pod(1, 256, 0), "containers"), (pod(0, 1, 257), "volumes")] {
+        let refused = admin.post(&pods, &large).await?;
+        assert_eq!(refused.code, 403);
+        assert!(
+            refused.json()["message"]
+                .as_str()
+                .unwrap()
+                .contains(&format!("at most 256 {what}"))
+        );
+    }
+    create(&admin, &pods, pod(1, 255, 256)).await?;
+    let debug = json!({"spec": {"ephemeralContainers": containers("e", 1)}});
+    let refused = admin
+        .patch(&format!("{pods}/p/ephemeralcontainers"), MERGE, &debug)
+        .await?;
+    assert_eq!(refused.code, 403);
+    cluster.stop().await;
+    Ok(())
+}
