@@ -13,6 +13,8 @@ pub mod pki;
 mod restored;
 mod role;
 mod snapshots;
+#[cfg(test)]
+mod spawns;
 mod threads;
 pub mod versioned;
 

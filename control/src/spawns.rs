@@ -1,0 +1,97 @@
+//! A test that keeps the server from starting a task or thread whose death nothing would notice.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+/// The code that runs in the server's process, from the root of the repository.
+const SOURCES: [&str; 6] = [
+    "control",
+    "src/commands/backup/schedule.rs",
+    "src/commands/heap.rs",
+    "src/commands/server.rs",
+    "src/kubeconfig",
+    "src/manifests",
+];
+/// The dashboard is a process of its own, and the others hold tests.
+const SKIPPED: [&str; 7] = [
+    "dashboard",
+    "benches",
+    "examples",
+    "simulation",
+    "testing",
+    "tests",
+    "spawns",
+];
+const BARE_SPAWNS: [&str; 6] = [
+    "tokio::spawn(",
+    "task::spawn(",
+    "runtime.spawn(",
+    "runtime().spawn(",
+    "thread::spawn(",
+    "thread::Builder::",
+];
+
+/// The most bare spawns in each file of `control`, by the reason for which they need no `Tasks`.
+const ALLOWED: &[(&str, usize)] = &[
+    // They serve one request or connection, whose other end sees them die.
+    ("api/src/dialer/mod.rs", 1),
+    ("api/src/dialer/pool.rs", 1),
+    ("api/src/dialer/port_forward.rs", 1),
+    ("api/src/handlers/members.rs", 1),
+    ("api/src/handlers/stream/forward.rs", 2),
+    ("api/src/handlers/stream/leader.rs", 1),
+    ("api/src/handlers/stream/tunnel.rs", 1),
+    ("api/src/handlers/websocket.rs", 1),
+    ("api/src/images/holders.rs", 2),
+    ("api/src/response/unsent.rs", 1),
+    ("api/src/sleep/activity.rs", 1),
+    ("cel/src/cost.rs", 1),
+    ("decode/src/undecodable.rs", 1),
+    ("src/peers/dial.rs", 1),
+    ("src/peers/mod.rs", 1),
+    // They are timers, or only host a runtime.
+    ("api/src/listener/shards.rs", 2),
+    ("api/src/usage/scrape.rs", 2),
+    ("store/src/rounds.rs", 1),
+    // It logs its end, and starts again on demand.
+    ("api/src/endpoints/hub.rs", 1),
+    // Their failure is reported to Raft's core, or closes the store.
+    ("raft/src/driver.rs", 3),
+    // Without it, files are freed at once.
+    ("raft/src/freeing.rs", 1),
+];
+
+fn count(root: &Path, path: &Path, found: &mut BTreeMap<String, usize>) {
+    let stem = path.file_stem().unwrap().to_string_lossy();
+    if SKIPPED.contains(&&*stem) || stem.ends_with("_tests") {
+        return;
+    }
+    if path.is_dir() {
+        for entry in fs::read_dir(path).unwrap() {
+            count(root, &entry.unwrap().path(), found);
+        }
+    } else if path.extension().is_some_and(|extension| extension == "rs") {
+        let text = fs::read_to_string(path).unwrap();
+        let product = text.split("mod tests {").next().unwrap();
+        let spawns: usize = BARE_SPAWNS.iter().map(|call| product.matches(call).count()).sum();
+        if spawns > 0 {
+            found.insert(path.strip_prefix(root).unwrap().display().to_string(), spawns);
+        }
+    }
+}
+
+#[test]
+fn every_bare_spawn_of_the_server_has_a_reason() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut found = BTreeMap::new();
+    for source in SOURCES {
+        count(root, &root.join(source), &mut found);
+    }
+    assert!(!found.is_empty(), "the search finds nothing at all");
+    for (file, most) in ALLOWED {
+        found.retain(|path, spawns| path.strip_prefix("control/") != Some(file) || *spawns > *most);
+    }
+    assert!(
+        found.is_empty(),
+        "spawn these with skiff_tasks::Tasks, or add them to ALLOWED with a reason: {found:?}"
+    );
+}
