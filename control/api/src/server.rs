@@ -172,6 +172,7 @@ impl Server {
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
+                    background.report_unreadable(),
                     aggregation::monitor(aggregator, background.clone(), dialer.clone(), probes),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
                     Box::pin(registry::built_in::keep(&background, &disabled)),

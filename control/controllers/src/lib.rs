@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use access::certificate::{CertificateAuthority, Usage};
+pub use lifecycle::crd::Definition;
 pub use lifecycle::node::ranges as pod_ranges;
 use machinery::{Caches, Client, Clock, Recorder};
 pub use machinery::{Metrics, supervise_loop};

@@ -1,7 +1,7 @@
 //! Decodes the objects of the API into the types of `k8s-openapi`, and reports those that cannot be decoded.
 //!
-//! Go reads an absent or null field as its zero value. `k8s-openapi` does the same, except for a few times that it requires.
-//! [`from_str`] and [`from_value`] supply Go's zero time there, which the API stores as null again when the object is written back.
+//! `k8s-openapi` is stricter than Go in two ways: it requires a few times, and it checks the type that an embedded object names.
+//! [`from_str`] and [`from_value`] supply Go's zero time, which the API stores as null again, and ignore the embedded type.
 //! The API's test `safety::decodable` checks for every kind that no other difference exists.
 //!
 //! An object that fails nevertheless is [`Undecodable`]. See `docs/internals/api.md`, "Decoding".
@@ -20,20 +20,20 @@ pub const PLACEHOLDER_FIELD: &str = "skiff.dev/unreadable";
 
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
-/// Decodes the JSON of a stored object. Only an object that lacks a required time is parsed more than once.
+/// Decodes the JSON of a stored object. Only an object that `k8s-openapi` refuses is parsed more than once.
 ///
 /// # Errors
 /// A value does not fit the type of its field.
 pub fn from_str<T: DeserializeOwned>(json: &str) -> serde_json::Result<T> {
     serde_json::from_str(json).or_else(|_| {
         let mut object = serde_json::from_str(json)?;
-        supply_times(&mut object);
+        relax(&mut object);
         // Decoding the value itself would compile the decoder of each type a second time.
         serde_json::from_str(&object.to_string())
     })
 }
 
-/// Decodes a parsed object, and may add zero times to it.
+/// Decodes a parsed object, and may rewrite the fields that `k8s-openapi` refuses.
 ///
 /// # Errors
 /// A value does not fit the type of its field, or the object is a placeholder.
@@ -42,13 +42,18 @@ pub fn from_value<T: DeserializeOwned>(object: &mut Value) -> serde_json::Result
         return Err(serde_json::Error::custom("the server cannot read it"));
     }
     T::deserialize(&*object).or_else(|_| {
-        supply_times(object);
+        relax(object);
         T::deserialize(&*object)
     })
 }
 
-/// Sets the times that `k8s-openapi` requires: that of a `metav1.Condition`, and that of an Event's series.
-fn supply_times(object: &mut Value) {
+/// Sets the times of conditions and of an Event's series, and removes the type of a StatefulSet's claim templates.
+fn relax(object: &mut Value) {
+    if let Some(Value::Array(templates)) = object.pointer_mut("/spec/volumeClaimTemplates") {
+        for template in templates.iter_mut().filter_map(Value::as_object_mut) {
+            template.retain(|field, _| field != "apiVersion" && field != "kind");
+        }
+    }
     if let Some(series) = object.get_mut("series") {
         supply_time(series, "lastObservedTime");
     }

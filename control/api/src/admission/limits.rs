@@ -13,7 +13,7 @@ use crate::{
 /// The LimitRanges of a namespace.
 fn ranges(storage: &Storage, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
     match storage.resource("", "v1", "limitranges") {
-        Some(row) => Ok(storage.all(row, namespace)?.1),
+        Some(row) => storage.all_rules(row, namespace),
         None => Ok(Vec::new()),
     }
 }

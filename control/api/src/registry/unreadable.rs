@@ -1,12 +1,41 @@
-//! Deletion of stored objects that cannot be read.
+//! Reports and deletes stored objects that cannot be read.
 
 use serde_json::{Value, json};
+use skiff_decode::Undecodable;
 use skiff_store::{Compare, Entry, Op, Txn};
 
-use super::{DeleteOptions, Propagation, Registry, RequestContext, Target, allocate::Allocation, meta};
-use crate::{admission, status::Status, storage::unreadable::placeholder};
+use super::{
+    DeleteOptions, Propagation, Registry, RequestContext, Target, allocate::Allocation, bootstrap, meta,
+};
+use crate::{
+    admission,
+    status::Status,
+    storage::unreadable::{Location, placeholder},
+};
 
 impl Registry {
+    /// Counts each unreadable object that a read meets, and writes an Event about it. Never returns.
+    pub(crate) async fn report_unreadable(&self) {
+        while let Some((entry, why)) = self.codec().findings.next().await {
+            let catalog = self.catalog();
+            let at = Location::of(&entry.key);
+            let resource = at.and_then(|at| catalog.stored().find(|row| row.is(at.group, at.plural)));
+            let Some(object) = resource.and_then(|resource| placeholder(resource, &entry)) else {
+                continue;
+            };
+            let (version, kind) = (meta::text(&object, "apiVersion"), meta::text(&object, "kind"));
+            let registry = self.clone();
+            Undecodable::new(version, kind, &object["metadata"], why).report(
+                "apiserver",
+                |event| async move {
+                    if let Err(error) = bootstrap::ensure(&registry, event, false).await {
+                        tracing::debug!(%error, "event not written");
+                    }
+                },
+            );
+        }
+    }
+
     /// Plans the deletion of an unreadable object. Its finalizers and grace period are unknown, so it goes at once.
     /// Returns the transaction and the object to answer with.
     pub(super) fn plan_unreadable_delete(

@@ -20,7 +20,7 @@ use super::{
     outline::{Outline, Selection},
     parsed::{Origin, Parsed},
     seal::Seal,
-    unreadable::{self, Location},
+    unreadable::{self, Findings, Location},
     verified::Verified,
 };
 use crate::status::Status;
@@ -29,6 +29,7 @@ use crate::status::Status;
 pub(crate) struct Codec {
     pub(crate) seal: Seal,
     pub(super) parsed: Parsed,
+    pub(crate) findings: Findings,
     verified: Verified,
     store: Store,
 }
@@ -38,6 +39,7 @@ impl Codec {
         Ok(Self {
             seal: Seal::new(FileKeys::open(key_file)?, store.clone()),
             parsed: Parsed::default(),
+            findings: Findings::default(),
             verified: Verified::default(),
             store,
         })
@@ -101,7 +103,7 @@ impl Codec {
     /// The verified JSON of an entry, with secrets in clear. `revision` is the one it is to show.
     ///
     /// # Errors
-    /// 500 with the remedy for an unreadable object, which is logged once.
+    /// 500 with the remedy for an unreadable object, which is reported once.
     pub(crate) fn plain(&self, entry: &Entry, revision: Revision) -> Result<Bytes, Status> {
         let read = self
             .unseal(entry, revision)
@@ -110,6 +112,7 @@ impl Codec {
             let error = unreadable::error(&entry.key, &why);
             if self.verified.should_log(&entry.key, revision) {
                 tracing::error!(%error, "unreadable object in the store");
+                self.findings.push(entry, why);
             }
             error
         })

@@ -14,6 +14,7 @@ pub(crate) struct Derived<T> {
     group: &'static str,
     plural: &'static str,
     compute: fn(&[Arc<Value>]) -> T,
+    fails_closed: bool,
     /// With the revisions of the objects.
     cached: RwLock<Option<(Vec<Revision>, Arc<T>)>>,
 }
@@ -25,7 +26,16 @@ impl<T> Derived<T> {
             group,
             plural,
             compute,
+            fails_closed: false,
             cached: RwLock::default(),
+        }
+    }
+
+    /// Makes an unreadable object an error, for access rules: leaving one out would lift it.
+    pub(crate) fn failing_closed(self) -> Self {
+        Self {
+            fails_closed: true,
+            ..self
         }
     }
 
@@ -44,10 +54,10 @@ impl<T> Derived<T> {
         {
             return Ok(value.clone());
         }
-        let objects: Vec<_> = entries
-            .iter()
-            .filter_map(|entry| storage.parse(entry).ok())
-            .collect();
+        let parsed = entries.iter().map(|entry| storage.parse(entry));
+        let objects: Vec<_> = parsed
+            .filter(|object| self.fails_closed || object.is_ok())
+            .collect::<Result<_, _>>()?;
         let value = Arc::new((self.compute)(&objects));
         *self.cached.write() = Some((revisions().collect(), value.clone()));
         Ok(value)

@@ -339,6 +339,15 @@ impl Storage {
         let values = page.entries.iter().filter_map(|entry| self.parse(entry).ok());
         Ok((page.revision, values.collect()))
     }
+
+    /// Like [`all`](Self::all), but an unreadable object is an error: leaving out a rule would lift it.
+    pub(crate) fn all_rules(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+        let page = self.store().range(&Range {
+            prefix: prefix(resource, namespace),
+            ..Range::default()
+        })?;
+        page.entries.iter().map(|entry| self.parse(entry)).collect()
+    }
 }
 
 /// The prefix of the keys that a selector can match: a single name makes it the object's key (and of names that

@@ -1,7 +1,7 @@
 //! Stored objects that cannot be read: corrupt, not of their type, nested too deeply, or sealed with a lost key.
 //!
 //! `codec` refuses to store such an object, but older versions did not. Lists and watches leave it out, GET and updates
-//! fail with the remedy, and a delete works on a placeholder.
+//! fail with the remedy, and a delete works on a placeholder. A node asks for placeholders in its lists.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 use skiff_resources::Resource;
 use skiff_store::Entry;
+use tokio::sync::{Mutex, mpsc};
 
-use super::{Target, api_version_of, meta};
+use super::{List, Object, Target, api_version_of, meta};
 use crate::{NODE_KEY, status::Status};
 
 /// `Status.reason` of an unreadable object, as in Kubernetes.
@@ -18,10 +19,40 @@ const REASON: &str = "StorageReadError";
 /// How many objects the warning of a list names.
 const MAX_NAMED: usize = 10;
 
+/// The most findings that wait to be reported. Further ones are only logged.
+const MAX_FINDINGS: usize = 1024;
+
+/// The unreadable entries that reads have met, with the cause, on their way to an Event.
+pub(crate) struct Findings {
+    sender: mpsc::Sender<(Entry, String)>,
+    receiver: Mutex<mpsc::Receiver<(Entry, String)>>,
+}
+
+impl Default for Findings {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(MAX_FINDINGS);
+        Self {
+            sender,
+            receiver: Mutex::new(receiver),
+        }
+    }
+}
+
+impl Findings {
+    pub(super) fn push(&self, entry: &Entry, why: String) {
+        let _ = self.sender.try_send((entry.clone(), why));
+    }
+
+    /// Waits for the next finding.
+    pub(crate) async fn next(&self) -> Option<(Entry, String)> {
+        self.receiver.lock().await.recv().await
+    }
+}
+
 /// The parts of an object's key.
 pub(crate) struct Location<'a> {
     pub(crate) group: &'a str,
-    plural: &'a str,
+    pub(crate) plural: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
 }
@@ -154,4 +185,27 @@ pub(crate) fn placeholder(resource: &Resource, entry: &Entry) -> Option<Value> {
         object["metadata"]["annotations"] = json!({NODE_KEY: "unreadable"});
     }
     Some(object)
+}
+
+/// Adds marked placeholders of the objects that a list has left out, so that a node does not take them for deleted.
+pub(crate) fn add_placeholders(resource: &Resource, list: &mut List) {
+    for entry in &list.unreadable {
+        let Some(mut object) = placeholder(resource, entry) else {
+            continue;
+        };
+        // The node closes the hosts and paths of an Ingress, as far as they are legible.
+        if resource.is("networking.k8s.io", "ingresses")
+            && let Ok(stored) = skiff_schema::parse_json(&entry.value)
+            && skiff_schema::verify(stored["spec"].to_string().as_bytes(), None).is_ok()
+        {
+            object["spec"] = stored["spec"].clone();
+            let annotations = BTreeMap::<String, String>::deserialize(&stored["metadata"]["annotations"]);
+            object["metadata"]["annotations"] = json!(annotations.ok());
+        }
+        object[skiff_decode::PLACEHOLDER_FIELD] = true.into();
+        list.items.push(Object {
+            entry: entry.clone(),
+            bytes: super::codec::serialize(&object),
+        });
+    }
 }

@@ -13,7 +13,7 @@ use crate::{
     request::{accept::Shape, protobuf, query::ListOptions},
     selector::Selector,
     status::Status,
-    storage::Storage,
+    storage::{Storage, unreadable::Location},
     table::View,
 };
 
@@ -113,7 +113,16 @@ impl Form {
             let was = before.is_some_and(|entry| {
                 let parsed = || codec.value(entry, entry.mod_revision).unwrap_or_default();
                 let bytes = codec.bytes(&self.resource, entry, entry.mod_revision);
-                bytes.is_ok_and(|bytes| self.selector.matches(&self.resource, &bytes, parsed))
+                match bytes {
+                    Ok(bytes) => self.selector.matches(&self.resource, &bytes, parsed),
+                    // A node keeps an unreadable pod until it sees the deletion.
+                    Err(_) => {
+                        let may_match = |at: Location<'_>| self.selector.may_match(at.namespace, at.name);
+                        event.deleted
+                            && self.resource.is("", "pods")
+                            && Location::of(&entry.key).is_some_and(may_match)
+                    }
+                }
             });
             (is, was)
         };

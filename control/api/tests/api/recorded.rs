@@ -11,7 +11,10 @@ use regex::Regex;
 use serde_json::{Value, json};
 use skiff_json_path::{list, list_mut, remove, text};
 
-use crate::support::{Answer, Client, Cluster};
+use crate::{
+    safety::decodable::ensure_decodable,
+    support::{Answer, Client, Cluster},
+};
 
 const JSON: &str = "application/json";
 const RECORDED: &str = concat!(
@@ -116,6 +119,7 @@ async fn generated_requests_get_the_answers_of_kubernetes() -> Result<()> {
                 "{request}\nlacks {warning}"
             );
         }
+        ensure_decodable(&answer.body)?;
         last = answer.body;
     }
     cluster.stop().await;

@@ -107,8 +107,8 @@ struct Stored<R> {
 impl<R: Rules> Stored<R> {
     fn new(policies: &'static str, bindings: &'static str) -> Self {
         Self {
-            policies: Derived::new(GROUP, policies, Policy::all),
-            bindings: Derived::new(GROUP, bindings, Binding::all),
+            policies: Derived::new(GROUP, policies, Policy::all).failing_closed(),
+            bindings: Derived::new(GROUP, bindings, Binding::all).failing_closed(),
         }
     }
 

@@ -133,8 +133,8 @@ pub(super) struct Passes {
 impl Webhooks {
     pub(super) fn new(dialer: Arc<Dialer>) -> Self {
         Self {
-            mutating: Derived::new(GROUP, "mutatingwebhookconfigurations", Webhook::all),
-            validating: Derived::new(GROUP, "validatingwebhookconfigurations", Webhook::all),
+            mutating: Derived::new(GROUP, "mutatingwebhookconfigurations", Webhook::all).failing_closed(),
+            validating: Derived::new(GROUP, "validatingwebhookconfigurations", Webhook::all).failing_closed(),
             dialer,
         }
     }

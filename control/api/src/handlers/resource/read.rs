@@ -21,6 +21,7 @@ use crate::{
     },
     response::{self, Answer, Body},
     status::Status,
+    storage::unreadable,
     watch,
 };
 
@@ -63,10 +64,18 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         &options.field_selector,
     );
     let mut reservation = call.budget.reservation(Pool::Lists);
-    let list = app
+    let mut list = app
         .registry
         .list_within(resource, &call.info.namespace, &options, &mut reservation)
         .await?;
+    if view.is_plain()
+        && call
+            .request
+            .headers()
+            .contains_key(skiff_decode::PLACEHOLDERS_HEADER)
+    {
+        unreadable::add_placeholders(resource, &mut list);
+    }
     let size = list.item_bytes();
     if size >= SMALL {
         reservation.reserve(size).await?;

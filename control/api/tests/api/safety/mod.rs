@@ -4,6 +4,7 @@ mod bounds;
 mod budgets;
 mod controllers;
 mod csi;
+pub mod decodable;
 mod flow;
 mod golden;
 mod keys;

@@ -218,11 +218,115 @@ async fn rbac_fails_closed_for_that_object_only() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rule_of_admission_refuses_writes_until_it_is_deleted() -> anyhow::Result<()> {
+    const ADMISSION: &str = "admissionregistration.k8s.io";
+    let (cluster, admin) = cluster().await?;
+    let pods = format!("{DEFAULT}/pods");
+    let pod = |name: &str| json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let mut running = pod("running");
+    running["spec"]["nodeName"] = "n1".into();
+    create(&admin, &pods, running).await?;
+    let status = json!({"status": {"phase": "Running"}});
+    admin
+        .patch(&format!("{pods}/running/status"), MERGE, &status)
+        .await?;
+    // A policy counts only if there is a binding.
+    for (plural, actions) in [("validating", json!(["Deny"])), ("mutating", Value::Null)] {
+        let binding =
+            json!({"metadata": {"name": "b"}, "spec": {"policyName": "x", "validationActions": actions}});
+        create(
+            &admin,
+            &format!("/apis/{ADMISSION}/v1/{plural}admissionpolicybindings"),
+            binding,
+        )
+        .await?;
+    }
+    for (group, plural, namespace) in [
+        (ADMISSION, "validatingwebhookconfigurations", ""),
+        (ADMISSION, "mutatingwebhookconfigurations", ""),
+        (ADMISSION, "validatingadmissionpolicies", ""),
+        (ADMISSION, "validatingadmissionpolicybindings", ""),
+        (ADMISSION, "mutatingadmissionpolicies", ""),
+        (ADMISSION, "mutatingadmissionpolicybindings", ""),
+        ("core", "limitranges", "default"),
+        ("core", "resourcequotas", "default"),
+        ("policy", "poddisruptionbudgets", "default"),
+    ] {
+        let write = async || match group {
+            "policy" => {
+                admin
+                    .post(&format!("{pods}/running/eviction"), &named("running"))
+                    .await
+            }
+            _ => admin.post(&pods, &pod(plural)).await,
+        };
+        put_raw(
+            &cluster.store,
+            &format!("/registry/{group}/{plural}/{namespace}/x"),
+            "{",
+        )
+        .await?;
+        assert_eq!(write().await?.json()["reason"], "StorageReadError", "{plural}");
+        let collection = match (group, namespace) {
+            ("core", _) => DEFAULT.to_owned(),
+            (_, "") => format!("/apis/{group}/v1"),
+            _ => format!("/apis/{group}/v1/namespaces/{namespace}"),
+        };
+        assert_eq!(
+            admin
+                .delete(&format!("{collection}/{plural}/x"), &json!({}))
+                .await?
+                .code,
+            200
+        );
+        assert_eq!(write().await?.code, 201, "{plural}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_told_of_an_unreadable_pod_and_of_its_deletion() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+    let spec = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]});
+    let pod = create(
+        &admin,
+        &format!("{DEFAULT}/pods"),
+        json!({"metadata": {"name": "bad"}, "spec": spec}),
+    )
+    .await?;
+    damage(&cluster, "core/pods/default/bad", Damage::WrongType).await?;
+    let own = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
+    let list = node
+        .send("GET", own, &[(skiff_decode::PLACEHOLDERS_HEADER, "true")], "")
+        .await?
+        .json();
+    assert_eq!(list["items"][0]["metadata"]["uid"], pod["metadata"]["uid"]);
+    assert_eq!(list["items"][0][skiff_decode::PLACEHOLDER_FIELD], true);
+
+    let events = format!("{DEFAULT}/events?fieldSelector=reason%3DUndecodable,involvedObject.name%3Dbad");
+    eventually("it has an Event", async || {
+        Ok(names(&admin.get(&events).await?.json()).len() == 1)
+    })
+    .await?;
+    let metrics = admin.get("/metrics").await?.body;
+    assert!(String::from_utf8_lossy(&metrics).contains("skiff_undecodable_objects_total{kind=\"Pod\"} "));
+
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    let mut watch = Frames::open(&node, &format!("{own}&watch=true&resourceVersion={version}")).await?;
+    admin.delete(&format!("{DEFAULT}/pods/bad"), &json!({})).await?;
+    let deleted = watch.next().await?.unwrap();
+    assert_eq!(deleted["type"], "DELETED");
+    assert_eq!(deleted["object"]["metadata"]["uid"], pod["metadata"]["uid"]);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn admission_and_the_node_authorizer_go_on() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
-    create(&admin, &format!("{DEFAULT}/limitranges"), named("l")).await?;
-    damage(&cluster, "core/limitranges/default/l", Damage::TooDeep).await?;
     damage(
         &cluster,
         "scheduling.k8s.io/priorityclasses//system-node-critical",

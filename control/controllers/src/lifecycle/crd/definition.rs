@@ -6,12 +6,15 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The definition. Write it only as a patch: it lacks fields.
+/// A CustomResourceDefinition as the controllers decode it. Write it only as a patch: it lacks fields.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Definition {
+    /// The metadata.
     pub metadata: ObjectMeta,
+    /// The group and the names that it asks for.
     pub spec: Spec,
+    /// The accepted names and the conditions.
     pub status: Status,
 }
 
