@@ -1,6 +1,6 @@
 //! Routes of all kinds. The settings of filters have the same form as in an HTTPRoute.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,9 @@ pub struct Attachment {
     pub listener: String,
     /// The host names that both have. An empty one stands for all.
     pub hosts: Vec<String>,
+    /// For some of these host names, the namespaces whose Ingresses had the name first. Release 0.3.0 neither sends nor reads it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub yields_to: BTreeMap<String, Vec<String>>,
     /// The key of the certificate that the Gateway shows to backends. If there is no such item, backends with TLS fail.
     pub identity: Option<String>,
 }

@@ -162,7 +162,10 @@ impl Resolver {
         let old = routes.remove(&key);
         if let Some(json) = json {
             let object = Object::parse(meta, json)?;
-            let unchanged = old.filter(|old| old.object.spec == object.spec);
+            let unchanged = old.filter(|old| {
+                old.object.spec == object.spec
+                    && routes::late_claims(&old.object) == routes::late_claims(&object)
+            });
             let (patterns, binding) = unchanged
                 .map(|old| (old.patterns, old.binding))
                 .unwrap_or_default();

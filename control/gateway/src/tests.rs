@@ -276,7 +276,7 @@ fn nodes_get_a_key_only_while_a_listener_may_use_it() {
 #[test]
 fn a_namespace_over_its_limit_loses_only_its_own_newest_routes() {
     let mut cluster = Cluster::new();
-    let matches = vec![json!({"path": {"type": "RegularExpression", "value": "/a+"}}); 600];
+    let matches = vec![json!({"path": {"type": "RegularExpression", "value": "/a{2}"}}); 600];
     let keys = ["blog/a", "blog/b", "shop/c"];
     for key in keys {
         cluster.set(Kind::HttpRoute, key, route(json!([{"matches": matches}])));
@@ -288,6 +288,31 @@ fn a_namespace_over_its_limit_loses_only_its_own_newest_routes() {
     );
     cluster.set(Kind::HttpRoute, "blog/a", Value::Null);
     assert_eq!(keys.map(|key| cluster.route(key).is_some()), [false, true, true]);
+}
+
+#[test]
+fn a_route_tells_the_nodes_whose_ingresses_keep_its_host_names() {
+    let mut cluster = Cluster::new();
+    let mut object = route(json!([to_web()]));
+    object["spec"]["hostnames"] = json!(["a.test", "b.test", "*.test"]);
+    for (record, expected) in [
+        (
+            "a.test=blue,*.test=blue,*.test=green",
+            json!({"a.test": ["blue"], "*.test": ["blue", "green"]}),
+        ),
+        ("", json!({})),
+    ] {
+        object["metadata"] =
+            json!({"namespace": "shop", "name": "r", "annotations": {"skiff.dev/late-claims": record}});
+        cluster
+            .0
+            .set(Kind::HttpRoute, object.to_string().into(), true)
+            .unwrap();
+        assert_eq!(
+            json!(cluster.route("shop/r").unwrap().attachments[0].yields_to),
+            expected
+        );
+    }
 }
 
 #[tokio::test]

@@ -6,9 +6,12 @@
 //!
 //! So a record that was forged through a server of release 0.2.0 gains nothing over the other Ingresses that it stored.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-/// Holds the [`Record`] of an Ingress. The API server discards what clients write there.
+/// Holds the [`Record`] of an Ingress, or the [`RouteRecord`] of a Gateway's route. The API server discards what clients write there.
 pub const ANNOTATION: &str = "skiff.dev/late-claims";
 /// Lists the namespaces that may take requests from the routes of this Ingress with more specific ones, or is `*`.
 pub const SHARED_WITH_ANNOTATION: &str = "skiff.dev/shared-with";
@@ -84,6 +87,42 @@ impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (id, rank)) in self.0.iter().enumerate() {
             write!(f, "{}{id:016x}={rank}", if index == 0 { "" } else { "," })?;
+        }
+        Ok(())
+    }
+}
+
+/// The host names of a Gateway's route that Ingresses of other namespaces had first, each with such a namespace. Its text is
+/// `HOST=NAMESPACE,…`. A route without a record wins over every Ingress, as in release 0.3.0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RouteRecord<'a>(pub BTreeSet<(&'a str, &'a str)>);
+
+impl<'a> RouteRecord<'a> {
+    /// Parses the annotation, and skips malformed entries.
+    pub fn parse(text: &'a str) -> Self {
+        Self(
+            text.split(',')
+                .filter_map(|entry| entry.split_once('='))
+                .collect(),
+        )
+    }
+
+    /// Whether a route and an Ingress have a name in common. The wildcard of a route covers any number of labels, and that of an
+    /// Ingress one. An empty host claims no name.
+    pub fn overlaps(route: &str, ingress: &str) -> bool {
+        let covers_ingress = route
+            .strip_prefix('*')
+            .is_some_and(|domain| ingress.ends_with(domain));
+        let parent = route.split_once('.').map(|(_, domain)| domain);
+        let covers_route = parent.is_some() && ingress.strip_prefix("*.") == parent;
+        !ingress.is_empty() && (route == ingress || covers_ingress || covers_route)
+    }
+}
+
+impl fmt::Display for RouteRecord<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (host, namespace)) in self.0.iter().enumerate() {
+            write!(f, "{}{host}={namespace}", if index == 0 { "" } else { "," })?;
         }
         Ok(())
     }

@@ -134,20 +134,26 @@ impl Entry {
         let text =
             |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_FIELD_BYTES)]).into_owned();
         let field = |name| head.headers.get(name).map(|value| text(value.as_bytes()));
+        let authority = head
+            .uri
+            .authority()
+            .map(|authority| authority.as_str().as_bytes());
+        let authority = authority.or_else(|| Some(head.headers.get(header::HOST)?.as_bytes()));
         let mut entry = Self::new(log, client);
         entry.request = Some(RequestFields {
             method: text(head.method.as_str().as_bytes()),
-            host: head
-                .uri
-                .authority()
-                .map(|authority| text(authority.as_str().as_bytes()))
-                .or_else(|| field(header::HOST)),
+            host: authority.map(|authority| text(without_user(authority))),
             path: text(head.uri.path().as_bytes()),
             protocol: format!("{:?}", head.version),
             user_agent: field(header::USER_AGENT),
         });
         entry
     }
+}
+
+/// Removes `user:password@` from an authority.
+fn without_user(authority: &[u8]) -> &[u8] {
+    authority.rsplit(|byte| *byte == b'@').next().unwrap_or_default()
 }
 
 impl Drop for Entry {

@@ -64,6 +64,8 @@ pub struct Config {
     pub timeouts: Timeouts,
     /// The budget that connections draw their descriptors from. Default: the process's.
     pub budget: &'static Budget,
+    /// The bytes that the requests in progress of all clients may hold. Unread HTTP/2 responses may hold as much again. Default: 256 MiB.
+    pub memory: usize,
     /// The file that gets a line for each request. Default: none.
     pub access_log: Option<PathBuf>,
 }
@@ -77,6 +79,7 @@ impl Default for Config {
             threads: cores.min(MAX_DEFAULT_THREADS),
             timeouts: Timeouts::default(),
             budget: &DESCRIPTORS,
+            memory: 256 << 20,
             access_log: None,
         }
     }

@@ -145,11 +145,12 @@ pub(crate) fn joined<'a>(
     separator: &[u8],
 ) -> Option<Cow<'a, [u8]>> {
     let mut lines = headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
-    let mut joined = Cow::Borrowed(lines.next()?);
-    for line in lines {
-        joined.to_mut().extend(separator.iter().chain(line));
-    }
-    Some(joined)
+    let first = lines.next()?;
+    let Some(second) = lines.next() else {
+        return Some(Cow::Borrowed(first));
+    };
+    let all: Vec<_> = [first, second].into_iter().chain(lines).collect();
+    Some(Cow::Owned(all.join(separator)))
 }
 
 /// Returns the value of the first cookie with this name.

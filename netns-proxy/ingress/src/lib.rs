@@ -43,7 +43,7 @@ use tracing::warn;
 use self::{
     access_log::AccessLog,
     backend::Outside,
-    front::{Admission, Servers},
+    front::{Admission, Memory, Servers},
     report::RouteLabels,
     request::RateLimiter,
     routing::{Ports, Registry},
@@ -80,6 +80,7 @@ struct Shared {
     unrouted: AtomicU64,
     shed: ShedCounter,
     admission: Admission,
+    memory: Memory,
 }
 
 impl Proxy {
@@ -93,6 +94,7 @@ impl Proxy {
         };
         Self(Arc::new(Shared {
             admission: Admission::new(config.budget),
+            memory: Memory::new(config.memory),
             access_log: config.access_log.clone().and_then(start_log),
             config,
             connector,
@@ -176,12 +178,18 @@ impl Proxy {
         self.map_series(|labels, counters| RouteReport::new(labels, &counters))
     }
 
-    /// Returns the metrics of all routes, and of shed and evicted connections.
+    /// Returns the metrics of all routes, of shed and evicted connections, and of the clients' memory.
     pub fn metrics(&self) -> Exposition {
-        let routes = self.map_series(|labels, counters| (labels.into_prometheus(), counters));
+        let routes = report::bounded_series(self.map_series(|labels, counters| (labels, counters)));
         let mut metrics = report::metrics(&routes, self.0.unrouted.load(Relaxed));
         metrics.append(self.0.shed.metrics());
         metrics.append(self.0.admission.evicted.metrics());
+        metrics.append(self.0.memory.refused.metrics());
+        metrics.gauge(
+            "skiff_ingress_memory_bytes",
+            "Memory that requests in progress and unread responses hold",
+            self.0.memory.held() as u64,
+        );
         if let Some(log) = &self.0.access_log {
             metrics.counter(
                 "skiff_ingress_access_log_lost_total",

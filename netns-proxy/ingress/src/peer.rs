@@ -27,7 +27,7 @@ const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) struct Peer {
     pub ip: IpAddr,
     pub local: SocketAddr,
-    is_trusted: bool,
+    pub is_trusted: bool,
     address: HeaderValue,
     port: HeaderValue,
     is_https: bool,

@@ -43,6 +43,8 @@ pub(crate) enum Refusal {
     Loop,
     #[error("the path is too long")]
     PathTooLong,
+    #[error("the regular expressions of this host take too long for this request")]
+    TooCostly,
     #[error("this host needs a connection of its own")]
     Misdirected,
     #[error("access denied")]
@@ -51,6 +53,10 @@ pub(crate) enum Refusal {
     Unauthorized,
     #[error("the authentication server failed")]
     AuthFailed,
+    #[error("the route of auth-url belongs to another namespace, which skiff.dev/shared-with does not list")]
+    ForeignAuthServer,
+    #[error("the requests of this client hold too much memory")]
+    OverMemory,
     #[error("too many requests")]
     RateLimited,
     #[error("the request body is too large")]
@@ -64,12 +70,14 @@ impl Refusal {
 
     pub fn status(self) -> StatusCode {
         match self {
-            Self::InvalidHost | Self::InvalidPath | Self::InvalidBody => StatusCode::BAD_REQUEST,
+            Self::InvalidHost | Self::InvalidPath | Self::InvalidBody | Self::TooCostly => {
+                StatusCode::BAD_REQUEST
+            }
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::Forbidden | Self::Denied => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
-            Self::AuthFailed => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::AuthFailed | Self::ForeignAuthServer => StatusCode::INTERNAL_SERVER_ERROR,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Misconfigured(status) => status,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
@@ -79,7 +87,7 @@ impl Refusal {
             Self::Loop => StatusCode::LOOP_DETECTED,
             // ingress-nginx does not use 429 either.
             Self::NoBackends | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Asleep | Self::WakeFailed => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Asleep | Self::WakeFailed | Self::OverMemory => StatusCode::SERVICE_UNAVAILABLE,
             Self::WakeTimeout | Self::ConnectTimeout | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }

@@ -1,12 +1,24 @@
 //! Route counters as a JSON-ready report and as Prometheus metrics.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
+use sha2::{Digest as _, Sha256};
 use skiff_netns_proxy::exposition::{Exposition, HistogramSample, Labels};
 
 use crate::{
     PathMatch, Route,
     stats::{BOUNDS, Counters},
 };
+
+/// The longest path in a label. A longer one is cut, and ends with a hash of the whole.
+const MAX_PATH_LABEL_BYTES: usize = 200;
+/// The memory that a scrape may spend on the series of one namespace. It holds about 8,000 usual routes.
+const NAMESPACE_BYTES: usize = 64 << 20;
+/// How often a scrape holds the labels of a route: in 30 lines of text, and in the 9 samples that wait to become text.
+const LABEL_COPIES: usize = 39;
+/// The bytes of such a copy besides the values of its labels.
+const COPY_BYTES: usize = 120;
 
 /// The traffic of one route to one Service since it was added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -62,7 +74,7 @@ impl RouteReport {
 }
 
 /// Identifies a series. Routes that differ only in other conditions share one.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Default, PartialEq, Eq, Hash)]
 pub(crate) struct RouteLabels {
     kind: Option<&'static str>,
     owner: String,
@@ -82,6 +94,7 @@ impl RouteLabels {
             (PathMatch::Prefix(path), _) => (path.as_str(), "Prefix"),
             (PathMatch::Default, _) => ("", "Default"),
             (PathMatch::Passthrough, _) => ("", "Passthrough"),
+            (PathMatch::Reserved, _) => ("", "Reserved"),
         };
         let backends = &route.rule.backends;
         let services = backends.iter().map(|backend| backend.service.clone());
@@ -97,7 +110,13 @@ impl RouteLabels {
             })
     }
 
-    pub fn into_prometheus(self) -> Labels {
+    fn into_prometheus(mut self) -> Labels {
+        if self.path.len() > MAX_PATH_LABEL_BYTES {
+            let hash = Sha256::digest(&self.path);
+            let hash: String = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+            let start = &self.path[..self.path.floor_char_boundary(MAX_PATH_LABEL_BYTES)];
+            self.path = format!("{start}...{hash}");
+        }
         let mut labels = vec![
             ("ingress", self.owner),
             ("host", self.host),
@@ -108,6 +127,31 @@ impl RouteLabels {
         labels.extend(self.kind.map(|kind| ("kind", kind.to_owned())));
         labels
     }
+}
+
+/// Returns the series of a scrape. The routes that exceed the share of their namespace are added up in one series for it.
+pub(crate) fn bounded_series(routes: Vec<(RouteLabels, Counters)>) -> Vec<(Labels, Counters)> {
+    let (mut series, mut namespaces) = (Vec::new(), BTreeMap::<String, (usize, Option<Counters>)>::new());
+    for (labels, counters) in routes {
+        let namespace = labels.owner.split('/').next().unwrap_or_default();
+        let (spent, rest) = namespaces.entry(namespace.to_owned()).or_default();
+        let labels = labels.into_prometheus();
+        *spent += LABEL_COPIES * (COPY_BYTES + labels.iter().map(|(_, value)| value.len()).sum::<usize>());
+        if *spent <= NAMESPACE_BYTES {
+            series.push((labels, counters));
+        } else {
+            rest.get_or_insert_default().add_totals(&counters);
+        }
+    }
+    for (namespace, (_, rest)) in namespaces {
+        let labels = RouteLabels {
+            owner: format!("{namespace}/"),
+            path_type: "Other",
+            ..RouteLabels::default()
+        };
+        series.extend(rest.map(|counters| (labels.into_prometheus(), counters)));
+    }
+    series
 }
 
 /// Returns the metrics of routes, each given as its labels and counters.

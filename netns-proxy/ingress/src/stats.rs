@@ -70,6 +70,19 @@ impl Counters {
         self.recent_errors[0] += 1;
     }
 
+    /// Adds the counts that metrics show. Those of the recent windows stay as they are.
+    pub fn add_totals(&mut self, other: &Self) {
+        let sums = self.responses.iter_mut().chain(&mut self.latency);
+        for (sum, count) in sums.zip(other.responses.iter().chain(&other.latency)) {
+            *sum += count;
+        }
+        self.in_flight += other.in_flight;
+        self.cancelled += other.cancelled;
+        self.errors += other.errors;
+        self.retries += other.retries;
+        self.latency_sum += other.latency_sum;
+    }
+
     pub fn recent_responses(&self) -> u64 {
         self.recent.as_flattened().iter().sum()
     }

@@ -102,7 +102,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             // In `sleep.rs`.
             "skiff.dev/sleep-after",
             "skiff.dev/sleeping-replicas",
-            // In `ingress_claims.rs`.
+            // In `ingress_claims`.
             "skiff.dev/late-claims",
         ],
     ),

@@ -5,12 +5,10 @@ use std::collections::HashMap;
 use http::{HeaderName, Method};
 use serde_json::Value;
 use skiff_gateway_config::{Match, Text};
+use skiff_pattern::Pattern;
 
 use crate::{Fault, Kind, spec};
 
-/// The limits of the nodes' proxy on one regular expression.
-const MAX_COMPILED_BYTES: usize = 64 * 1024;
-const MAX_LENGTH: usize = 4096;
 /// Bounds the time that one route takes to resolve.
 const MAX_PATTERNS: usize = 128;
 /// A node's memory for one condition, without its strings.
@@ -27,16 +25,7 @@ impl Patterns {
                 "a route can have {MAX_PATTERNS} regular expressions"
             )));
         }
-        let compiles = || {
-            let mut builder = regex::bytes::RegexBuilder::new(&format!("^(?:{text})$"));
-            builder
-                .unicode(false)
-                .dot_matches_new_line(true)
-                .size_limit(MAX_COMPILED_BYTES);
-            text.len() <= MAX_LENGTH
-                && regex_syntax::ast::parse::Parser::new().parse(text).is_ok()
-                && builder.build().is_ok()
-        };
+        let compiles = || Pattern::whole(text).is_ok();
         if *self.0.entry(text.to_owned()).or_insert_with(compiles) {
             return Ok(Text::Pattern(text.to_owned()));
         }
@@ -103,7 +92,7 @@ fn grpc_path(spec: &Value, patterns: &mut Patterns) -> Result<Text, Fault> {
     match (kind.unwrap_or("Exact"), service, method) {
         ("Exact", Some(service), Some(method)) => Ok(Text::Exact(format!("/{service}/{method}"))),
         ("Exact", _, None) => Ok(Text::Prefix(format!("/{}", service.unwrap_or_default()))),
-        ("Exact", None, Some(method)) => patterns.check(&format!("/[^/]+/{}", regex::escape(method))),
+        ("Exact", None, Some(method)) => patterns.check(&format!("/[^/]+/{}", regex_syntax::escape(method))),
         _ => {
             // Anchors would match nowhere in the middle of a path.
             let [service, method] = [service, method].map(|part| {
@@ -119,22 +108,19 @@ fn grpc_path(spec: &Value, patterns: &mut Patterns) -> Result<Text, Fault> {
 /// Estimates a node's memory for the regular expressions of a route, without compiling them.
 pub fn cost_of_patterns(route: &spec::Route) -> usize {
     const PATTERN: &str = "RegularExpression";
-    let count = |one: &spec::Match| {
+    let cost = |one: &spec::Match| {
         let conditions = one.path.iter().chain(&one.headers).chain(&one.query_params);
-        let is_grpc_pattern = one.method["type"] == PATTERN
-            || one.method.is_object() && one.method["service"].as_str().is_none_or(str::is_empty);
-        conditions
-            .filter(|condition| condition.r#type.as_deref() == Some(PATTERN))
-            .count()
-            + usize::from(is_grpc_pattern)
+        let patterns = conditions.filter(|condition| condition.r#type.as_deref() == Some(PATTERN));
+        let [service, method] =
+            ["service", "method"].map(|part| one.method[part].as_str().unwrap_or_default());
+        let is_grpc_pattern = one.method["type"] == PATTERN || one.method.is_object() && service.is_empty();
+        let grpc = is_grpc_pattern.then(|| Pattern::cost(&format!("/(?:[^/]+{service})/(?:[^/]+{method})")));
+        patterns
+            .map(|condition| Pattern::cost(&condition.value))
+            .chain(grpc)
+            .sum::<usize>()
     };
-    route
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.matches)
-        .map(count)
-        .sum::<usize>()
-        * MAX_COMPILED_BYTES
+    route.rules.iter().flat_map(|rule| &rule.matches).map(cost).sum()
 }
 
 /// Estimates a node's memory for the conditions of a match that it holds `copies` times, apart from regular expressions.

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use skiff_gateway_config::{Attachment, Item, Route, Rule};
+use skiff_ingress_rules::claims::{self, RouteRecord};
 
 pub use self::{matches::Patterns, rules::Findings};
 use crate::{
@@ -112,10 +113,14 @@ pub fn bind(
     let served = attached
         .values()
         .filter(|(parent, listener)| parent.is_served && listener.has_port);
-    let attachments = served.map(|(parent, listener)| Attachment {
-        listener: listener.key.clone(),
-        hosts: hostname::intersect(&listener.spec.hostname, &route.spec.hostnames),
-        identity: parent.identity.clone(),
+    let attachments = served.map(|(parent, listener)| {
+        let hosts = hostname::intersect(&listener.spec.hostname, &route.spec.hostnames);
+        Attachment {
+            listener: listener.key.clone(),
+            yields_to: senior_namespaces(route, &hosts),
+            hosts,
+            identity: parent.identity.clone(),
+        }
     });
     let attachments: Vec<_> = attachments.collect();
     if attachments.is_empty() || rules.is_empty() {
@@ -144,6 +149,31 @@ pub fn bind(
     binding.cost += matches + line.len() * RULE_FACTOR * copies;
     binding.item = Some((key.into(), line));
     binding
+}
+
+/// Returns the API server's record of the Ingresses that had the route's host names first.
+pub fn late_claims(route: &Object<spec::Route>) -> &str {
+    route
+        .meta
+        .annotations
+        .get(claims::ANNOTATION)
+        .map_or("", String::as_str)
+}
+
+/// Returns the namespaces whose Ingresses keep each of `hosts`. A name that the route gets through a wildcard has that wildcard's.
+fn senior_namespaces(route: &Object<spec::Route>, hosts: &[String]) -> BTreeMap<String, Vec<String>> {
+    let mut seniors = BTreeMap::<_, Vec<_>>::new();
+    for (claimed, namespace) in RouteRecord::parse(late_claims(route)).0 {
+        for host in hosts {
+            if host == claimed || !route.spec.hostnames.contains(host) && hostname::covers(claimed, host) {
+                seniors
+                    .entry(host.clone())
+                    .or_default()
+                    .push(namespace.to_owned());
+            }
+        }
+    }
+    seniors
 }
 
 /// Returns the listeners of a parent that take the route; at least one.

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::{headers, refusal::Refusal};
+use crate::{front::UnreadBody, headers, refusal::Refusal};
 
 /// How far a mirror may fall behind before it is cut off. It never slows the request.
 const MAX_COPY_BYTES: usize = 1 << 20;
@@ -50,6 +50,8 @@ pub(crate) enum RequestBody {
 
 pub(crate) struct Upload {
     body: Incoming,
+    /// Set for HTTP/2.
+    unread: Option<UnreadBody>,
     progress: Arc<Mutex<Progress>>,
     /// The bytes that may still come.
     allowance: u64,
@@ -58,7 +60,7 @@ pub(crate) struct Upload {
 }
 
 impl RequestBody {
-    pub fn new(body: Incoming, now: Instant) -> Self {
+    pub fn new(body: Incoming, unread: Option<UnreadBody>, now: Instant) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
@@ -68,6 +70,7 @@ impl RequestBody {
         }));
         Self::Upload(Box::new(Upload {
             body,
+            unread,
             progress,
             allowance: u64::MAX,
             keeps_trailers: true,
@@ -115,6 +118,11 @@ impl RequestBody {
 impl Upload {
     fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Some(unread) = &mut self.unread
+            && !matches!(polled, Poll::Ready(Some(_)))
+        {
+            unread.drained();
+        }
         let polled =
             polled.map(|frame| frame.map(|frame| self.pass(frame.map_err(|_| Refusal::InvalidBody)?)));
         let mut progress = self.progress.lock();
@@ -137,6 +145,9 @@ impl Upload {
 
     fn pass(&mut self, mut frame: Frame<Bytes>) -> Result<Frame<Bytes>, Refusal> {
         if let Some(data) = frame.data_ref() {
+            if let Some(unread) = &mut self.unread {
+                unread.took(data.len())?;
+            }
             self.allowance = self
                 .allowance
                 .checked_sub(data.len() as u64)

@@ -9,7 +9,8 @@ use std::{
 use lru::LruCache;
 use parking_lot::Mutex;
 use skiff_netns_proxy::Backend;
-use tokio::sync::Semaphore;
+use skiff_shares::{Limiter, Limits};
+use tokio::time::timeout;
 use tracing::debug;
 
 use super::Group;
@@ -18,6 +19,8 @@ use crate::{BackendGroup, Reach};
 const MAX_NAMES: usize = 1024;
 /// Each lookup blocks a thread.
 const MAX_LOOKUPS: usize = 16;
+/// The longest wait for a turn. No request waits longer for its authentication server.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const LIFETIME: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -36,15 +39,16 @@ struct Name {
 }
 
 pub(crate) struct Outside {
-    names: Mutex<LruCache<(String, u16), Name>>,
-    lookups: Arc<Semaphore>,
+    /// By namespace, host and port, so that no namespace waits for a lookup in the queue of another.
+    names: Mutex<LruCache<(String, String, u16), Name>>,
+    lookups: Limiter,
 }
 
 impl Default for Outside {
     fn default() -> Self {
         Self {
             names: Mutex::new(LruCache::unbounded()),
-            lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)),
+            lookups: Limiter::new(Limits::new(MAX_LOOKUPS)),
         }
     }
 }
@@ -52,8 +56,8 @@ impl Default for Outside {
 impl Outside {
     /// Returns the permitted addresses of a server. Only those are dialled, so a name cannot change between check and use.
     /// Known addresses serve while they are looked up again, and if that fails.
-    pub async fn resolve(&self, host: &str, port: u16) -> Arc<Group> {
-        let key = (host.to_owned(), port);
+    pub async fn resolve(&self, namespace: &str, host: &str, port: u16) -> Arc<Group> {
+        let key = (namespace.to_owned(), host.to_owned(), port);
         let Name { group, expires } = {
             let mut names = self.names.lock();
             if names.len() > MAX_NAMES {
@@ -69,10 +73,13 @@ impl Outside {
         if let Ok(mut expires) = Arc::clone(&expires).try_lock_owned()
             && *expires <= Instant::now()
         {
-            let (group, lookups) = (Arc::clone(&group), Arc::clone(&self.lookups));
+            let (group, lookups) = (Arc::clone(&group), self.lookups.clone());
             tokio::spawn(async move {
-                let _turn = lookups.acquire().await;
-                match tokio::task::spawn_blocking(move || key.to_socket_addrs()).await {
+                let (namespace, host, port) = key;
+                let Ok(_turn) = timeout(TURN_TIMEOUT, lookups.acquire(&namespace)).await else {
+                    return;
+                };
+                match tokio::task::spawn_blocking(move || (host, port).to_socket_addrs()).await {
                     Ok(Ok(addresses)) => {
                         let permitted = addresses.filter(|address| is_permitted_outside(address.ip()));
                         let backends = permitted

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use http::{Request, Version, header::UPGRADE};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -15,8 +16,12 @@ use skiff_netns_proxy::budget::{Holder, OverBudget, Permit};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{Worker, server::Membership};
-use crate::{Timeouts, peer::Peer, routing::Session};
+use super::{
+    Memory, Worker,
+    memory::{self, Account, Payer, UnsentData},
+    server::Membership,
+};
+use crate::{Timeouts, peer::Peer, refusal::Refusal, routing::Session};
 
 /// On a stop, the time that a new connection has left to send its first request, which clients do not retry.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
@@ -41,6 +46,7 @@ pub(crate) struct Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.worker.proxy.admission.unregister(self.id);
+        self.activity.get_mut().account.settle(&self.worker.proxy.memory);
     }
 }
 
@@ -66,6 +72,7 @@ pub(crate) struct Activity {
     permit: Option<Permit>,
     /// One for each further HTTP/2 stream, which may need a backend connection of its own.
     stream_permits: Vec<Permit>,
+    pub(super) account: Account,
 }
 
 impl Activity {
@@ -79,11 +86,21 @@ impl Activity {
         self.body_length.filter(|_| number == self.requests)
     }
 
-    pub fn received_bytes(&mut self) {
-        if self.open_requests == 0 && !self.is_http2 {
+    /// Counts bytes from the socket. `has_written` tells whether the proxy has sent anything since the last ones.
+    pub fn receive(&mut self, memory: &Memory, bytes: usize, has_written: bool) -> Result<(), Refusal> {
+        if self.is_http2 {
+            // Otherwise the pings and window updates of a long connection would add up.
+            if has_written {
+                self.account.settle(memory);
+            }
+        } else if self.open_requests == 0 {
             self.header_since.get_or_insert_with(Instant::now);
             self.may_be_sending = true;
+        } else {
+            // This is the body of a request, whose cost includes it, or a stream with a fixed buffer.
+            return Ok(());
         }
+        self.account.receive(memory, bytes)
     }
 
     /// Returns when the connection times out unless something happens.
@@ -104,6 +121,8 @@ pub(crate) struct OpenRequest {
     is_http2: bool,
     /// Its entry in [`Activity::stalled_since`].
     stalled_since: Option<Instant>,
+    /// The memory that it has been charged until its response begins.
+    cost: Result<usize, Refusal>,
 }
 
 impl OpenRequest {
@@ -116,10 +135,15 @@ impl OpenRequest {
         activity.may_be_sending = !activity.is_http2 && !request.body().is_end_stream();
         let is_framed = !activity.is_http2 && !request.headers().contains_key(UPGRADE);
         activity.body_length = request.body().size_hint().exact().filter(|_| is_framed);
+        if !activity.is_http2 {
+            activity.account.settle(client.memory());
+        }
+        let cost = memory::cost(request, activity.is_http2);
         Self {
             client: Arc::clone(client),
             is_http2: activity.is_http2,
             stalled_since: None,
+            cost: activity.account.begin_wait(client.memory(), cost).map(|()| cost),
         }
     }
 
@@ -128,10 +152,25 @@ impl OpenRequest {
         let mut activity = client.activity.lock();
         activity.open_requests += 1;
         activity.may_be_sending = false;
+        activity.account.settle(client.memory());
         Self {
             client: Arc::clone(client),
             is_http2: false,
             stalled_since: None,
+            cost: Ok(0),
+        }
+    }
+
+    /// Fails if the client's share of memory had no room for this request.
+    pub fn check_memory(&self) -> Result<(), Refusal> {
+        self.cost.map(drop)
+    }
+
+    /// Returns the memory of the request's head and body, once its response begins.
+    pub fn end_wait(&mut self) {
+        if let Ok(cost @ 1..) = std::mem::replace(&mut self.cost, Ok(0)) {
+            let account = &mut self.client.activity.lock().account;
+            account.end_wait(self.client.memory(), cost);
         }
     }
 
@@ -163,13 +202,18 @@ impl OpenRequest {
         Ok(())
     }
 
-    /// Notes that hyper has been given response data. It asks for more only once the client's window has let that through.
-    pub fn offered_data(&mut self) {
-        if self.is_http2 && self.stalled_since.is_none() {
+    /// Notes that hyper is given response data. It asks for more only once the client's window has let that through.
+    pub fn offer(&mut self, data: &mut Bytes) -> Result<(), Refusal> {
+        if !self.is_http2 {
+            return Ok(());
+        }
+        *data = Bytes::from_owner(UnsentData::new(&self.client, std::mem::take(data))?);
+        if self.stalled_since.is_none() {
             let now = Instant::now();
             self.stalled_since = Some(now);
             self.client.activity.lock().stalled_since.push(now);
         }
+        Ok(())
     }
 
     /// Notes that the response no longer waits for the client.
@@ -188,6 +232,9 @@ impl Drop for OpenRequest {
         self.resumed();
         let mut activity = self.client.activity.lock();
         activity.open_requests -= 1;
+        activity
+            .account
+            .end_wait(self.client.memory(), self.cost.unwrap_or(0));
         // Some are kept for the next streams, so that a busy connection rarely takes the budget's lock.
         let kept = 2 * activity.open_requests;
         activity.stream_permits.truncate(kept);
@@ -198,9 +245,13 @@ impl Drop for OpenRequest {
 impl Client {
     pub(super) fn new(worker: Arc<Worker>, peer: Peer, membership: Membership, permit: Permit) -> Arc<Self> {
         let now = Instant::now();
+        let payer = Payer {
+            holder: Holder::outside(peer.ip),
+            is_shared: peer.is_trusted || worker.proxy.config.shared_address == Some(peer.ip),
+        };
         Arc::new_cyclic(|client| Self {
             id: worker.proxy.admission.register(client.clone()),
-            holder: Holder::outside(peer.ip),
+            holder: payer.holder,
             cut: membership.signals.cut.child_token(),
             session: OnceLock::new(),
             peer,
@@ -219,8 +270,13 @@ impl Client {
                 must_reset: false,
                 permit: Some(permit),
                 stream_permits: Vec::new(),
+                account: Account::new(payer),
             }),
         })
+    }
+
+    pub fn memory(&self) -> &Memory {
+        &self.worker.proxy.memory
     }
 
     /// Returns for how long the connection has had no request; `None` if it cannot be evicted.

@@ -2,7 +2,9 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use hyper::service::service_fn;
+use http::{Method, Request, Version};
+use http_body::Body as _;
+use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
@@ -13,14 +15,16 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Client, OpenRequest, request_line::Escaping};
+use super::{Client, OpenRequest, UnreadBody, request_line::Escaping};
 use crate::{config::MAX_HEADER_BYTES, request};
 
 /// The time that an idle HTTP/2 client has to acknowledge GOAWAY.
 const GOAWAY_GRACE: Duration = Duration::from_secs(1);
 
 const STREAM_WINDOW: u32 = 512 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+pub(super) const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// The response data of one stream that may wait for the socket.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
 const MAX_STREAMS: u32 = 200;
@@ -40,6 +44,7 @@ pub(super) fn builder() -> Builder<TokioExecutor> {
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(MAX_HEADER_BYTES as u32);
     builder
 }
@@ -48,10 +53,21 @@ pub(super) async fn serve<T>(client: &Arc<Client>, stream: T) -> io::Result<()>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: Request<Incoming>| {
+        let has_stream = request.version() == Version::HTTP_2 && !request.body().is_end_stream();
+        let unread = has_stream.then(|| UnreadBody::new(client));
         let open = OpenRequest::new(client, &request);
+        if open.check_memory().is_err() {
+            // hyper takes in the requests of all ready connections before any of them is answered.
+            let (head, body) = request.into_parts();
+            request = Request::new(body);
+            *request.version_mut() = head.version;
+            if head.method == Method::HEAD {
+                *request.method_mut() = Method::HEAD;
+            }
+        }
         // Boxed because hyper moves the future.
-        Box::pin(request::handle(open, request))
+        Box::pin(request::handle(open, request, unread))
     });
     let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
     let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));

@@ -4,6 +4,7 @@ mod admission;
 mod client;
 mod connection;
 mod http;
+mod memory;
 mod request_line;
 mod server;
 mod socket;
@@ -13,6 +14,7 @@ pub use self::server::Server;
 pub(crate) use self::{
     admission::Admission,
     client::{Client, OpenRequest},
+    memory::{Memory, UnreadBody},
     server::Servers,
     threads::Worker,
 };

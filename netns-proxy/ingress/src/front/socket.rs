@@ -24,6 +24,8 @@ pub(crate) struct ClientSocket {
     stream: TcpStream,
     client: Arc<Client>,
     is_blocked: bool,
+    /// Whether anything has been written since the last read.
+    has_written: bool,
     linger: Option<Pin<Box<Sleep>>>,
 }
 
@@ -33,11 +35,13 @@ impl ClientSocket {
             stream,
             client,
             is_blocked: false,
+            has_written: false,
             linger: None,
         }
     }
 
     fn note_write<T>(&mut self, outcome: Poll<T>) -> Poll<T> {
+        self.has_written |= outcome.is_ready();
         if self.is_blocked != outcome.is_pending() {
             self.is_blocked = outcome.is_pending();
             self.client.activity.lock().blocked_since = self.is_blocked.then(Instant::now);
@@ -62,8 +66,13 @@ impl AsyncRead for ClientSocket {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        if buf.filled().len() > before {
-            self.client.activity.lock().received_bytes();
+        if let count @ 1.. = buf.filled().len() - before {
+            let has_written = std::mem::take(&mut self.has_written);
+            let mut activity = self.client.activity.lock();
+            if let Err(refusal) = activity.receive(self.client.memory(), count, has_written) {
+                buf.set_filled(before);
+                return Poll::Ready(Err(io::Error::other(refusal)));
+            }
         }
         Poll::Ready(Ok(()))
     }

@@ -22,7 +22,7 @@ pub enum Filter {
     /// Answers with a redirect to this URL.
     RedirectTo(StatusCode, Template),
     /// Answers a request for `/` with a redirect to this path.
-    RedirectRoot(String),
+    RedirectRoot(Arc<str>),
     /// Answers plain HTTP with a redirect to the Ingress's HTTPS port, except for ACME challenges.
     RequireHttps,
     /// Answers preflight requests, and adds the CORS headers to responses.

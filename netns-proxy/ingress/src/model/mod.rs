@@ -8,9 +8,11 @@
 mod backend;
 mod filter;
 mod guard;
-mod pattern;
 mod route;
 mod site;
 mod template;
+mod tenancy;
 
-pub use self::{backend::*, filter::*, guard::*, pattern::*, route::*, site::*, template::*};
+pub use skiff_pattern::{Pattern, PatternError};
+
+pub use self::{backend::*, filter::*, guard::*, route::*, site::*, template::*, tenancy::*};

@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderName, Method, StatusCode};
+use skiff_pattern::Steps;
 
-use super::{Affinity, BackendRef, Filter, Guards, Override, Pattern};
+use super::{Affinity, BackendRef, Filter, Guards, Override, Pattern, Tenancy};
 use crate::tls::Certificate;
 
 /// The host names that a route or certificate applies to. Names are compared case-insensitively.
@@ -56,6 +57,9 @@ pub enum PathMatch {
     Default,
     /// In the Ingress table: the host's TLS connections, which the backend terminates.
     Passthrough,
+    /// In the Ingress table: no request. It marks a host whose owner has no route there, so that the owner's wildcard and hostless
+    /// routes come before those of other namespaces.
+    Reserved,
 }
 
 /// A condition on a value.
@@ -68,10 +72,10 @@ pub enum ValueMatch {
 }
 
 impl ValueMatch {
-    pub(crate) fn matches(&self, value: &[u8]) -> bool {
+    pub(crate) fn matches(&self, value: &[u8], steps: &Steps) -> bool {
         match self {
             Self::Exact(wanted) => wanted.as_bytes() == value,
-            Self::Pattern(pattern) => pattern.regex().is_match(value),
+            Self::Pattern(pattern) => pattern.matches(value, steps),
         }
     }
 }
@@ -97,6 +101,8 @@ pub struct Route {
     pub kind: Option<&'static str>,
     /// `namespace/name` of that object.
     pub owner: String,
+    /// Its rights towards the routes of other namespaces.
+    pub tenancy: Tenancy,
     /// Host condition.
     pub host: Host,
     /// Path condition.
@@ -125,12 +131,12 @@ impl Route {
         let is_broad = match &self.path {
             PathMatch::Prefix(prefix) => prefix.len() <= 1,
             PathMatch::Pattern(_) | PathMatch::Default => true,
-            PathMatch::Exact(_) | PathMatch::Passthrough => false,
+            PathMatch::Exact(_) | PathMatch::Passthrough | PathMatch::Reserved => false,
         };
         is_broad
             && self
                 .pattern()
-                .is_none_or(|pattern| pattern.regex().is_match(b"/"))
+                .is_none_or(|pattern| pattern.matches(b"/", &Steps::default()))
     }
 }
 
@@ -187,6 +193,7 @@ pub struct Retry {
 ///
 /// A request is matched against the paths of one host only: its exact name if any route has it, else its wildcard, else
 /// [`Host::Any`]. If none of them matches, it goes to the default backend of that host, else to that of [`Host::Any`].
+/// [`Tenancy`] describes how the routes of several namespaces compete.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RouteTable {
     /// Routes.

@@ -14,6 +14,7 @@ use super::{Answer, Exchange, Facts, filters, guards, url};
 use crate::{
     AuthServer, ExternalAuth,
     backend::{Call, Caller, RequestBody},
+    config::MAX_HEADER_BYTES,
     headers,
     peer::scheme,
     refusal::Refusal,
@@ -35,7 +36,10 @@ pub(super) async fn ask(
     let verdict = send(exchange, auth, facts, head).await;
     let response::Parts { status, headers, .. } = verdict.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
-        Refusal::AuthFailed
+        match error {
+            Refusal::ForeignAuthServer => error,
+            _ => Refusal::AuthFailed,
+        }
     })?;
     exchange.cookies = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
     Err(match (status, &auth.sign_in) {
@@ -91,6 +95,9 @@ fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Pa
         ),
         ("x-sent-from", "nginx-ingress-controller".to_owned()),
     ] {
+        if value.len() > MAX_HEADER_BYTES {
+            return Err(Refusal::PathTooLong);
+        }
         let name = HeaderName::from_static(name);
         headers::remove_spellings(&mut head.headers, &name);
         head.headers
@@ -120,16 +127,26 @@ async fn send(
         } => {
             head.headers.insert(header::HOST, authority.clone());
             (
-                timeout(TIMEOUT, worker.proxy.outside.resolve(host, *port))
-                    .await
-                    .map_err(|_| Refusal::ConnectTimeout)?,
+                timeout(
+                    TIMEOUT,
+                    worker
+                        .proxy
+                        .outside
+                        .resolve(exchange.target.route.namespace(), host, *port),
+                )
+                .await
+                .map_err(|_| Refusal::ConnectTimeout)?,
                 tls.clone(),
                 false,
             )
         }
         AuthServer::SameHost => {
             let (target, _) = facts.route(exchange.request.client(), &head)?;
-            let rule = &target.route.rule;
+            let (rule, protected) = (&target.route.rule, &exchange.target.route);
+            let namespace = target.route.namespace();
+            if namespace != protected.namespace() && !protected.tenancy.shared_with.contains(namespace) {
+                return Err(Refusal::ForeignAuthServer);
+            }
             // If the server's route is missing, an application that answers every path must not consent in its place.
             let is_catch_all = target.route.is_catch_all();
             if is_catch_all

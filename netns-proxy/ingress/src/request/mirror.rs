@@ -1,10 +1,14 @@
 //! Copies of requests. A slow or broken mirror loses copies, and never affects the request.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use http::request::Parts;
 use skiff_netns_proxy::budget::{Holder, Pool};
-use tokio::{sync::Semaphore, time::timeout};
+use skiff_shares::{Limiter, Limits};
+use tokio::time::timeout;
 
 use super::{Exchange, Facts, external_auth::fetch};
 use crate::{Filter, backend::RequestBody, headers};
@@ -12,7 +16,12 @@ use crate::{Filter, backend::RequestBody, headers};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Copies in flight, each with a bounded buffer.
-static COPIES: Semaphore = Semaphore::const_new(256);
+static COPIES: LazyLock<Limiter> = LazyLock::new(|| {
+    Limiter::new(Limits {
+        total: 384,
+        per_tenant: 256,
+    })
+});
 
 pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut RequestBody) {
     for filter in exchange.target.filters(exchange.choice) {
@@ -20,7 +29,7 @@ pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut
             && !facts.is_upgrade
             && rand::random::<f64>() < mirror.fraction
             && let Some(group) = exchange.target.side_group(&mirror.upstream).cloned()
-            && let Ok(turn) = COPIES.try_acquire()
+            && let Some(turn) = COPIES.try_acquire(exchange.target.route.namespace())
             && let Ok(descriptor) =
                 exchange
                     .worker()

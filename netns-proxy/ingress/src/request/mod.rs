@@ -32,7 +32,7 @@ use self::{
 use crate::{
     access_log::Entry,
     backend::RequestBody,
-    front::{Client, OpenRequest},
+    front::{Client, OpenRequest, UnreadBody},
     headers,
     refusal::Refusal,
 };
@@ -43,10 +43,11 @@ const ACME_PREFIX: &str = "/.well-known/acme-challenge/";
 pub(crate) async fn handle(
     open: OpenRequest,
     request: Request<Incoming>,
+    unread: Option<UnreadBody>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let started = Instant::now();
     let (mut head, body) = request.into_parts();
-    let mut body = RequestBody::new(body, started);
+    let mut body = RequestBody::new(body, unread, started);
     let is_head = head.method == Method::HEAD;
     let client = open.client();
     let mut log = client
@@ -56,6 +57,7 @@ pub(crate) async fn handle(
         .as_ref()
         .map(|log| Entry::of_request(log, client.peer.ip, &head));
     let routed = async {
+        open.check_memory()?;
         let mut facts = prepare(client, &mut head, &body)?;
         if let Some(entry) = &mut log {
             entry.client = facts.origin.ip;
@@ -98,6 +100,7 @@ pub(crate) async fn handle(
     filters::edit_response(&exchange, &facts, &mut response);
     announce_close(&exchange.request, &mut response);
     exchange.responded(response.status());
+    exchange.request.end_wait();
     match rest {
         Rest::Nothing => {}
         Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),

@@ -14,7 +14,7 @@ use skiff_netns_proxy::budget::Holder;
 
 use crate::{RateLimits, peer::is_in, refusal::Refusal};
 
-/// About 8 MiB. Beyond this, the client that has been quiet longest starts afresh.
+/// About 8 MiB. Beyond this, the quietest client of the namespace with the most clients starts afresh.
 const MAX_BUCKETS: usize = 100_000;
 
 type InFlight = Arc<Mutex<HashMap<u64, u32>>>;
@@ -22,9 +22,36 @@ type InFlight = Arc<Mutex<HashMap<u64, u32>>>;
 /// The state of all routes, by a keyed hash of owner and client. It outlives changes of the routes.
 pub(crate) struct RateLimiter {
     keys: RandomState,
-    /// When the next request would be on schedule (the generic cell rate algorithm).
-    due: Mutex<LruCache<u64, Instant>>,
+    buckets: Mutex<Buckets>,
     in_flight: InFlight,
+}
+
+/// When the next request of each client would be on schedule (the generic cell rate algorithm).
+#[derive(Default)]
+struct Buckets {
+    by_namespace: HashMap<Holder, LruCache<u64, Instant>>,
+    count: usize,
+}
+
+impl Buckets {
+    fn get(&mut self, namespace: Holder, key: u64) -> Option<Instant> {
+        self.by_namespace.get_mut(&namespace)?.get(&key).copied()
+    }
+
+    fn put(&mut self, namespace: Holder, key: u64, due: Instant) {
+        let own = self
+            .by_namespace
+            .entry(namespace)
+            .or_insert_with(LruCache::unbounded);
+        self.count += usize::from(own.put(key, due).is_none());
+        if self.count > MAX_BUCKETS
+            && let Some(largest) = self.by_namespace.values_mut().max_by_key(|buckets| buckets.len())
+        {
+            largest.pop_lru();
+            self.count -= 1;
+            self.by_namespace.retain(|_, buckets| !buckets.is_empty());
+        }
+    }
 }
 
 /// Counts a request in flight until dropped.
@@ -43,7 +70,7 @@ impl Default for RateLimiter {
     fn default() -> Self {
         Self {
             keys: RandomState::new(),
-            due: Mutex::new(LruCache::unbounded()),
+            buckets: Mutex::default(),
             in_flight: Arc::default(),
         }
     }
@@ -66,17 +93,14 @@ impl RateLimiter {
             .concurrent
             .map(|limit| self.enter(key, limit))
             .transpose()?;
-        let mut buckets = self.due.lock();
+        let (mut buckets, namespace) = (self.buckets.lock(), Holder::namespace_of(owner));
         let advanced = limits.rates.iter().map(|rate| {
             let key = self.keys.hash_one((key, rate.interval));
-            let due = buckets.get(&key).map_or(now, |due| now.max(*due));
+            let due = buckets.get(namespace, key).map_or(now, |due| now.max(due));
             (due - now <= rate.interval.saturating_mul(rate.burst)).then_some((key, due + rate.interval))
         });
         for (key, due) in advanced.collect::<Option<Vec<_>>>().ok_or(Refusal::RateLimited)? {
-            buckets.put(key, due);
-            if buckets.len() > MAX_BUCKETS {
-                buckets.pop_lru();
-            }
+            buckets.put(namespace, key, due);
         }
         Ok(slot)
     }
@@ -117,6 +141,20 @@ mod tests {
         assert_eq!(passed("a", "2001:db8::2", start + 2 * second), 2);
         assert_eq!(passed("b", "2001:db8::1", start), 6);
         assert_eq!(passed("a", "192.0.2.1", start), 6);
+    }
+
+    #[test]
+    fn the_clients_of_one_namespace_displace_none_of_another() {
+        let (mut buckets, now) = (Buckets::default(), Instant::now());
+        let [blue, red] = ["blue/a", "red/a"].map(Holder::namespace_of);
+        buckets.put(blue, 0, now);
+        for key in 0..=MAX_BUCKETS as u64 {
+            buckets.put(red, key, now);
+        }
+        assert_eq!(
+            (buckets.get(blue, 0), buckets.get(red, 0), buckets.count),
+            (Some(now), None, MAX_BUCKETS)
+        );
     }
 
     #[test]

@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::Exchange;
-use crate::refusal::Refusal;
+use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
 
 pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -46,6 +46,9 @@ impl Answer {
     }
 
     pub fn redirect(status: StatusCode, location: String) -> Self {
+        if location.len() > MAX_HEADER_BYTES {
+            return Refusal::PathTooLong.into();
+        }
         match location.try_into() {
             Ok(location) => Self::empty(status).with(LOCATION, location),
             Err(_) => Refusal::INVALID_RULE.into(),
@@ -102,15 +105,16 @@ impl Body for ResponseBody {
         {
             polled = Poll::Ready(Some(Err(Refusal::ResponseTimeout.into())));
         }
-        match &polled {
-            Poll::Ready(Some(Ok(frame))) => {
-                if let Some(data) = frame.data_ref() {
-                    exchange.request.offered_data();
-                    exchange.sent(data.len() as u64);
-                }
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(data) = frame.data_mut()
+        {
+            match exchange.request.offer(data) {
+                Ok(()) => exchange.sent(data.len() as u64),
+                Err(refusal) => return Poll::Ready(Some(Err(refusal.into()))),
             }
-            Poll::Ready(Some(Err(error))) => exchange.truncated(&**error),
-            _ => {}
+        }
+        if let Poll::Ready(Some(Err(error))) = &polled {
+            exchange.truncated(&**error);
         }
         polled
     }

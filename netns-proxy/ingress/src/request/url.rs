@@ -2,7 +2,7 @@
 
 use http::{Uri, uri::PathAndQuery};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use regex::bytes::Captures;
+use skiff_pattern::{Captures, Steps};
 
 use super::Facts;
 use crate::{
@@ -51,10 +51,7 @@ pub(super) fn expand(template: &Template, facts: &Facts, captures: Option<&Captu
             Piece::Capture(number) => {
                 let capture = captures.and_then(|captures| captures.get(*number));
                 let set = if text.contains('?') { IN_QUERY } else { IN_PATH };
-                text.extend(percent_encode(
-                    capture.map_or(&[], |capture| capture.as_bytes()),
-                    set,
-                ));
+                text.extend(percent_encode(capture.unwrap_or_default(), set));
             }
             Piece::Scheme => text += scheme(facts.origin.is_https),
             Piece::Host => text += &facts.host(),
@@ -77,7 +74,7 @@ pub(super) fn expand_for(route: &Route, template: &Template, facts: &Facts) -> S
     let path = path::read(facts.uri.path(), Reading::Strict);
     let captures = route
         .pattern()
-        .and_then(|pattern| pattern.regex().captures(&path));
+        .and_then(|pattern| pattern.captures(&path, &Steps::default()));
     expand(template, facts, captures.as_ref())
 }
 
@@ -101,7 +98,7 @@ pub(super) fn rewrite(rewrite: &PathRewrite, route: &Route, facts: &Facts) -> Re
             }
         }
         PathRewrite::Captures(pattern, template) => {
-            match pattern.regex().captures(&path::read(original, Reading::Strict)) {
+            match pattern.captures(&path::read(original, Reading::Strict), &Steps::default()) {
                 Some(captures) => expand(template, facts, Some(&captures)),
                 // Sending it on as it is would open the paths that the rewrite hides.
                 None => return Err(Refusal::NoRoute),

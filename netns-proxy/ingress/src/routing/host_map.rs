@@ -52,18 +52,19 @@ impl<T> HostMap<T> {
         }
     }
 
-    /// Returns the entry for `name` or for its one-label wildcard.
-    pub fn named(&self, name: &str) -> Option<&T> {
-        self.exact.get(name).or_else(|| self.wildcard.get(parent(name)?))
+    /// Returns the entries for `name` and for its one-label wildcard.
+    pub fn named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
+        let wildcard = std::iter::once_with(move || self.wildcard.get(parent(name)?));
+        self.exact.get(name).into_iter().chain(wildcard.flatten())
     }
 
-    /// Returns the one entry that an Ingress would use.
-    pub fn nearest(&self, name: &str) -> Option<&T> {
-        self.named(name).or(self.any.as_ref())
+    /// Returns the entries that cover `name` as in an Ingress, the most specific first.
+    pub fn nested<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
+        self.named(name).chain(&self.any)
     }
 
     /// Returns the entries that cover `name` as in the Gateway API, the most specific first.
-    pub fn covering<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
+    pub fn covering<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> + Clone {
         let domains = std::iter::successors(parent(name), |domain| parent(domain));
         let wildcards = domains.filter_map(|domain| self.wildcard.get(domain));
         self.exact.get(name).into_iter().chain(wildcards).chain(&self.any)

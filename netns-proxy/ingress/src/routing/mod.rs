@@ -5,8 +5,10 @@ mod paths;
 mod ports;
 mod registry;
 mod target;
+mod tenants;
+mod view;
 
-use std::sync::Arc;
+use std::{iter::once, sync::Arc};
 
 use arc_swap::ArcSwap;
 use http::request::Parts;
@@ -21,15 +23,10 @@ pub(crate) use self::{
 use self::{
     host_map::{HostMap, Map},
     paths::Paths,
+    tenants::Tenants,
+    view::{Fallback, View},
 };
-use crate::{
-    Host, Route,
-    path::{self, Reading},
-    refusal::Refusal,
-};
-
-/// Bounds the time of a regular expression. nginx has the same limit for a request line.
-const MAX_PATTERN_INPUT: usize = 8 * 1024;
+use crate::{Host, Route, refusal::Refusal};
 
 /// The routes of a listener. Clones share them.
 #[derive(Clone)]
@@ -72,7 +69,7 @@ impl Table {
 }
 
 /// Indexes the routes of one host, with what can be kept of its `old` index.
-fn index(old: Option<&Arc<Paths>>, routes: Vec<Arc<Route>>, registry: &mut Registry) -> Arc<Paths> {
+fn index(old: Option<&Arc<Tenants>>, routes: Vec<Arc<Route>>, registry: &mut Registry) -> Arc<Tenants> {
     let known = old.map_or(&[][..], |old| &old.targets);
     let address = |target: &Arc<Target>| Arc::as_ptr(&target.route);
     if let Some(old) = old
@@ -87,7 +84,7 @@ fn index(old: Option<&Arc<Paths>>, routes: Vec<Arc<Route>>, registry: &mut Regis
             Some(target) => Arc::clone(target),
             None => Arc::new(Target::new(route, registry)),
         });
-    Arc::new(Paths::new(targets.collect()))
+    Arc::new(Tenants::new(targets.collect()))
 }
 
 /// A request's route, and the path that replaces its own.
@@ -98,7 +95,7 @@ struct Router {
     is_ingress: bool,
     /// Indexes into `ordered`.
     hosts: Arc<HostMap<usize>>,
-    ordered: Vec<Arc<Paths>>,
+    ordered: Vec<Arc<Tenants>>,
     /// The routes as they were given, each with the index of its host.
     layout: Vec<(Arc<Route>, usize)>,
 }
@@ -162,7 +159,7 @@ impl Router {
         }
         let ordered = lists
             .into_iter()
-            .map(|routes| index(self.paths(&routes[0].host), routes, registry))
+            .map(|routes| index(self.host(&routes[0].host), routes, registry))
             .collect();
         Self {
             is_ingress: self.is_ingress,
@@ -172,85 +169,103 @@ impl Router {
         }
     }
 
-    fn paths(&self, host: &Host) -> Option<&Arc<Paths>> {
+    fn host(&self, host: &Host) -> Option<&Arc<Tenants>> {
         self.hosts.get(host).map(|position| &self.ordered[*position])
     }
 
-    /// Returns the hosts whose routes a request for `name` tries, in order.
-    fn candidates<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Paths> {
-        let (nearest, covering) = match self.is_ingress {
-            true => (self.hosts.nearest(name), None),
-            false => (None, Some(self.hosts.covering(name))),
-        };
-        nearest
-            .into_iter()
-            .chain(covering.into_iter().flatten())
-            .map(|position| &*self.ordered[*position])
+    /// Returns the hosts of the Ingress table that cover `name`, the most specific first.
+    fn nested<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Tenants> {
+        self.hosts.nested(name).map(|position| &*self.ordered[*position])
     }
 
-    fn select(&self, name: &str, head: &Parts, path: &[u8], reading: Reading) -> Option<&Arc<Target>> {
-        let found = self
-            .candidates(name)
-            .find_map(|paths| paths.select(head, path, reading, None));
-        found.or_else(|| {
-            self.paths(&Host::Any)
-                .filter(|_| self.is_ingress)?
-                .default_route()
-        })
+    /// Returns the indexes of a listener that cover `name`, the most specific first.
+    fn covering<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Paths> + Clone {
+        let hosts = self.hosts.covering(name);
+        hosts.flat_map(|position| self.ordered[*position].all())
     }
 
-    /// Whether the backend of `target` could read `path` as one that has other access rules.
-    fn evades_guards(&self, name: &str, head: &Parts, path: &str, target: &Target) -> bool {
-        self.candidates(name)
-            .filter(|paths| paths.has_guards())
-            .any(|paths| {
-                // Other namespaces have other backends, and must not be able to have these requests refused.
-                let folded = paths.select(
-                    head,
-                    &path::read(path, Reading::Folded),
-                    Reading::Folded,
-                    Some(target.route.namespace()),
-                );
-                let other = folded
-                    .filter(|other| !Arc::ptr_eq(&other.route, &target.route))
-                    .map(|other| &other.route.rule.guards);
-                path::looks_like_authority(path)
-                    || other.is_some_and(|guards| guards.is_some() && *guards != target.route.rule.guards)
-            })
+    /// Returns the indexes of the Ingress table in which `namespace` has routes for `name`, the most specific first.
+    fn of_namespace<'a>(&'a self, namespace: &str, name: &str) -> impl Iterator<Item = &'a Paths> {
+        self.nested(name)
+            .filter_map(move |host| host.of_namespace(namespace))
     }
 
-    /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a path of another route.
+    /// Returns the namespace whose Ingresses name and serve `name`.
+    fn owner(&self, name: &str) -> Option<&str> {
+        let hosts = self.hosts.named(name).map(|position| &self.ordered[*position]);
+        hosts
+            .filter(|host| host.has_routes() || self.of_namespace(host.owner(), name).next().is_some())
+            .map(|host| host.owner())
+            .next()
+    }
+
+    /// Returns the route of the Ingress table that takes the TLS connections for `name`. Only the owner of a name can have one.
+    fn passthrough(&self, name: &str) -> Option<&Arc<Target>> {
+        let host = self.nested(name).next()?;
+        match host.reserved_for() {
+            Some(owner) => self.of_namespace(owner, name).next()?.passthrough.as_ref(),
+            None => host.all().find_map(|paths| paths.passthrough.as_ref()),
+        }
+    }
+
     fn route(&self, name: &str, head: &Parts) -> Result<Routed, Refusal> {
-        let select = |path: &[u8], reading| self.select(name, head, path, reading);
-        let original = head.uri.path();
-        if original.len() > MAX_PATTERN_INPUT && self.candidates(name).any(Paths::has_patterns) {
-            return Err(Refusal::PathTooLong);
+        if !self.is_ingress {
+            return View::new(self.covering(name)).route(head);
         }
-        let literal = select(original.as_bytes(), Reading::Strict);
-        let is_plain = path::is_plain(original);
-        if is_plain && !self.candidates(name).any(Paths::has_guards)
-            || self.candidates(name).all(|paths| paths.ignores_paths)
-                && (is_plain || path::is_valid(original))
-        {
-            return Ok((Arc::clone(literal.ok_or(Refusal::NoRoute)?), None));
+        for host in self.nested(name) {
+            if let Some(paths) = host.claimant(head)
+                && let Some(outcome) = decided(View::new(once(paths)).route(head))
+            {
+                return outcome;
+            }
+            if let Some(owner) = host.reserved_for()
+                && let Some(outcome) = decided(self.route_alone(owner, None, name, head))
+            {
+                return outcome;
+            }
+            if host.has_routes() {
+                break;
+            }
         }
-        let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;
-        let target =
-            select(&path::read(&normalized, Reading::Strict), Reading::Strict).ok_or(Refusal::NoRoute)?;
-        let is_target = |other: Option<&Arc<Target>>| other.is_some_and(|other| Arc::ptr_eq(target, other));
-        let agrees = |path: &str, reading| is_plain || is_target(select(&path::read(path, reading), reading));
-        let is_clear =
-            |path: &str| agrees(path, Reading::Lenient) && !self.evades_guards(name, head, path, target);
-        let is_clear_to_servlets =
-            || path::normalize(&path::without_parameters(&normalized)).is_some_and(|path| is_clear(&path));
-        if !is_clear(&normalized) || normalized.contains(';') && !is_clear_to_servlets() {
-            return Err(Refusal::InvalidPath);
+        let default = self.hostless_default().ok_or(Refusal::NoRoute)?;
+        // The host hides the broader routes of all other namespaces, also of those that are one tenant with this one.
+        let namespace = default.route.namespace();
+        self.route_alone(namespace, Some(namespace), name, head)
+    }
+
+    fn hostless_default(&self) -> Option<&Arc<Target>> {
+        self.host(&Host::Any)?.all().find_map(Paths::default_route)
+    }
+
+    /// Routes a request as if the Ingress table had only the tenants of `namespace`. `only` leaves out their other namespaces too.
+    fn route_alone(
+        &self,
+        namespace: &str,
+        only: Option<&str>,
+        name: &str,
+        head: &Parts,
+    ) -> Result<Routed, Refusal> {
+        let mut indexes = self.of_namespace(namespace, name);
+        let mut view = View::new(once(indexes.next().ok_or(Refusal::NoRoute)?));
+        view.namespace = only;
+        if let Some(outcome) = decided(view.route(head)) {
+            return outcome;
         }
-        let is_kept = normalized == original
-            || is_target(literal)
-                && agrees(original, Reading::Strict)
-                && !path::has_parent(original)
-                && !self.evades_guards(name, head, original, target);
-        Ok((Arc::clone(target), (!is_kept).then_some(normalized)))
+        let default = self.hostless_default();
+        view.fallback = Some(Fallback {
+            default: default
+                .filter(|default| default.route.namespace() == namespace)
+                .ok_or(Refusal::NoRoute)?,
+            hidden: [indexes.next(), indexes.next()],
+        });
+        view.route(head)
+    }
+}
+
+/// Returns an outcome, unless it leaves the request to other routes.
+fn decided(outcome: Result<Routed, Refusal>) -> Option<Result<Routed, Refusal>> {
+    match outcome {
+        Err(Refusal::NoRoute) => None,
+        outcome => Some(outcome),
     }
 }

@@ -1,9 +1,10 @@
-//! The routes of one host, indexed by path.
+//! The routes of one tenant on one host, indexed by path.
 
 use std::{cmp::Reverse, sync::Arc};
 
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
+use skiff_pattern::Steps;
 
 use super::{Target, host_map::Map};
 use crate::{
@@ -84,10 +85,23 @@ fn unshadowed(candidates: &Candidates) -> &[Arc<Target>] {
         .unwrap_or_default()
 }
 
+/// A request that is being routed, and the work that its regular expressions may still cost.
+pub(super) struct Query<'a> {
+    pub head: &'a Parts,
+    pub steps: Steps,
+}
+
+impl<'a> Query<'a> {
+    pub fn new(head: &'a Parts) -> Self {
+        Self {
+            head,
+            steps: Steps::default(),
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Paths {
-    /// In table order.
-    pub targets: Vec<Arc<Target>>,
     strict: Index,
     /// Set only if it differs.
     lenient: Option<Box<Index>>,
@@ -103,8 +117,8 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub fn new(targets: Vec<Arc<Target>>) -> Self {
-        let mut ranked: Vec<_> = targets.iter().collect();
+    pub fn new(targets: &[&Arc<Target>]) -> Self {
+        let mut ranked = targets.to_vec();
         ranked.sort_by_key(|&target| Reverse(rank(&target.route)));
         let is_ambiguous = targets
             .iter()
@@ -126,10 +140,10 @@ impl Paths {
                 PathMatch::Prefix(_) if target.route.pattern().is_some() => {
                     paths.confined.push(Arc::clone(target))
                 }
-                PathMatch::Exact(_) | PathMatch::Prefix(_) => {}
+                PathMatch::Exact(_) | PathMatch::Prefix(_) | PathMatch::Reserved => {}
             }
         }
-        Self { targets, ..paths }
+        paths
     }
 
     /// Returns the routes that can get requests.
@@ -157,7 +171,7 @@ impl Paths {
     /// Selects among all routes, or among those of one namespace.
     pub fn select(
         &self,
-        head: &Parts,
+        query: &Query<'_>,
         path: &[u8],
         reading: Reading,
         namespace: Option<&str>,
@@ -174,11 +188,11 @@ impl Paths {
                 path.get(..literal.len())
                     .is_some_and(|start| start.eq_ignore_ascii_case(literal))
             };
-            pattern.regex().is_match(path) || matches!(reading, Reading::Folded) && is_folded_prefix()
+            pattern.matches(path, &query.steps) || matches!(reading, Reading::Folded) && is_folded_prefix()
         };
         let holds = |target: &&Arc<Target>| {
             namespace.is_none_or(|namespace| namespace == target.route.namespace())
-                && target.route.conditions.hold(head)
+                && target.route.conditions.hold(query)
                 && target.route.pattern().is_none_or(matches)
         };
         if let Some(exact) = index
@@ -246,7 +260,7 @@ fn ignores_path(target: &Target) -> bool {
     } = &*target.route;
     let matches_all = match path {
         PathMatch::Prefix(_) => target.key.as_ref().is_some_and(|key| key.strict.is_empty()),
-        PathMatch::Default | PathMatch::Passthrough => true,
+        PathMatch::Default | PathMatch::Passthrough | PathMatch::Reserved => true,
         PathMatch::Exact(_) | PathMatch::Pattern(_) => false,
     };
     let mut filters = rule
@@ -264,15 +278,14 @@ fn ignores_path(target: &Target) -> bool {
 
 impl Conditions {
     /// Checks all but the pattern.
-    fn hold(&self, head: &Parts) -> bool {
+    fn hold(&self, Query { head, steps }: &Query<'_>) -> bool {
         self.method.as_ref().is_none_or(|method| *method == head.method)
             && self.headers.iter().all(|(name, wanted)| {
-                headers::joined(&head.headers, name, b",").is_some_and(|value| wanted.matches(&value))
+                headers::joined(&head.headers, name, b",").is_some_and(|value| wanted.matches(&value, steps))
             })
-            && self
-                .query
-                .iter()
-                .all(|(name, wanted)| parameter(head, name).is_some_and(|value| wanted.matches(&value)))
+            && self.query.iter().all(|(name, wanted)| {
+                parameter(head, name).is_some_and(|value| wanted.matches(&value, steps))
+            })
     }
 }
 

@@ -13,6 +13,7 @@ use rustls::ServerConfig;
 use super::{
     Routed, Table, Target, canonical_name,
     host_map::{HostMap, Map},
+    paths::Paths,
 };
 use crate::{
     Certificate, ClientValidation, Host, IngressPorts, Mode, RouteTable, Site, SiteListener,
@@ -71,15 +72,21 @@ struct Port<'a> {
 
 impl<'a> Port<'a> {
     /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, routes for a name win over an Ingress
-    /// if they or their listener have a host: any tenant can write an Ingress, but a Gateway's owner decides who may attach routes.
+    /// if they or their listener have a host, unless they yield to it because it had the name first.
     fn listener(&self, name: &str) -> Option<&'a Listener> {
         let listener = self.listeners?.covering(name).next()?;
         let Some(ingress) = self.ingress else {
             return Some(listener);
         };
-        let is_free = ingress.router.load().hosts.named(name).is_none();
-        let router = listener.spec.table.router.load();
-        let nearest = router.hosts.covering(name).next().copied();
+        let (ingress, router) = (ingress.router.load(), listener.spec.table.router.load());
+        let owner = ingress.owner(name);
+        let yields = |position: &usize| owner.is_some_and(|owner| router.ordered[*position].yield_to(owner));
+        let nearest = router
+            .hosts
+            .covering(name)
+            .copied()
+            .find(|position| !yields(position));
+        let is_free = owner.is_none();
         let wins = match listener.spec.host {
             Host::Any => nearest.is_some() && (is_free || nearest != router.hosts.any),
             _ => nearest.is_some() || is_free,
@@ -152,11 +159,11 @@ impl Ports {
     pub fn targets(&self) -> Vec<Arc<Target>> {
         let mut targets = Vec::new();
         for table in [&self.ingress].into_iter().chain(&self.sites.load().tables) {
-            for paths in &table.router.load().ordered {
-                let reachable: std::collections::HashSet<_> = paths.reachable().map(Arc::as_ptr).collect();
+            for host in &table.router.load().ordered {
+                let reachable = host.all().flat_map(Paths::reachable);
+                let reachable: std::collections::HashSet<_> = reachable.map(Arc::as_ptr).collect();
                 targets.extend(
-                    paths
-                        .targets
+                    host.targets
                         .iter()
                         .filter(|target| reachable.contains(&Arc::as_ptr(target)))
                         .cloned(),
@@ -206,10 +213,7 @@ impl Ports {
         };
         let Some(Listener { spec, config }) = port.listener(&name) else {
             let router = port.ingress.ok_or_else(no_route)?.router.load();
-            let passthrough = router
-                .candidates(&name)
-                .find_map(|paths| paths.passthrough.clone());
-            return Ok(match passthrough {
+            return Ok(match router.passthrough(&name).cloned() {
                 Some(target) => Handshake::Forward(target),
                 None => Handshake::Https(
                     self.ingress_config.get(|| self.build_ingress_config())?,
@@ -220,7 +224,7 @@ impl Ports {
         let router = spec.table.router.load();
         let target = || {
             router
-                .candidates(&name)
+                .covering(&name)
                 .find_map(|paths| paths.default_route().cloned())
                 .ok_or_else(no_route)
         };
@@ -249,7 +253,14 @@ impl Ports {
         tls::server::config(
             move |hello| {
                 let name = canonical_name(hello.server_name().unwrap_or_default());
-                Some(certificates.load().nearest(&name).unwrap_or(&fallback).clone())
+                Some(
+                    certificates
+                        .load()
+                        .nested(&name)
+                        .next()
+                        .unwrap_or(&fallback)
+                        .clone(),
+                )
             },
             None,
             true,

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::HeaderMap;
+use skiff_pattern::Steps;
 
 use super::{Registry, paths::PathKey};
 use crate::{
@@ -108,7 +109,7 @@ impl Target {
                 Field::Header(name) => headers.get(name).map(|value| value.as_bytes()),
                 Field::Cookie(name) => headers::cookie(headers, name),
             };
-            value.is_some_and(|value| one.value.matches(value))
+            value.is_some_and(|value| one.value.matches(value, &Steps::default()))
         });
         let pinned = || {
             rule.affinity.as_ref().filter(|affinity| affinity.pins_backend)?;

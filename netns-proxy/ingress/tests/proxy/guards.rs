@@ -196,8 +196,12 @@ async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
         })]));
         assert_has(&fixture.ask("GET /a?token\nUser-Agent: \"}").await, &[status]);
     }
+    fixture
+        .raw("GET http://ann:password@app.test/ HTTP/1.1\nHost: app.test")
+        .await;
+    fixture.get("ann:pass@word@app.test", "/").await;
     let lines = || std::fs::read_to_string(log.path()).unwrap();
-    eventually(|| lines().matches('\n').count() == 3).await;
+    eventually(|| lines().matches('\n').count() == 5).await;
     assert_has(
         &lines(),
         &[
@@ -206,6 +210,8 @@ async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
             "Ingress/shop/front",
             &backend.address.to_string(),
             "!token",
+            "!pass",
+            "!word",
         ],
     );
 }

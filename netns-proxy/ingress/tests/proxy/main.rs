@@ -9,6 +9,7 @@ mod fixture;
 mod guards;
 mod headers;
 mod limits;
+mod memory;
 mod protocols;
 mod routing;
 mod sites;

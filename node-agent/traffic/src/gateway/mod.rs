@@ -18,7 +18,7 @@ use futures::StreamExt as _;
 use skiff_gateway_config::{REPORT_ANNOTATION, Report};
 use skiff_ingress::Proxy;
 use skiff_netns_proxy::succession::{self, Loading, Phase};
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 use self::{backends::Backends, sockets::Sockets, tables::Tables};
 use crate::{annotation, context::Context, ingress, relay::ClusterDialer, services};
@@ -117,9 +117,11 @@ impl Controller {
 
     /// Backends are added before their routes, and removed after them.
     async fn apply(&mut self, batch: stream::Batch) {
-        let has_new_sites = self.tables.update(batch, &self.proxy, &mut self.backends.uses);
+        // Large tables and their regular expressions take a while. Leases and pods move to another thread meanwhile.
+        let has_new_sites =
+            block_in_place(|| self.tables.update(batch, &self.proxy, &mut self.backends.uses));
         self.backends.add_used().await;
-        self.tables.publish();
+        block_in_place(|| self.tables.publish());
         if has_new_sites {
             self.proxy.set_sites(self.tables.sites());
         }

@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use skiff_gateway_config::{self as config, Text};
 use skiff_ingress::{
     BackendRef, Conditions, Cors, Filter, HeaderEdits, Host, Limits, Mirror, PathMatch, PathRewrite, Pattern,
-    Redirect, Retry, Route, Rule, Upstream, ValueMatch,
+    Redirect, Retry, Route, Rule, Tenancy, Upstream, ValueMatch,
 };
 
 use super::{backends::group_name, tls::Keyring};
@@ -48,9 +48,14 @@ pub(super) fn route(
                 .collect()
         });
         let entries = attachment.hosts.iter().flat_map(|host| {
+            let tenancy = Tenancy {
+                yields_to: attachment.yields_to.get(host).into_iter().flatten().collect(),
+                ..Tenancy::default()
+            };
             matches.iter().map(move |(index, (path, conditions))| Route {
                 kind: Some(kind),
                 owner: route.owner.clone(),
+                tenancy: tenancy.clone(),
                 host: Host::parse(host),
                 path: path.clone(),
                 conditions: conditions.clone(),

@@ -7,6 +7,7 @@
 //! ```
 
 mod annotations;
+mod budget;
 mod certificate;
 mod class;
 mod connector;
@@ -32,7 +33,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
 use skiff_netns_proxy::{exposition::Exposition, succession};
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 pub(crate) use self::listeners::Status;
 use self::{
@@ -270,12 +271,17 @@ impl Controller {
         if self.shards.lacks_service(inputs) {
             return None;
         }
-        let (table, has_new_groups) = self.shards.translate(inputs).unzip();
+        // Large tables and their regular expressions take a while. Leases and pods move to another thread meanwhile.
+        let translated = match self.shards.is_stale() {
+            true => block_in_place(|| self.shards.translate(inputs)),
+            false => None,
+        };
+        let (table, has_new_groups) = translated.unzip();
         // Backends are added before their routes, and removed after them.
         let unused = (has_new_groups == Some(true)).then(|| self.groups.replace(self.shards.plans()));
         self.groups.apply(&self.proxy, &self.dialer);
         if let Some(table) = table {
-            self.proxy.set_table(table);
+            block_in_place(|| self.proxy.set_table(table));
         }
         unused
             .iter()

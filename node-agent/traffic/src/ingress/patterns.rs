@@ -1,20 +1,22 @@
-//! The compiled paths of one Ingress.
+//! The compiled expressions of one Ingress.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use skiff_ingress::{Pattern, PatternError};
 
-/// A request may be matched against each, and each may take some hundred KiB.
+/// A request may be matched against each.
 const MAX_PATTERNS: usize = 200;
 
-/// How a path is compiled.
+/// How a text is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Syntax {
     /// A regular expression for the start of a path, in any case.
     Regex,
     /// nginx's prefix, which need not end at a slash.
     Literal,
+    /// A regular expression for any part of a header.
+    Anywhere,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -47,7 +49,13 @@ impl Patterns {
                 Syntax::Regex if is_full => Err(Error::TooMany),
                 Syntax::Regex => Ok(Pattern::prefix(text)?),
                 Syntax::Literal => Ok(Pattern::literal_prefix(text)?),
+                Syntax::Anywhere => Ok(Pattern::anywhere(text)?),
             });
         entry.clone()
+    }
+
+    /// Frees the expressions of an Ingress that is no longer served.
+    pub fn clear(&self) {
+        *self.0.lock() = Compiled::new();
     }
 }

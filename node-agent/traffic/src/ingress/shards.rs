@@ -12,6 +12,7 @@ use std::{
 use skiff_ingress::{Host, RouteTable};
 
 use super::{
+    budget,
     secrets::Loaded,
     source::Source,
     translate::{Inputs, Plan, translate},
@@ -78,7 +79,10 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
     });
     let mut shards: Vec<_> = shards.collect();
     // Repeating that much context would cost more than it saves.
-    if shards.iter().filter(|shard| **shard == 0).count() > shards.len() / 8 {
+    let cost = |ingress: &Source| 1 + ingress.cost.plain;
+    let broad = shards.iter().zip(ingresses).filter(|(shard, _)| **shard == 0);
+    let broad: usize = broad.map(|(_, ingress)| cost(ingress)).sum();
+    if broad > ingresses.iter().map(|ingress| cost(ingress)).sum::<usize>() / 8 {
         shards.fill(0);
     }
     shards
@@ -87,9 +91,11 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
 impl Shards {
     /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services or Secrets.
     pub fn assign(&mut self, ingresses: &[&Arc<Source>], cluster_domain: &str) -> bool {
-        self.update_division(ingresses);
+        let mut ingresses = ingresses.to_vec();
+        budget::enforce(&mut ingresses);
+        self.update_division(&ingresses);
         let mut members = vec![Vec::new(); 1 + SHARDS];
-        for (shard, ingress) in self.division.iter().copied().zip(ingresses) {
+        for (shard, ingress) in self.division.iter().copied().zip(&ingresses) {
             members[shard].push(*ingress);
         }
         self.broad_names = members[0]
@@ -129,7 +135,7 @@ impl Shards {
         has_new_needs
     }
 
-    /// Divides the Ingresses again, unless all have kept their hosts.
+    /// Divides the Ingresses again, unless all have kept their hosts and about their size.
     fn update_division(&mut self, ingresses: &[&Arc<Source>]) {
         let mut holds = self.served.len() == ingresses.len();
         for (old, new) in self
@@ -138,7 +144,10 @@ impl Shards {
             .zip(ingresses)
             .filter(|(old, new)| !Arc::ptr_eq(old, new))
         {
-            holds = holds && old.exceeded == new.exceeded && names(old).eq(names(new));
+            holds = holds
+                && old.exceeded == new.exceeded
+                && old.cost.plain.checked_ilog2() == new.cost.plain.checked_ilog2()
+                && names(old).eq(names(new));
             *old = Arc::clone(new);
         }
         if !holds {
@@ -183,6 +192,11 @@ impl Shards {
                 .iter()
                 .any(|(key, seen)| loaded.get(key) != seen.as_ref());
         }
+    }
+
+    /// Whether [`Self::translate`] has work to do.
+    pub fn is_stale(&self) -> bool {
+        self.shards.iter().any(|shard| shard.is_stale)
     }
 
     /// Whether the next translation needs a Service that is not among `inputs`.

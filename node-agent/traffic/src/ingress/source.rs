@@ -8,14 +8,20 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
 use kube::ResourceExt as _;
-use skiff_ingress::{Host, PathMatch};
+use skiff_ingress::{Host, Namespaces, PathMatch};
 use skiff_ingress_rules::{
     Size,
     claims::{self, Claim, Record},
     nginx,
 };
 
-use super::{annotations::Settings, class, patterns::Patterns, secrets::credentials_key};
+use super::{
+    annotations::Settings,
+    budget::{Cost, Substitute},
+    class,
+    patterns::Patterns,
+    secrets::credentials_key,
+};
 use crate::{access::Restriction, events::Problem};
 
 /// An Ingress without its status and most of its metadata, so that changes to those cause no work.
@@ -28,7 +34,7 @@ pub(super) struct Source {
     pub class: Option<String>,
     /// Empty if the Ingress is too large.
     pub spec: IngressSpec,
-    /// The limit that the Ingress exceeds, such as `1000 paths`.
+    /// Why the Ingress is too large to be served, for messages.
     pub exceeded: Option<String>,
     /// Its access rules, whether they are implemented or not.
     pub restriction: Option<Restriction>,
@@ -38,8 +44,10 @@ pub(super) struct Source {
     pub patterns: Patterns,
     /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be open.
     pub unserved_services: BTreeSet<String>,
+    pub shared_with: Namespaces,
+    pub cost: Cost,
+    pub substitute: Substitute,
     late_claims: Record,
-    shared_with: BTreeSet<String>,
 }
 
 /// A path or a default backend of an Ingress.
@@ -90,32 +98,59 @@ impl Source {
         let restriction = Restriction::of(&ingress.metadata, |_| {
             closure.is_some() || settings.access.restricts()
         });
-        let unserved = ingress
-            .spec
-            .as_ref()
-            .filter(|_| exceeded.is_some() && restriction.is_some());
         let annotation = |key| ingress.annotations().get(key).map_or("", String::as_str);
         let shared_with = annotation(claims::SHARED_WITH_ANNOTATION)
             .split(',')
             .map(str::trim);
-        Self {
+        let source = Self {
             restriction,
             closure,
-            settings,
             patterns: Patterns::default(),
-            unserved_services: unserved.map(service_names).unwrap_or_default(),
+            unserved_services: BTreeSet::new(),
             late_claims: Record::parse(annotation(claims::ANNOTATION)),
-            shared_with: shared_with
-                .filter(|name| !name.is_empty())
-                .map(str::to_owned)
-                .collect(),
+            shared_with: shared_with.filter(|name| !name.is_empty()).collect(),
+            cost: match &ingress.spec {
+                Some(spec) if exceeded.is_none() => Cost::of(spec, ingress.annotations(), &settings),
+                _ => Cost::default(),
+            },
+            substitute: Substitute::default(),
+            settings,
             class: class::name(&ingress).cloned(),
             namespace: ingress.metadata.namespace.unwrap_or_default(),
             name: ingress.metadata.name.unwrap_or_default(),
             uid: ingress.metadata.uid.unwrap_or_default(),
             created: ingress.metadata.creation_timestamp.map(|time| time.0),
-            spec: ingress.spec.filter(|_| exceeded.is_none()).unwrap_or_default(),
-            exceeded,
+            spec: ingress.spec.unwrap_or_default(),
+            exceeded: None,
+        };
+        match exceeded {
+            Some(limit) => source.unserved(format!("it has more than {limit}; split it")),
+            None => source,
+        }
+    }
+
+    /// Returns the same Ingress without its routes, claims and Secrets. `excess` says why it is too large.
+    pub fn unserved(&self, excess: String) -> Self {
+        Self {
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+            uid: self.uid.clone(),
+            created: self.created,
+            class: self.class.clone(),
+            spec: IngressSpec::default(),
+            exceeded: Some(excess),
+            restriction: self.restriction.clone(),
+            closure: None,
+            settings: Arc::clone(&NO_SETTINGS),
+            patterns: Patterns::default(),
+            unserved_services: match self.restriction {
+                Some(_) => service_names(&self.spec),
+                None => BTreeSet::new(),
+            },
+            shared_with: Namespaces::default(),
+            cost: Cost::default(),
+            substitute: Substitute::default(),
+            late_claims: Record::default(),
         }
     }
 
@@ -134,7 +169,7 @@ impl Source {
         (self.created, &self.namespace, &self.name)
     }
 
-    /// Returns the seniority of one of its claims. The server derives the same claims (`admission/ingress_claims.rs`).
+    /// Returns the seniority of one of its claims. The server derives the same claims (`admission/ingress_claims`).
     pub fn standing(&self, claim: Claim<'_>) -> Standing<'_> {
         let created = self.created.map_or(0, Timestamp::as_second);
         let late = self.late_claims.get(claim);
@@ -147,9 +182,7 @@ impl Source {
 
     /// Whether `other` is in the same namespace, or in one that this Ingress shares its hosts with.
     pub fn shares_with(&self, other: &Self) -> bool {
-        self.namespace == other.namespace
-            || self.shared_with.contains(&other.namespace)
-            || self.shared_with.contains("*")
+        self.namespace == other.namespace || self.shared_with.contains(&other.namespace)
     }
 
     /// Returns the hosts of the rules as they are spelled, or an empty one if there are no rules.
@@ -170,6 +203,15 @@ impl Source {
         let entries = entries.filter(|tls| tls.secret_name.as_ref().is_some_and(|name| !name.is_empty()));
         let hosts = entries.flat_map(|tls| tls.hosts.iter().flatten());
         self.host_names().chain(hosts.map(String::as_str))
+    }
+
+    /// Returns the hosts that its access rules apply to.
+    pub fn restricted_hosts(&self) -> Vec<Host> {
+        match &self.restriction {
+            Some(restriction) if restriction.covers_hosts => self.claimed_hosts().map(Host::parse).collect(),
+            Some(_) => self.hosts(),
+            None => Vec::new(),
+        }
     }
 
     /// Returns every path of every rule, then the default backend once for each host.
@@ -257,8 +299,9 @@ impl Source {
 }
 
 /// Most Ingresses have no annotation, and share one value.
+static NO_SETTINGS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
+
 fn settings(ingress: &Ingress) -> Arc<Settings> {
-    static NONE: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
     match ingress
         .annotations()
         .keys()
@@ -268,7 +311,7 @@ fn settings(ingress: &Ingress) -> Arc<Settings> {
             ingress.annotations(),
             ingress.metadata.namespace.as_deref().unwrap_or_default(),
         )),
-        false => Arc::clone(&NONE),
+        false => Arc::clone(&NO_SETTINGS),
     }
 }
 

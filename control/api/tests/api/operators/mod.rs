@@ -12,6 +12,7 @@ mod metrics;
 mod mock_node;
 mod oidc;
 mod policies;
+mod route_claims;
 mod signers;
 mod webhook_server;
 mod webhooks;

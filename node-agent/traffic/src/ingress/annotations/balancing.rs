@@ -3,6 +3,7 @@
 use skiff_ingress::{Affinity, Field, Override, Pattern, ValueMatch};
 
 use super::reader::{Invalid, Reader, cookie_name, header_name, number};
+use crate::ingress::patterns::{Patterns, Syntax};
 
 /// The affinity cookie.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +65,9 @@ fn attribute(value: &str) -> Result<&str, Invalid> {
 pub(in crate::ingress) struct Canary {
     /// Of the main backend, and of the canary's.
     pub weights: [u32; 2],
-    pub overrides: Vec<Override>,
+    /// The header and the expression of `canary-by-header-pattern`. It is kept compiled only while the Ingress is served.
+    pub pattern: Option<(Field, String)>,
+    overrides: Vec<Override>,
     pub is_sticky: bool,
 }
 
@@ -80,19 +83,22 @@ impl Canary {
                 backend,
             })
         };
-        let mut overrides = Vec::new();
+        let (mut overrides, mut pattern) = (Vec::new(), None);
         if let Some(field) = reader.get("canary-by-header", header_name).map(Field::Header) {
             let exact = reader.get("canary-by-header-value", |value| {
                 Ok(ValueMatch::Exact(value.to_owned()))
             });
-            let pattern = |text| Ok(ValueMatch::Pattern(Pattern::anywhere(text)?));
-            match exact.or_else(|| reader.get("canary-by-header-pattern", pattern)) {
-                Some(value) => overrides.push(Override {
+            let checked = |text| Ok(Pattern::anywhere(text)?.as_str().to_owned());
+            if let Some(value) = exact {
+                overrides.push(Override {
                     field,
                     value,
                     backend: 1,
-                }),
-                None => overrides.extend(words(field)),
+                });
+            } else if let Some(text) = reader.get("canary-by-header-pattern", checked) {
+                pattern = Some((field, text));
+            } else {
+                overrides.extend(words(field));
             }
         }
         overrides.extend(
@@ -107,8 +113,21 @@ impl Canary {
         let weight = reader.get("canary-weight", number).unwrap_or(0).min(total);
         Some(Self {
             weights: [total - weight, weight],
+            pattern,
             overrides,
             is_sticky: reader.word("affinity-canary-behavior", &["sticky", "legacy"]) != Some("legacy"),
         })
+    }
+
+    /// Returns the conditions that choose a backend, in order.
+    pub fn overrides(&self, patterns: &Patterns) -> Vec<Override> {
+        let by_pattern = self.pattern.iter().filter_map(|(field, text)| {
+            Some(Override {
+                field: field.clone(),
+                value: ValueMatch::Pattern(patterns.compile(text, Syntax::Anywhere).ok()?),
+                backend: 1,
+            })
+        });
+        by_pattern.chain(self.overrides.iter().cloned()).collect()
     }
 }

@@ -7,11 +7,12 @@ mod balancing;
 mod filters;
 mod reader;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rustls::pki_types::ServerName;
 use skiff_ingress::{Filter, Limits, Template};
 
+pub(super) use self::reader::MAX_VALUE_BYTES;
 use self::reader::{Invalid, Reader, seconds, size, switch};
 pub(super) use self::{
     access::Access,
@@ -24,7 +25,7 @@ pub(super) struct Settings {
     pub forces_ssl_redirect: bool,
     /// Those that are the same for every path.
     pub filters: Vec<Filter>,
-    pub app_root: Option<String>,
+    pub app_root: Option<Arc<str>>,
     pub uses_regex: bool,
     /// With its text.
     pub rewrite: Option<(String, Template)>,
@@ -65,7 +66,7 @@ impl Settings {
             ssl_redirect: reader.get("ssl-redirect", switch),
             forces_ssl_redirect: reader.is_on("force-ssl-redirect"),
             filters: filters::read(reader),
-            app_root: reader.get("app-root", filters::path),
+            app_root: reader.get("app-root", filters::path).map(Arc::from),
             uses_regex: reader.is_on("use-regex"),
             is_passthrough: reader.is_on("ssl-passthrough"),
             limits: Limits {

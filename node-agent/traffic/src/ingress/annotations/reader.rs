@@ -8,7 +8,7 @@ use skiff_ingress::{PatternError, TemplateError};
 use skiff_ingress_rules::nginx;
 
 /// For all but lists of addresses. Each route of the Ingress may hold a copy.
-const MAX_VALUE_BYTES: usize = 4096;
+pub(in crate::ingress) const MAX_VALUE_BYTES: usize = 4096;
 
 /// Why a value cannot be used.
 #[derive(Debug, thiserror::Error)]

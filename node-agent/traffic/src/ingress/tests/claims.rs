@@ -67,7 +67,7 @@ fn default_backends_and_hosts_that_only_tls_names_are_protected() {
     ] {
         let plan = plan(&[intruder("b.test", "/x"), ingress("b/site", 2020, spec)], &[]);
         assert_eq!(problems(&plan), ["a/old RouteConflict"]);
-        assert_eq!(plan.table.routes.len(), 1);
+        assert!(plan.table.routes.iter().all(|route| route.owner == "b/site"));
     }
     let default = json!({"defaultBackend": web});
     let both = [
@@ -176,6 +176,9 @@ fn a_wildcard_with_only_a_certificate_leaves_the_routes_of_its_names_to_others()
     let spec = json!({"rules": [{"host": "*.test"}], "tls": [{"secretName": "s"}]});
     let all = [intruder("a.test", "/"), ingress("b/tls", 2020, spec)];
     let plan = plan(&all, &[("b/s", Loaded::Valid(wild.clone().into()))]);
-    assert_eq!(routes(&plan), [r#"a/old a.test Prefix("/") a/web:80"#]);
+    assert_eq!(
+        routes(&plan),
+        [r#"a/old a.test Prefix("/") a/web:80"#, "b/tls *.test Reserved "]
+    );
     assert_eq!(plan.table.certificates, [(Host::parse("*.test"), wild)]);
 }

@@ -2,7 +2,9 @@
 
 mod access;
 mod annotations;
+mod budget;
 mod claims;
+mod isolation;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -93,20 +95,24 @@ fn certificate(host: &str) -> Certificate {
     .unwrap()
 }
 
+fn classes() -> class::Classes {
+    let nginx = json!({"metadata": {"annotations": {"skiff.dev/defaults": "ingress-nginx"}}});
+    [(
+        "nginx".to_owned(),
+        class::of(serde_json::from_value(nginx).unwrap()),
+    )]
+    .into()
+}
+
 fn plan(ingresses: &[Source], secrets: &[(&str, Loaded)]) -> Plan {
     let secrets: BTreeMap<_, _> = secrets
         .iter()
         .map(|(key, loaded)| ((*key).to_owned(), loaded.clone()))
         .collect();
-    let nginx = json!({"metadata": {"annotations": {"skiff.dev/defaults": "ingress-nginx"}}});
     let inputs = Inputs {
         services: &services(),
         secrets: &secrets,
-        classes: &[(
-            "nginx".to_owned(),
-            class::of(serde_json::from_value(nginx).unwrap()),
-        )]
-        .into(),
+        classes: &classes(),
         cluster_domain: "cluster.local",
     };
     translate(&ingresses.iter().collect::<Vec<_>>(), inputs)
@@ -372,7 +378,8 @@ fn an_ingress_over_a_limit_gets_one_event_and_no_routes_or_watches() {
         let source = ingress("a/site", 2020, spec);
         assert!(source.secrets().count() <= 1);
         let plan = plan(&[source], &[]);
-        assert_eq!((plan.table.routes.len(), plan.problems.len()), (1, 0));
+        let served = plan.table.routes.iter().filter(|route| !group(route).is_empty());
+        assert_eq!((served.count(), plan.problems.len()), (1, 0));
     }
     for spec in specs(1) {
         let source = ingress("a/site", 2020, spec);

@@ -6,7 +6,11 @@ use skiff_ingress_rules::claims::{ANNOTATION, Claim, Record};
 
 use super::*;
 
-fn update(shards: &mut Shards, all: &[Arc<Source>], secrets: &[(&str, Loaded)]) -> Option<RouteTable> {
+pub(super) fn update(
+    shards: &mut Shards,
+    all: &[Arc<Source>],
+    secrets: &[(&str, Loaded)],
+) -> Option<RouteTable> {
     shards.assign(&all.iter().collect::<Vec<_>>(), "");
     let inputs = Inputs {
         services: &services(),

@@ -9,7 +9,11 @@ use skiff_ingress::{Certificate, Host};
 use skiff_ingress_rules::claims::Claim;
 
 use super::{Translator, describe, owners::wildcard_of};
-use crate::ingress::{certificate::NamedCertificate, secrets::Loaded, source::Source};
+use crate::ingress::{
+    certificate::NamedCertificate,
+    secrets::Loaded,
+    source::{Source, Standing},
+};
 
 /// Served for a host that would otherwise get the certificate of a namespace that came later.
 static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| Certificate::self_signed().ok());
@@ -145,8 +149,14 @@ impl<'a> Translator<'a> {
                     Host::Any => Some(ingress.standing(Claim::DefaultCertificate)),
                     _ => self.owners.get(&broader),
                 };
-                if !standing.is_some_and(|late| late.yields_to(owner.ingress) && owner.order() < late.order())
-                {
+                // Sharing a host lets another namespace provide a missing certificate, but not replace the owner's default one.
+                let replaces_default = ingress.namespace != owner.ingress.namespace
+                    && providers
+                        .get(&Host::Any)
+                        .is_some_and(|(other, ..)| other.namespace == owner.ingress.namespace);
+                let yields =
+                    |late: Standing<'_>| late.yields_to(owner.ingress) || late.is_late && replaces_default;
+                if !standing.is_some_and(|late| yields(late) && owner.order() < late.order()) {
                     permitted = Some(certificate);
                     break;
                 }

@@ -8,7 +8,7 @@ use skiff_ingress::{Host, PathMatch};
 
 use super::{
     Translator, describe,
-    table::{Condition, Draft, Table},
+    table::{Condition, Draft, Rank, Table},
 };
 use crate::ingress::source::Source;
 
@@ -28,9 +28,13 @@ impl<'a> Translator<'a> {
 
     /// Takes the prefixes of protected patterns that are invalid or read literally. Their requests would reach a broader route of
     /// the namespace.
-    pub(super) fn close_prefixes(&mut self, table: &mut Table<'a>, uncovered: Vec<(&'a Source, Host, &str)>) {
+    pub(super) fn close_prefixes(
+        &mut self,
+        table: &mut Table<'a>,
+        uncovered: Vec<(&'a Source, Host, &str, Rank)>,
+    ) {
         let mut regex_hosts = HashMap::new();
-        for (ingress, host, prefix) in uncovered {
+        for (ingress, host, prefix, rank) in uncovered {
             if self.hosts.get(ingress, &host).is_regex {
                 regex_hosts.insert((host, &ingress.namespace), ingress);
                 continue;
@@ -39,11 +43,9 @@ impl<'a> Translator<'a> {
             // A name that the namespace does not own may be another's by a wildcard.
             let may_add = host == Host::Any || self.owners.is_owner(ingress, &host);
             let broader = table
-                .broader(&host, &condition.path)
-                .or_else(|| table.default_backend(&Host::Any).filter(|_| may_add));
-            let is_exposed =
-                |other: &Source| other.namespace == ingress.namespace && other.uid != ingress.uid;
-            if !broader.is_some_and(|index| is_exposed(table.routes[index].ingress)) {
+                .broader(ingress, &host, &condition.path)
+                .or_else(|| table.default_backend(ingress, &Host::Any).filter(|_| may_add));
+            if broader.is_none_or(|index| table.routes[index].ingress.uid == ingress.uid) {
                 continue;
             }
             if ingress.closure.is_none() {
@@ -52,9 +54,9 @@ impl<'a> Translator<'a> {
                 );
                 self.warn(ingress, "UnsupportedAccessRule", message);
             }
-            match table.same(&host, &condition) {
+            match table.same(ingress, &host, &condition) {
                 Some(index) => self.close(&mut table.routes[index], ingress),
-                None => table.push_closed(ingress, host, condition.path),
+                None => table.push(Draft::closed(ingress, host, condition.path, rank)),
             }
         }
         if regex_hosts.is_empty() {
@@ -76,10 +78,10 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Keeps the unmatched requests of an owned host from the routes of other hosts.
+    /// Keeps the unmatched requests of an owned host from the routes of other hosts, and from those of other tenants.
     fn close_rest(&self, table: &mut Table<'a>, ingress: &'a Source, host: Host) {
-        if self.owners.is_owner(ingress, &host) && table.default_backend(&host).is_none() {
-            table.push_closed(ingress, host, PathMatch::Default);
+        if self.owners.is_owner(ingress, &host) && table.default_backend(ingress, &host).is_none() {
+            table.push(Draft::closed(ingress, host, PathMatch::Default, 0));
         }
     }
 
@@ -92,11 +94,8 @@ impl<'a> Translator<'a> {
             };
             // A host without routes has no other purpose than to carry the rule for the paths that others add.
             let routed: HashSet<_> = ingress.routes().into_iter().map(|route| route.host).collect();
-            let hosts = match restriction.covers_hosts {
-                true => ingress.claimed_hosts().map(Host::parse).collect(),
-                false => ingress.hosts(),
-            };
-            for host in hosts
+            for host in ingress
+                .restricted_hosts()
                 .into_iter()
                 .filter(|host| restriction.covers_hosts || !routed.contains(host))
             {

@@ -1,6 +1,6 @@
 //! What an Ingress sets for all paths of a host. ingress-nginx applies that across namespaces; here it stays within one.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use skiff_ingress::Host;
 
@@ -11,7 +11,7 @@ pub(super) struct HostSettings<'a> {
     pub has_tls: bool,
     /// Whether every path is a regular expression.
     pub is_regex: bool,
-    pub app_root: Option<&'a str>,
+    pub app_root: Option<&'a Arc<str>>,
 }
 
 /// By namespace and host.
@@ -37,7 +37,7 @@ impl<'a> Hosts<'a> {
                 host.is_regex |= route
                     .text
                     .is_some_and(|text| settings.uses_regex || settings.rewrite_of(text).is_some());
-                host.app_root = host.app_root.or(settings.app_root.as_deref());
+                host.app_root = host.app_root.or(settings.app_root.as_ref());
             }
         }
         hosts

@@ -96,8 +96,8 @@ pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Pla
         problem_counts: HashMap::new(),
     };
     for ingress in ingresses {
-        if let Some(limit) = &ingress.exceeded {
-            let message = format!("the Ingress is not served because it has more than {limit}; split it");
+        if let Some(excess) = &ingress.exceeded {
+            let message = format!("the Ingress is not served because {excess}");
             translator.warn(ingress, "TooLarge", message);
         } else if let Some(closure) = &ingress.closure {
             let message = format!("the routes answer 403 because of the annotation {closure}");

@@ -20,8 +20,17 @@ impl<'a> Owners<'a> {
         for ingress in ingresses {
             let hosts = ingress.claimed_hosts();
             claims.extend(hosts.map(|host| (ingress.standing(Claim::Host(host)), Host::parse(host))));
-            let routes = ingress.routes().into_iter();
-            routed.extend(routes.map(|route| (route.host, ingress.namespace.as_str())));
+            let served = ingress.routes().into_iter().map(|route| route.host);
+            // An access rule gives each of these a route that answers 403, if it has no other.
+            let closed = ingress
+                .restricted_hosts()
+                .into_iter()
+                .filter(|host| *host != Host::Any);
+            routed.extend(
+                served
+                    .chain(closed)
+                    .map(|host| (host, ingress.namespace.as_str())),
+            );
         }
         claims.sort_by_key(|(standing, _)| standing.order());
         let mut owners = Self {
@@ -29,10 +38,12 @@ impl<'a> Owners<'a> {
             routed,
         };
         for (standing, host) in claims {
-            // A name with routes of its own gets no request from its wildcard.
+            // A name with routes of its own would hide the routes by which the owner of its wildcard serves it.
             let is_taken = wildcard_of(&host).is_some_and(|wildcard| {
                 owners.get(&wildcard).is_some_and(|owner| {
-                    standing.yields_to(owner.ingress) && owners.has_routes(owner.ingress, wildcard)
+                    let mut serving = [wildcard, Host::Any].into_iter();
+                    standing.yields_to(owner.ingress)
+                        && serving.any(|host| owners.has_routes(owner.ingress, host))
                 })
             });
             if !is_taken {

@@ -1,14 +1,19 @@
 //! Fills the route table in the order of the claims.
 //!
 //! A late claim gets only the requests that no earlier route of another namespace matches, unless its namespace owns the host.
+//! This module reports the conflicts that it can see, and decides which namespaces are one tenant. The proxy keeps tenants apart.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use skiff_ingress::{Filter, Host, PathMatch, Rule, Upstream};
+use skiff_ingress_rules::claims::Claim;
 
 use super::{
     Translator, describe,
-    table::{Condition, Draft, Table},
+    table::{Condition, Draft, Rank, Scope, Table},
 };
 use crate::{
     access::pattern_prefix,
@@ -30,7 +35,7 @@ impl<'a> Translator<'a> {
             )
         });
         let (mut table, mut uncovered) = (Table::default(), Vec::new());
-        for route in routes {
+        for (rank, route) in (1..).zip(routes) {
             let (ingress, condition) = (route.standing.ingress, self.condition(&route));
             let is_literal = condition.as_ref().is_none_or(|condition| condition.is_literal);
             if is_literal && ingress.restriction.is_some() && ingress.settings.canary.is_none() {
@@ -42,12 +47,12 @@ impl<'a> Translator<'a> {
                 uncovered.extend(
                     prefix
                         .or(route.text.filter(|_| condition.is_none()))
-                        .map(|prefix| (ingress, route.host.clone(), prefix)),
+                        .map(|prefix| (ingress, route.host.clone(), prefix, rank)),
                 );
             }
             let conflict = condition.and_then(|condition| match &ingress.settings.canary {
                 Some(canary) => self.add_canary(&mut table, &route, &condition, canary),
-                None => self.add_route(&mut table, &route, condition),
+                None => self.add_route(&mut table, &route, condition, rank),
             });
             if let Some(conflict) = conflict {
                 let what = route.text.map_or_else(
@@ -62,10 +67,37 @@ impl<'a> Translator<'a> {
             }
         }
         self.add_app_roots(&mut table);
+        // Not even a namespace that a host is shared with can keep a route from being closed.
+        table.narrow(Scope::Namespace);
         self.add_passthroughs(&mut table);
         self.close_prefixes(&mut table, uncovered);
         self.close_hosts(&mut table, ingresses);
-        self.plan.table.routes = table.routes.into_iter().map(Draft::finish).collect();
+        self.reserve_hosts(&mut table);
+        self.plan.table.routes = table.finish();
+    }
+
+    /// Marks the hosts whose owner has no route there, such as a name that only a `tls` entry has.
+    fn reserve_hosts(&self, table: &mut Table<'a>) {
+        let routes = table.routes.iter();
+        let routed: HashSet<_> = routes
+            .map(|route| (&route.host, &route.ingress.namespace))
+            .collect();
+        let mut reserved: Vec<_> = self
+            .owners
+            .iter()
+            .filter(|(host, owner)| {
+                **host != Host::Any && !routed.contains(&(*host, &owner.ingress.namespace))
+            })
+            .collect();
+        reserved.sort_by_key(|(host, _)| *host);
+        for (host, owner) in reserved {
+            table.push(Draft::empty(
+                owner.ingress,
+                host.clone(),
+                PathMatch::Reserved,
+                Rank::MAX,
+            ));
+        }
     }
 
     fn is_late_guest(&self, route: &SourceRoute<'_>) -> bool {
@@ -110,9 +142,10 @@ impl<'a> Translator<'a> {
         table: &mut Table<'a>,
         route: &SourceRoute<'a>,
         condition: Condition,
+        rank: Rank,
     ) -> Option<String> {
         let (ingress, rule) = (route.standing.ingress, self.rule(route, &condition));
-        if let Some(index) = table.same(&route.host, &condition) {
+        if let Some(index) = table.same(ingress, &route.host, &condition) {
             let winner = &mut table.routes[index];
             if winner.ingress.namespace == ingress.namespace {
                 if ingress.restriction.is_some() && winner.rule.guards != rule.guards {
@@ -125,21 +158,40 @@ impl<'a> Translator<'a> {
             }
             return Some(format!("is already served by Ingress {}", winner.ingress.key()));
         }
-        let conflict = self.intrusion(table, route, &condition.path);
-        if conflict.is_none() {
-            table.push(ingress, route.host.clone(), condition, rule);
+        let (host, broader) = (&route.host, table.broader(ingress, &route.host, &condition.path));
+        let broader = broader.map(|index| table.routes[index].ingress);
+        if let Some(conflict) = self.intrusion(route, &condition.path, broader) {
+            return Some(conflict);
         }
-        conflict
+        // The route may take requests from a broader one, and from an owner that shares the host.
+        let owner = self.owners.get(host).filter(|_| *host != Host::Any);
+        let sharing = owner
+            .map(|owner| owner.ingress)
+            .filter(|owner| owner.shares_with(ingress));
+        for senior in broader.into_iter().chain(sharing) {
+            table.join(host, ingress, senior);
+        }
+        table.push(Draft {
+            ingress,
+            host: host.clone(),
+            condition,
+            rule,
+            rank,
+        });
+        None
     }
 
     /// Describes how a route would take requests from a namespace with an earlier claim.
-    fn intrusion(&self, table: &Table<'a>, route: &SourceRoute<'a>, path: &PathMatch) -> Option<String> {
+    fn intrusion(
+        &self,
+        route: &SourceRoute<'a>,
+        path: &PathMatch,
+        broader: Option<&'a Source>,
+    ) -> Option<String> {
         let SourceRoute { standing, host, .. } = route;
         let is_late_guest = self.is_late_guest(route);
-        let rival = self.owners.hidden_by(*standing, host).or_else(|| {
-            let index = is_late_guest.then(|| table.broader(host, path))??;
-            Some(table.routes[index].ingress).filter(|other| standing.yields_to(other))
-        });
+        let overtaken = broader.filter(|other| is_late_guest && standing.yields_to(other));
+        let rival = self.owners.hidden_by(*standing, host).or(overtaken);
         if let Some(rival) = rival {
             return Some(format!(
                 "would take requests from Ingress {}, which was there first",
@@ -161,9 +213,15 @@ impl<'a> Translator<'a> {
     ) -> Option<String> {
         let ingress = route.standing.ingress;
         let main = table
-            .same(&route.host, condition)
+            .same(ingress, &route.host, condition)
             .map(|index| &mut table.routes[index]);
-        let Some(main) = main.filter(|main| main.ingress.shares_with(ingress)) else {
+        // A canary inherits the access rules of the main route, so a namespace that comes later must not be able to provide that.
+        let host = route.host.to_string();
+        let order = |one: &'a Source| one.standing(Claim::Host(&host)).order();
+        let admits = |main: &'a Source| {
+            main.namespace == ingress.namespace || main.shares_with(ingress) && order(main) < order(ingress)
+        };
+        let Some(main) = main.filter(|main| admits(main.ingress)) else {
             return Some("is a canary, but no other Ingress of the namespace serves it".to_owned());
         };
         if main.rule.backends.len() > 1 {
@@ -181,7 +239,7 @@ impl<'a> Translator<'a> {
         for (backend, weight) in rule.backends.iter_mut().zip(canary.weights) {
             backend.weight = weight;
         }
-        (rule.overrides, rule.falls_back) = (canary.overrides.clone(), true);
+        (rule.overrides, rule.falls_back) = (canary.overrides(&ingress.patterns), true);
         let own_affinity = || Some(ingress.settings.cookie.as_ref()?.affinity(condition.prefix()));
         rule.affinity = rule.affinity.take().or_else(own_affinity);
         rule.affinity
@@ -192,8 +250,21 @@ impl<'a> Translator<'a> {
 
     /// Redirects `/` on the hosts with an `app-root` that have no route for it.
     fn add_app_roots(&mut self, table: &mut Table<'a>) {
+        if table
+            .routes
+            .iter()
+            .all(|route| route.ingress.settings.app_root.is_none())
+        {
+            return;
+        }
+        table.narrow(Scope::Tenant);
         for index in 0..table.routes.len() {
-            let Draft { ingress, host, .. } = &table.routes[index];
+            let Draft {
+                ingress,
+                ref host,
+                rank,
+                ..
+            } = table.routes[index];
             let Some(path) = &ingress.settings.app_root else {
                 continue;
             };
@@ -201,12 +272,12 @@ impl<'a> Translator<'a> {
             let is_foreign = |index: usize| table.routes[index].ingress.namespace != ingress.namespace;
             let is_served =
                 |index: usize| is_foreign(index) || table.routes[index].condition.pattern.is_none();
-            if table.same(host, &root).is_none() && !table.broader(host, &root.path).is_some_and(is_served) {
-                let rule = Rule {
-                    filters: vec![Filter::RedirectRoot(path.clone())],
-                    ..Rule::default()
-                };
-                table.push(ingress, host.clone(), root, rule);
+            if table.same(ingress, host, &root).is_none()
+                && !table.broader(ingress, host, &root.path).is_some_and(is_served)
+            {
+                let mut redirect = Draft::empty(ingress, host.clone(), root.path, rank);
+                redirect.rule.filters.push(Filter::RedirectRoot(Arc::clone(path)));
+                table.push(redirect);
             }
         }
     }
@@ -264,7 +335,10 @@ impl<'a> Translator<'a> {
                 rule.backends
                     .iter_mut()
                     .for_each(|backend| backend.upstream = Upstream::plain(&backend.upstream.group));
-                table.push(ingress, host.clone(), PathMatch::Passthrough.into(), rule);
+                table.push(Draft {
+                    rule,
+                    ..Draft::empty(ingress, host.clone(), PathMatch::Passthrough, Rank::MAX)
+                });
                 if let Some((cause, passthrough)) = evaded.zip(table.routes.last_mut()) {
                     self.close(passthrough, cause);
                 }

@@ -43,7 +43,7 @@ impl<'a> Translator<'a> {
             self.hosts
                 .get(ingress, &route.host)
                 .app_root
-                .map(|path| Filter::RedirectRoot(path.to_owned())),
+                .map(|path| Filter::RedirectRoot(Arc::clone(path))),
         );
         filters.extend(settings.filters.iter().cloned());
         if let Some(pattern) = &condition.pattern

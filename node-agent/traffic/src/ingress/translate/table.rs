@@ -1,4 +1,7 @@
 //! The routes so far, indexed to find conflicts.
+//!
+//! While the claims are judged, a lookup sees the routes of all namespaces. Later its [`Scope`] narrows, so that the routes which skiff
+//! derives for a namespace do not depend on a stranger's.
 
 use std::{
     collections::HashMap,
@@ -7,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use skiff_ingress::{Conditions, Guards, Host, PathMatch, Pattern, Route, Rule};
+use skiff_ingress::{Conditions, Guards, Host, PathMatch, Pattern, Route, Rule, Tenancy};
 
 use crate::ingress::source::Source;
 
@@ -42,19 +45,19 @@ impl Condition {
         }
     }
 
-    fn key(&self, host: &Host) -> Key {
-        match &self.pattern {
-            Some(pattern) if !self.is_literal => (host.clone(), None, pattern.as_str().into()),
-            _ => (
-                host.clone(),
-                Some(discriminant(&self.path)),
-                self.path.canonical().0,
-            ),
-        }
+    fn key<'a>(&self, host: &Host, scope: &'a str) -> Key<'a> {
+        let (kind, text) = match &self.pattern {
+            Some(pattern) if !self.is_literal => (None, pattern.as_str().into()),
+            _ => (Some(discriminant(&self.path)), self.path.canonical().0),
+        };
+        (host.clone(), scope, kind, text)
     }
 }
 
-type Key = (Host, Option<Discriminant<PathMatch>>, Vec<u8>);
+type Key<'a> = (Host, &'a str, Option<Discriminant<PathMatch>>, Vec<u8>);
+
+/// The place of a claim in the order of all claims. A derived route has the rank of the claim that caused it.
+pub(super) type Rank = usize;
 
 /// A route that can still change.
 pub(super) struct Draft<'a> {
@@ -62,9 +65,28 @@ pub(super) struct Draft<'a> {
     pub host: Host,
     pub condition: Condition,
     pub rule: Rule,
+    pub rank: Rank,
 }
 
-impl Draft<'_> {
+impl<'a> Draft<'a> {
+    /// Returns a route without a backend.
+    pub fn empty(ingress: &'a Source, host: Host, path: PathMatch, rank: Rank) -> Self {
+        Self {
+            ingress,
+            host,
+            condition: path.into(),
+            rule: Rule::default(),
+            rank,
+        }
+    }
+
+    /// Returns a route that answers 403.
+    pub fn closed(ingress: &'a Source, host: Host, path: PathMatch, rank: Rank) -> Self {
+        let mut draft = Self::empty(ingress, host, path, rank);
+        draft.close();
+        draft
+    }
+
     /// Makes it answer 403, and returns whether it did not before.
     pub fn close(&mut self) -> bool {
         self.rule
@@ -75,7 +97,7 @@ impl Draft<'_> {
         !old.is_some_and(|guards| guards.is_closed)
     }
 
-    pub fn finish(self) -> Arc<Route> {
+    fn finish(self, tenant: &str) -> Arc<Route> {
         let (path, pattern) = match self.condition {
             Condition {
                 pattern: Some(pattern),
@@ -87,6 +109,11 @@ impl Draft<'_> {
         Arc::new(Route {
             kind: None,
             owner: self.ingress.key(),
+            tenancy: Tenancy {
+                tenant: tenant.to_owned(),
+                shared_with: self.ingress.shared_with.clone(),
+                ..Tenancy::default()
+            },
             host: self.host,
             path,
             conditions: Conditions {
@@ -98,71 +125,116 @@ impl Draft<'_> {
     }
 }
 
+/// The routes that a lookup sees.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Scope {
+    #[default]
+    All,
+    /// Those of the tenant that asks.
+    Tenant,
+    /// Those of the namespace that asks.
+    Namespace,
+}
+
 #[derive(Default)]
 pub(super) struct Table<'a> {
     pub routes: Vec<Draft<'a>>,
-    by_condition: HashMap<Key, usize>,
-    /// By a keyed hash of host and path elements, so that all prefixes of a path are looked up in one pass over it.
+    by_condition: HashMap<Key<'a>, usize>,
+    /// By a keyed hash of host, scope and path elements, so that all prefixes of a path are looked up in one pass over it.
     by_prefix: HashMap<u64, usize>,
     keys: RandomState,
+    /// For a namespace on a host, the namespace whose tenant it has joined there.
+    joined: HashMap<&'a str, HashMap<Host, &'a str>>,
+    scope: Scope,
 }
 
 impl<'a> Table<'a> {
-    /// Returns the index of the route with the same condition.
-    pub fn same(&self, host: &Host, condition: &Condition) -> Option<usize> {
-        self.by_condition.get(&condition.key(host)).copied()
+    /// Makes the namespaces of two Ingresses one tenant of a host, so that their routes compete by their paths.
+    pub fn join(&mut self, host: &Host, guest: &'a Source, senior: &'a Source) {
+        let (guest, senior) = (self.tenant(host, guest), self.tenant(host, senior));
+        if guest != senior {
+            self.joined.entry(guest).or_default().insert(host.clone(), senior);
+        }
     }
 
-    pub fn default_backend(&self, host: &Host) -> Option<usize> {
-        self.same(host, &PathMatch::Default.into())
+    fn tenant(&self, host: &Host, ingress: &'a Source) -> &'a str {
+        let mut tenant = ingress.namespace.as_str();
+        while let Some(joined) = self.joined.get(tenant).and_then(|hosts| hosts.get(host)) {
+            tenant = joined;
+        }
+        tenant
+    }
+
+    /// Sets the scope of all further lookups.
+    pub fn narrow(&mut self, scope: Scope) {
+        self.scope = scope;
+        self.by_condition.clear();
+        self.by_prefix.clear();
+        for draft in std::mem::take(&mut self.routes) {
+            self.push(draft);
+        }
+    }
+
+    fn scope(&self, host: &Host, asking: &'a Source) -> &'a str {
+        match self.scope {
+            Scope::All => "",
+            Scope::Tenant => self.tenant(host, asking),
+            Scope::Namespace => &asking.namespace,
+        }
+    }
+
+    /// Returns the index of the route with the same condition.
+    pub fn same(&self, asking: &'a Source, host: &Host, condition: &Condition) -> Option<usize> {
+        let key = condition.key(host, self.scope(host, asking));
+        self.by_condition.get(&key).copied()
+    }
+
+    pub fn default_backend(&self, asking: &'a Source, host: &Host) -> Option<usize> {
+        self.same(asking, host, &PathMatch::Default.into())
     }
 
     /// Returns the index of the prefix, pattern or default backend of `host` that may now get the requests for `path`.
-    pub fn broader(&self, host: &Host, path: &PathMatch) -> Option<usize> {
+    pub fn broader(&self, asking: &'a Source, host: &Host, path: &PathMatch) -> Option<usize> {
         let bytes = path.canonical().0;
-        let hashes = self.prefix_hashes(host, &bytes);
+        let hashes = self.prefix_hashes(host, self.scope(host, asking), &bytes);
         let longest = hashes
             .filter_map(|hash| self.by_prefix.get(&hash).copied())
             .last();
         longest
             .filter(|_| *path != PathMatch::Default)
-            .or_else(|| self.default_backend(host))
+            .or_else(|| self.default_backend(asking, host))
     }
 
-    fn prefix_hashes(&self, host: &Host, path: &[u8]) -> impl Iterator<Item = u64> {
+    fn prefix_hashes(&self, host: &Host, scope: &str, path: &[u8]) -> impl Iterator<Item = u64> {
         let mut hasher = self.keys.build_hasher();
-        host.hash(&mut hasher);
+        (host, scope).hash(&mut hasher);
         path.split(|byte| *byte == b'/').map(move |element| {
             element.hash(&mut hasher);
             hasher.finish()
         })
     }
 
-    pub fn push(&mut self, ingress: &'a Source, host: Host, condition: Condition, rule: Rule) {
-        let index = self.routes.len();
+    pub fn push(&mut self, draft: Draft<'a>) {
+        let Draft { host, condition, .. } = &draft;
+        let (index, scope) = (self.routes.len(), self.scope(host, draft.ingress));
         if let PathMatch::Prefix(_) = condition.path {
-            let hash = self.prefix_hashes(&host, &condition.path.canonical().0).last();
+            let hash = self
+                .prefix_hashes(host, scope, &condition.path.canonical().0)
+                .last();
             self.by_prefix.entry(hash.unwrap_or_default()).or_insert(index);
         }
-        self.by_condition.insert(condition.key(&host), index);
-        self.routes.push(Draft {
-            ingress,
-            host,
-            condition,
-            rule,
-        });
+        self.by_condition.insert(condition.key(host, scope), index);
+        self.routes.push(draft);
     }
 
-    /// Adds a route that answers 403.
-    pub fn push_closed(&mut self, ingress: &'a Source, host: Host, path: PathMatch) {
-        self.push(
-            ingress,
-            host,
-            path.into(),
-            Rule {
-                guards: Some(Arc::new(Guards::closed())),
-                ..Rule::default()
-            },
-        );
+    /// Returns the routes in the order of their claims, by which the proxy decides between tenants.
+    pub fn finish(mut self) -> Vec<Arc<Route>> {
+        let mut drafts = std::mem::take(&mut self.routes);
+        drafts.sort_by_key(|draft| draft.rank);
+        let finish = |draft: Draft<'a>| {
+            let tenant = self.tenant(&draft.host, draft.ingress);
+            draft.finish(tenant)
+        };
+        drafts.into_iter().map(finish).collect()
     }
 }

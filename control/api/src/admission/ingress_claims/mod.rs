@@ -3,6 +3,8 @@
 //! `skiff_ingress_rules::claims` describes the record. An Ingress that competes with none gets no annotation, and no clock is
 //! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
 
+mod routes;
+
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -22,9 +24,10 @@ use skiff_resources::{
 };
 use skiff_store::{Range, Revision};
 
+pub(super) use self::routes::warnings as route_warnings;
 use super::{
     attributes::{Attributes, Operation},
-    ingress::{GROUP, is_served},
+    ingress::{GROUP, check_namespace_size, is_served},
 };
 use crate::{
     status::Status,
@@ -39,12 +42,19 @@ pub(super) struct IngressClaims {
 }
 
 impl IngressClaims {
-    /// Replaces the record of an Ingress that is being written. Runs after everything else that may change the object.
+    /// Replaces the record of an Ingress or a route that is being written. Runs after everything else that may change the object.
     pub(super) async fn record(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         let Attributes { storage, old, .. } = *attributes;
-        if attributes.payload.is_some() || !attributes.resource.is(GROUP, "ingresses") {
+        if attributes.payload.is_some() {
             return Ok(());
         }
+        if routes::is_route(attributes.resource) {
+            return self.record_route(attributes, object).await;
+        }
+        if !attributes.resource.is(GROUP, "ingresses") {
+            return Ok(());
+        }
+        check_namespace_size(attributes, object)?;
         // A write of the status keeps the spec, but can change the class annotation.
         let spec = match (attributes.operation, old) {
             (Operation::Update(Part::Status), Some(old)) => &old["spec"],
@@ -79,7 +89,7 @@ impl IngressClaims {
                 record.insert(claim, rank);
             }
         }
-        write(object, &record);
+        write(object, record.to_string());
         Ok(())
     }
 
@@ -115,6 +125,7 @@ impl IngressClaims {
 
 /// The claims of a stored Ingress, reduced to their hosts.
 struct Holder {
+    namespace: String,
     hosts: Vec<String>,
     has_default_certificate: bool,
     /// The highest rank of its claims.
@@ -129,6 +140,7 @@ impl Holder {
             _ => None,
         });
         Self {
+            namespace: text(ingress, "metadata.namespace").to_owned(),
             hosts: hosts.collect(),
             has_default_certificate: claims.contains(&Claim::DefaultCertificate),
             last_rank: created(ingress).max(record_of(ingress).last().unwrap_or_default()),
@@ -259,19 +271,24 @@ fn created(ingress: &Value) -> i64 {
 }
 
 fn record_of(ingress: &Value) -> Record {
-    let record = ingress["metadata"]["annotations"][ANNOTATION].as_str();
-    Record::parse(record.unwrap_or_default())
+    Record::parse(recorded(ingress))
 }
 
-fn write(ingress: &mut Value, record: &Record) {
-    let metadata = meta::metadata(ingress);
+fn recorded(object: &Value) -> &str {
+    object["metadata"]["annotations"][ANNOTATION]
+        .as_str()
+        .unwrap_or_default()
+}
+
+fn write(object: &mut Value, record: String) {
+    let metadata = meta::metadata(object);
     let mut annotations = match metadata.remove("annotations") {
         Some(Value::Object(annotations)) => annotations,
         _ => serde_json::Map::new(),
     };
     annotations.remove(ANNOTATION);
     if !record.is_empty() {
-        annotations.insert(ANNOTATION.to_owned(), record.to_string().into());
+        annotations.insert(ANNOTATION.to_owned(), record.into());
     }
     if !annotations.is_empty() {
         metadata.insert("annotations".to_owned(), annotations.into());

@@ -1,0 +1,94 @@
+//! What the API server records and refuses so that the Ingresses of a namespace are safe from other namespaces.
+
+use serde_json::{Value, json};
+use skiff_ingress_rules::claims::ANNOTATION;
+
+use super::{MERGE, cluster, create, definition, establish, version};
+
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+const ROUTES: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/kube-public/httproutes";
+
+fn record(route: &Value) -> &str {
+    route["metadata"]["annotations"][ANNOTATION]
+        .as_str()
+        .unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_yields_only_the_names_that_an_ingress_of_another_namespace_had_first() -> anyhow::Result<()>
+{
+    let (cluster, admin, _controllers) = cluster().await?;
+    let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let mut routes = definition("HTTPRoute", json!([version("v1", true, any)]));
+    routes["spec"]["group"] = json!("gateway.networking.k8s.io");
+    routes["metadata"] = json!({"name": "httproutes.gateway.networking.k8s.io",
+        "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}});
+    establish(&admin, routes).await?;
+    let route = |name: &str, hosts: &[&str]| {
+        json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "spec": {"hostnames": hosts},
+            "metadata": {"name": name, "annotations": {ANNOTATION: "forged=entry"}}})
+    };
+    assert_eq!(
+        record(&create(&admin, ROUTES, route("first", &["first.test"])).await?),
+        ""
+    );
+    let rules = ["first.test", "shop.test", "*.wild.example"].map(|host| json!({"host": host}));
+    create(
+        &admin,
+        INGRESSES,
+        json!({"metadata": {"name": "site"}, "spec": {"rules": rules}}),
+    )
+    .await?;
+
+    let hosts = [
+        "first.test",
+        "shop.test",
+        "*.test",
+        "a.wild.example",
+        "a.b.wild.example",
+        "free.example",
+    ];
+    let late = admin.post(ROUTES, &route("late", &hosts)).await?;
+    let expected = "*.test=default,a.wild.example=default,shop.test=default";
+    assert_eq!(record(&late.json()), expected);
+    assert!(late.warnings().contains("shop.test"), "{}", late.warnings());
+
+    let (late, first) = (format!("{ROUTES}/late"), format!("{ROUTES}/first"));
+    let erase = json!({"metadata": {"annotations": {ANNOTATION: null}}});
+    assert_eq!(record(&admin.patch(&late, MERGE, &erase).await?.json()), expected);
+    let edit = json!({"spec": {"hostnames": ["first.test", "shop.test"]}});
+    assert_eq!(
+        record(&admin.patch(&first, MERGE, &edit).await?.json()),
+        "shop.test=default"
+    );
+    admin.delete(&format!("{INGRESSES}/site"), &json!({})).await?;
+    assert_eq!(record(&admin.patch(&late, MERGE, &erase).await?.json()), "");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stored_ingresses_of_a_namespace_are_bounded_but_can_shrink() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let spec = |length: usize| {
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let path =
+            json!({"path": format!("/{}", "a".repeat(length)), "pathType": "Exact", "backend": backend});
+        json!({"rules": [{"http": {"paths": [path]}}]})
+    };
+    let ingress = |number| json!({"metadata": {"name": format!("i{number}")}, "spec": spec(1 << 20)});
+    for number in 0..31 {
+        create(&admin, INGRESSES, ingress(number)).await?;
+    }
+    let refused = admin.post(INGRESSES, &ingress(31)).await?;
+    assert_eq!(refused.code, 403);
+    assert!(refused.json()["message"].as_str().unwrap().contains("32 MiB"));
+    create(&admin, &INGRESSES.replace("default", "kube-public"), ingress(31)).await?;
+    let shrunk = admin
+        .patch(&format!("{INGRESSES}/i0"), MERGE, &json!({"spec": spec(1)}))
+        .await?;
+    assert_eq!(shrunk.code, 200);
+    create(&admin, INGRESSES, ingress(31)).await?;
+    cluster.stop().await;
+    Ok(())
+}

@@ -1,0 +1,277 @@
+//! The memory that the requests of a client may hold, from their first byte until their response begins.
+//!
+//! A connection holds a small allowance without taking a lock. The rest comes from a [`Ledger`], in which a client address may hold a
+//! part of what is free. So a lone client gets far more than a site needs, and a latecomer still finds room.
+
+use std::{collections::HashMap, sync::Arc};
+
+use http::Request;
+use http_body::Body as _;
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use skiff_netns_proxy::{accept::ShedCounter, budget::Holder};
+
+use super::{Client, http::CONNECTION_WINDOW};
+use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
+
+/// The bytes that a connection holds outside the ledger. They cover one usual request, and the descriptor budget bounds their sum.
+const ALLOWANCE: usize = 8 * 1024;
+/// The bytes that a client may hold however full the ledger is. They cover a request with 16 KB of cookies.
+const MIN_SHARE: usize = 64 * 1024;
+/// The memory of a request besides its head, and of a header besides its text.
+const REQUEST_BYTES: usize = 2048;
+const HEADER_BYTES: usize = 128;
+
+/// The memory of all clients.
+pub(crate) struct Memory {
+    requests: Ledger,
+    /// The HTTP/2 response data that clients have not read. It is apart, so that slow downloads refuse no request.
+    responses: Ledger,
+    pub refused: ShedCounter,
+}
+
+impl Memory {
+    pub fn new(size: usize) -> Self {
+        Self {
+            requests: Ledger::new(size, 4),
+            responses: Ledger::new(size, 1),
+            refused: ShedCounter::new(
+                "skiff_ingress_memory_refusals_total",
+                "Requests, responses and connections that ended because their client held its share of memory",
+            ),
+        }
+    }
+
+    /// Returns the bytes that all clients hold beyond their allowances.
+    pub fn held(&self) -> usize {
+        self.requests.held.lock().total + self.responses.held.lock().total
+    }
+}
+
+struct Ledger {
+    size: usize,
+    /// A client may hold the free bytes divided by this.
+    divisor: usize,
+    held: Mutex<Held>,
+}
+
+#[derive(Default)]
+struct Held {
+    total: usize,
+    /// Has no entry for a client that holds nothing.
+    by_client: HashMap<Holder, usize>,
+}
+
+/// Whose share the memory of a connection counts against.
+#[derive(Clone, Copy)]
+pub(super) struct Payer {
+    pub holder: Holder,
+    /// Whether the address is known to stand for many clients. It may then hold as much as is free.
+    pub is_shared: bool,
+}
+
+impl Ledger {
+    fn new(size: usize, divisor: usize) -> Self {
+        Self {
+            size,
+            divisor,
+            held: Mutex::default(),
+        }
+    }
+
+    /// Changes the bytes of one connection from `old` to `new`, and returns whether that is allowed. Less is always allowed.
+    fn change(&self, payer: Payer, old: usize, new: usize) -> bool {
+        let [old, new] = [old, new].map(|bytes| bytes.saturating_sub(ALLOWANCE));
+        if old == new {
+            return true;
+        }
+        let mut held = self.held.lock();
+        let total = held.total - old + new;
+        let own = held.by_client.get(&payer.holder).copied().unwrap_or(0) - old + new;
+        let divisor = if payer.is_shared { 1 } else { self.divisor };
+        if new > old && own > MIN_SHARE.max(self.size.saturating_sub(total) / divisor) {
+            return false;
+        }
+        held.total = total;
+        match own {
+            0 => held.by_client.remove(&payer.holder),
+            _ => held.by_client.insert(payer.holder, own),
+        };
+        true
+    }
+}
+
+/// The memory of one connection.
+pub(super) struct Account {
+    payer: Payer,
+    /// The requests that wait for their response.
+    waiting: usize,
+    /// An upper bound on the bytes that have been read from the socket and not passed on.
+    input: usize,
+    /// The HTTP/2 request bodies that may have data which no backend has taken.
+    unread_bodies: usize,
+    /// What the ledger of requests knows of the fields above.
+    charged: usize,
+    /// The HTTP/2 response data that has not been written.
+    output: usize,
+}
+
+impl Account {
+    pub fn new(payer: Payer) -> Self {
+        Self {
+            payer,
+            waiting: 0,
+            input: 0,
+            unread_bodies: 0,
+            charged: 0,
+            output: 0,
+        }
+    }
+
+    /// Counts bytes from the socket.
+    pub fn receive(&mut self, memory: &Memory, bytes: usize) -> Result<(), Refusal> {
+        self.input += bytes;
+        self.charge(memory)
+    }
+
+    /// Notes that the input so far has been parsed. Only that of unread bodies is then still in memory.
+    pub fn settle(&mut self, memory: &Memory) {
+        if self.unread_bodies == 0 {
+            self.input = 0;
+        }
+        self.release(memory);
+    }
+
+    fn needed(&self) -> usize {
+        let window = match self.unread_bodies {
+            0 => 0,
+            _ => CONNECTION_WINDOW as usize,
+        };
+        self.waiting + self.input.min(MAX_HEADER_BYTES + window)
+    }
+
+    fn charge(&mut self, memory: &Memory) -> Result<(), Refusal> {
+        let needed = self.needed();
+        if !memory.requests.change(self.payer, self.charged, needed) {
+            memory.refused.add();
+            return Err(Refusal::OverMemory);
+        }
+        self.charged = needed;
+        Ok(())
+    }
+
+    fn release(&mut self, memory: &Memory) {
+        let kept = self.needed().min(self.charged);
+        memory.requests.change(self.payer, self.charged, kept);
+        self.charged = kept;
+    }
+
+    fn set_output(&mut self, memory: &Memory, output: usize) -> Result<(), Refusal> {
+        if !memory.responses.change(self.payer, self.output, output) {
+            memory.refused.add();
+            return Err(Refusal::OverMemory);
+        }
+        self.output = output;
+        Ok(())
+    }
+
+    /// Counts a request until [`Self::end_wait`].
+    pub fn begin_wait(&mut self, memory: &Memory, bytes: usize) -> Result<(), Refusal> {
+        self.waiting += bytes;
+        self.charge(memory).inspect_err(|_| self.waiting -= bytes)
+    }
+
+    pub fn end_wait(&mut self, memory: &Memory, bytes: usize) {
+        self.waiting -= bytes;
+        self.settle(memory);
+    }
+}
+
+/// Estimates the memory of a request while it waits. Its head counts twice, because a backend or an authentication server gets a copy.
+pub(super) fn cost(request: &Request<Incoming>, is_http2: bool) -> usize {
+    let headers = request.headers().iter();
+    let headers: usize = headers
+        .map(|(name, value)| HEADER_BYTES + 2 * (name.as_str().len() + value.len()))
+        .sum();
+    let uri = request.uri();
+    let target = uri.path_and_query().map_or(0, |target| target.as_str().len())
+        + uri.authority().map_or(0, |authority| authority.as_str().len());
+    // The body of an HTTP/1 request fills at most one buffer. `UnreadBody` counts that of an HTTP/2 request.
+    let body = match request.body().size_hint().upper() {
+        _ if is_http2 => 0,
+        Some(length) => length.min(MAX_HEADER_BYTES as u64) as usize,
+        None => MAX_HEADER_BYTES,
+    };
+    REQUEST_BYTES + headers + 2 * (target + request.method().as_str().len()) + body
+}
+
+/// The body of an HTTP/2 request. A client can fill the flow-control window while nothing reads it.
+pub(crate) struct UnreadBody {
+    client: Arc<Client>,
+    /// Whether it counts in [`Account::unread_bodies`].
+    is_unread: bool,
+}
+
+impl UnreadBody {
+    pub(super) fn new(client: &Arc<Client>) -> Self {
+        client.activity.lock().account.unread_bodies += 1;
+        Self {
+            client: Arc::clone(client),
+            is_unread: true,
+        }
+    }
+
+    /// Notes that `bytes` have been passed on, and that more may be buffered.
+    pub fn took(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let account = &mut self.client.activity.lock().account;
+        account.unread_bodies += usize::from(!std::mem::replace(&mut self.is_unread, true));
+        account.input = account.input.saturating_sub(bytes);
+        account.charge(self.client.memory())
+    }
+
+    /// Notes that none of the body is buffered.
+    pub fn drained(&mut self) {
+        if std::mem::take(&mut self.is_unread) {
+            let account = &mut self.client.activity.lock().account;
+            account.unread_bodies -= 1;
+            account.settle(self.client.memory());
+        }
+    }
+}
+
+impl Drop for UnreadBody {
+    fn drop(&mut self) {
+        self.drained();
+    }
+}
+
+/// HTTP/2 response data, which counts against its client until it has been written or discarded.
+pub(super) struct UnsentData {
+    client: Arc<Client>,
+    data: bytes::Bytes,
+}
+
+impl UnsentData {
+    pub fn new(client: &Arc<Client>, data: bytes::Bytes) -> Result<Self, Refusal> {
+        let account = &mut client.activity.lock().account;
+        account.set_output(client.memory(), account.output + data.len())?;
+        Ok(Self {
+            client: Arc::clone(client),
+            data,
+        })
+    }
+}
+
+impl AsRef<[u8]> for UnsentData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for UnsentData {
+    fn drop(&mut self) {
+        let account = &mut self.client.activity.lock().account;
+        // Less is never refused.
+        let _ = account.set_output(self.client.memory(), account.output - self.data.len());
+    }
+}
