@@ -8,10 +8,14 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, oneshot},
     time::Instant,
 };
-use tokio_util::io::{StreamReader, SyncIoBridge};
+use tokio_util::{
+    io::{StreamReader, SyncIoBridge},
+    sync::CancellationToken,
+};
 
 use crate::{
     BlobKey, BlobWriter, Error, Image, ImageStore, Progress,
@@ -164,7 +168,8 @@ impl ImageStore {
         source.layer(blob, diff_id).await
     }
 
-    /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is dropped.
+    /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is dropped, and dropping
+    /// it ends the work.
     pub(crate) fn unpacker(
         &self,
         diff_id: &str,
@@ -175,9 +180,11 @@ impl ImageStore {
         let mut reader = Tee(SyncIoBridge::new(StreamReader::new(queue)), cache);
         let (done, unpacked) = oneshot::channel();
         let (store, target, diff_id) = (self.clone(), self.layer_dir(diff_id), diff_id.to_owned());
+        let (runtime, abandoned) = (Handle::current(), CancellationToken::new());
+        let wanted = abandoned.clone().drop_guard();
         // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.
         let started = std::thread::Builder::new().name("unpack".into()).spawn(move || {
-            let result = store.unpack_layer(&diff_id, &mut reader);
+            let result = store.unpack_pulled(&diff_id, &mut reader, &runtime, &abandoned);
             if let Some(entry) = reader.1.take().filter(|_| result.is_ok()) {
                 entry.commit();
             }
@@ -185,6 +192,7 @@ impl ImageStore {
             let _ = done.send(result);
         });
         let unpacked = async move {
+            let _wanted = wanted;
             started.map_err(|error| Error::store("unpack", &target, error))?;
             unpacked
                 .await

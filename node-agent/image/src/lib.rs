@@ -10,6 +10,7 @@ mod archive;
 mod blobs;
 mod cluster;
 mod credentials;
+mod decoders;
 mod fetch;
 mod import;
 mod index;
@@ -222,6 +223,7 @@ struct Inner {
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The slots of running pulls, by namespace.
     pulls: Limiter,
+    decoders: decoders::Decoders,
     locks: Arc<Locks>,
     /// The blobs that peers may read while they arrive.
     growing: Mutex<HashMap<BlobKey, Weak<BlobReader>>>,
@@ -251,6 +253,7 @@ impl ImageStore {
             tmp,
             busy: Mutex::default(),
             pulls: Limiter::new(turns::PULLS),
+            decoders: decoders::Decoders::new(),
             growing: Mutex::default(),
         };
         Ok(Self {

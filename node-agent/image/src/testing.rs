@@ -78,7 +78,10 @@ impl Blobs {
     /// An image for this machine whose command is `command`.
     pub fn image(&mut self, command: &str, layers: &[Vec<u8>]) -> Value {
         let architecture = Host::current().to_string().replace("linux/", "");
-        let diff_ids: Vec<_> = layers.iter().map(|layer| sha256(layer)).collect();
+        let diff_ids: Vec<_> = layers
+            .iter()
+            .map(|layer| sha256(&zstd::decode_all(&layer[..]).unwrap_or_else(|_| layer.clone())))
+            .collect();
         let config = json!({
             "os": "linux",
             "architecture": architecture,

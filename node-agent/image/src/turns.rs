@@ -8,7 +8,7 @@ use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 use skiff_shares::Limits;
 use tokio::{
     sync::OwnedMutexGuard,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
 use crate::{ImageStore, locks::Purpose, manifest::sha256};
@@ -51,21 +51,27 @@ impl ImageStore {
         deadline: Instant,
     ) -> impl Send + use<> {
         let process_deadline = Instant::now() + PROCESS_TIMEOUT;
-        let mut trusted = Vec::new();
-        // In this order, the holder of a source's lock never waits for the other pulls of its namespace.
-        for key in [
-            format!("{diff_id} for {}", self.namespace),
-            format!("{diff_id} from {source}"),
-        ] {
+        let trusted_lock = |key: String| async move {
             let name = sha256(key.as_bytes());
-            trusted.push((
+            (
                 self.lock(&key).await,
                 self.lock_in_file(name.into(), process_deadline).await,
-            ));
-        }
+            )
+        };
+        // In this order, the holder of a source's lock never waits for the other pulls of its namespace.
+        let own = trusted_lock(format!("{diff_id} for {}", self.namespace)).await;
+        // The holder may wait for a decoder, however, and its namespace decides for how long.
+        let holder_is_queued = async {
+            sleep_until(deadline).await;
+            self.inner.decoders.queued(diff_id).await;
+        };
+        let of_source = tokio::select! {
+            lock = trusted_lock(format!("{diff_id} from {source}")) => Some(lock),
+            () = holder_is_queued => None,
+        };
         let first = timeout_at(deadline, self.lock(diff_id)).await;
         let in_file = self.lock_in_file(self.layer_dir(diff_id), deadline).await;
-        (trusted, first.ok(), in_file)
+        (own, of_source, first.ok(), in_file)
     }
 
     /// Takes a lock of this process.

@@ -5,9 +5,9 @@
 
 mod archive;
 mod stream;
+mod times;
 
 use std::{
-    collections::BTreeMap,
     ffi::OsStr,
     io::{self, BufRead, Read},
     os::{
@@ -27,8 +27,11 @@ use rustix::{
 };
 use tar::EntryType;
 
-use self::archive::{Archive, Entry};
-pub use self::stream::{GZIP_MAGIC, Hashing, decompress, is_compressed};
+pub use self::stream::{GZIP_MAGIC, Hashing, ZSTD_MAGIC, decompress, is_compressed};
+use self::{
+    archive::{Archive, Entry},
+    times::DirectoryTimes,
+};
 
 /// The id that the kernel shows for owners that a user namespace does not map.
 const NOBODY: u32 = 65534;
@@ -57,7 +60,7 @@ pub fn unpack(compressed: impl Read + Send, dir: &Path, options: Options) -> io:
     let mut unpacker = Unpacker {
         root: root.as_fd(),
         options,
-        directory_times: BTreeMap::new(),
+        directory_times: DirectoryTimes::create(dir)?,
         replaced_owners: 0,
     };
     stream::read_ahead(compressed, |tar| {
@@ -68,8 +71,7 @@ pub fn unpack(compressed: impl Read + Send, dir: &Path, options: Options) -> io:
                 .entry(&mut archive, &entry, &path)
                 .map_err(|e| io::Error::new(e.kind(), format!("layer entry {}: {e}", path.display())))?;
         }
-        unpacker.finish();
-        Ok(())
+        unpacker.finish()
     })
 }
 
@@ -89,8 +91,8 @@ pub fn is_reserved_xattr(name: &[u8]) -> bool {
 struct Unpacker<'a> {
     root: BorrowedFd<'a>,
     options: Options,
-    /// The mtime in seconds of each directory that is not implied. Set last, because writing into a directory changes it.
-    directory_times: BTreeMap<PathBuf, i64>,
+    /// The mtime in seconds of each directory that is not implied.
+    directory_times: DirectoryTimes,
     replaced_owners: u64,
 }
 
@@ -114,7 +116,7 @@ impl Unpacker<'_> {
         match entry.kind {
             EntryType::Directory => {
                 self.make_directory(&parent, name, path)?;
-                self.directory_times.insert(path.to_owned(), entry.mtime.tv_sec);
+                self.directory_times.note(path, Some(entry.mtime.tv_sec))?;
             }
             EntryType::Symlink => symlinkat(OsStr::from_bytes(&entry.link), &parent, name)?,
             // A hard link shares its target's owner and mode.
@@ -151,21 +153,22 @@ impl Unpacker<'_> {
         Ok(set_time(&parent, name, entry.mtime)?)
     }
 
-    fn finish(self) {
-        for (path, &tv_sec) in &self.directory_times {
+    fn finish(self) -> io::Result<()> {
+        self.directory_times.replay(|path, tv_sec| {
             // A later entry may have replaced the directory.
             if let Ok((parent, name)) = self.open_parent(path)
                 && matches!(existing(&parent, name), Ok(Some(stat)) if is_directory(&stat))
             {
                 let _ = set_time(&parent, name, Timespec { tv_sec, tv_nsec: 0 });
             }
-        }
+        })?;
         if self.replaced_owners > 0 {
             tracing::warn!(
                 files = self.replaced_owners,
                 "a layer has owners beyond this user's range in /etc/subuid or /etc/subgid; their files belong to nobody instead"
             );
         }
+        Ok(())
     }
 
     fn hard_link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
@@ -230,7 +233,7 @@ impl Unpacker<'_> {
 
     /// Marks a directory as new: it takes neither content nor attributes from lower layers.
     fn replace_lower(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path) -> io::Result<()> {
-        self.directory_times.entry(path.to_owned()).or_default();
+        self.directory_times.note(path, None)?;
         self.make_opaque(parent, name)
     }
 

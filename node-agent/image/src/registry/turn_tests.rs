@@ -12,6 +12,7 @@ use tokio::{sync::Notify, task::JoinSet, time::timeout};
 use super::mock::{Server, serve};
 use crate::{
     Config, Credentials, ImageStore,
+    decoders::DECODERS,
     manifest::sha256,
     testing::{self, Blobs, entry, layer},
     turns::{NEIGHBOUR_TIMEOUT, PULLS},
@@ -96,5 +97,66 @@ async fn a_slow_layer_is_downloaded_once_by_one_namespace_or_from_one_source() {
         });
         join_all(pulls).await;
         assert_eq!(downloads.try_iter().count(), 1);
+    }
+}
+
+fn zstd_layers(count: usize) -> Vec<Vec<u8>> {
+    Vec::from_iter(
+        layers(count)
+            .iter()
+            .map(|layer| zstd::encode_all(&layer[..], 1).unwrap()),
+    )
+}
+
+#[tokio::test]
+async fn a_zstd_layer_waits_for_a_decoder_of_its_namespace_and_holds_up_no_other() {
+    let (_dir, store) = testing::store(Config::default());
+    let (decoders, diff_id) = (&store.inner.decoders, sha256(&layers(1)[0]));
+    let take = |_| decoders.slots.try_acquire("red").unwrap();
+    let taken = Vec::from_iter((0..DECODERS.per_tenant).map(take));
+    let server = registry(&zstd_layers(1), || {});
+    let red = tokio::spawn(pull(store.for_namespace("red"), server.image()));
+    timeout(DEADLINE, decoders.queued(&diff_id)).await.unwrap();
+    assert!(!store.has_layer(&diff_id));
+
+    pull(store.for_namespace("blue"), server.image()).await;
+    drop(taken);
+    red.await.unwrap();
+}
+
+#[tokio::test]
+async fn zstd_layers_that_stall_or_are_abandoned_hold_no_decoder() {
+    let (_dir, store) = testing::store(Config::default());
+    let (blob, diff_id) = (zstd_layers(1).remove(0), sha256(&layers(1)[0]));
+    let stores =
+        Vec::from_iter((0..DECODERS.total * 2).map(|number| store.for_namespace(&number.to_string())));
+    let mut stalled = Vec::new();
+    for store in &stores {
+        let (chunks, unpacked) = store.unpacker(&diff_id, None);
+        // The queue is short, so the thread has read past the frame's header when these are sent.
+        for byte in &blob[..blob.len() - 1] {
+            chunks.send(vec![*byte].into()).await.unwrap();
+        }
+        stalled.push((chunks, unpacked));
+    }
+    let take = |_| store.inner.decoders.slots.try_acquire("red").unwrap();
+    let taken = Vec::from_iter((0..DECODERS.per_tenant).map(take));
+
+    let (red, runtime) = (store.for_namespace("red"), tokio::runtime::Handle::current());
+    let abandoned = tokio_util::sync::CancellationToken::new();
+    let (id, token) = (diff_id.clone(), abandoned.clone());
+    let waiting = tokio::task::spawn_blocking(move || red.unpack_pulled(&id, &blob[..], &runtime, &token));
+    timeout(DEADLINE, store.inner.decoders.queued(&diff_id))
+        .await
+        .unwrap();
+    abandoned.cancel();
+    timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap_err();
+
+    drop(taken);
+    let server = registry(&zstd_layers(7), || {});
+    pull(store.for_namespace("red"), server.image()).await;
+    for (chunks, unpacked) in stalled {
+        drop(chunks);
+        let _ = unpacked.await;
     }
 }
