@@ -29,6 +29,8 @@ use policy::Client;
 const MAX_DEMAND_BYTES: usize = 1024;
 /// Attempts of a wake that loses to other writers. The node repeats its demand anyway.
 const ATTEMPTS: usize = 8;
+/// How long a wake waits for its replicas to be admitted and stored. A node cancels its demand after three seconds.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers a node's [`Demand`].
@@ -116,25 +118,30 @@ async fn wake(
 
 /// Commits a wake under the controller's name, so that admission sees one user whichever of the two restores the replicas.
 ///
-/// If they cannot be restored, the Service still becomes Waking. The controller then retries, and records the cause in an event.
+/// If they cannot be restored in time, the Service still becomes Waking. The controller then retries, and records a failure in an event.
 async fn commit(registry: &Registry, namespace: &str, mut transition: Transition) -> Result<Verdict, Status> {
     let user = User::authenticated(
         "system:serviceaccount:kube-system:sleep-controller",
         &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
     );
     let ctx = RequestContext::internal(user, "kube-controller-manager");
-    let failure = match registry.commit_sleep(&ctx, namespace, &transition).await {
-        Err(status) if status.code != 409 && !transition.restore.is_empty() => status,
-        done => return done.map(|_| Verdict::Hold),
-    };
-    transition.restore.clear();
-    registry.commit_sleep(&ctx, namespace, &transition).await?;
-    if failure.code >= 500 {
-        return Ok(Verdict::Hold);
+    let mut verdict = Verdict::Hold;
+    if !transition.restore.is_empty() {
+        let restoring = registry.commit_sleep(&ctx, namespace, &transition);
+        match tokio::time::timeout(RESTORE_TIMEOUT, restoring).await {
+            Ok(Ok(_)) => return Ok(verdict),
+            Ok(Err(status)) if status.code == 409 => return Err(status),
+            Ok(Err(status)) if status.code < 500 => {
+                verdict = Verdict::Unavailable {
+                    message: status.message,
+                }
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+        transition.restore.clear();
     }
-    Ok(Verdict::Unavailable {
-        message: failure.message,
-    })
+    registry.commit_sleep(&ctx, namespace, &transition).await?;
+    Ok(verdict)
 }
 
 /// Returns a ready pod for `services/proxy`. Wakes a sleeping Service, and waits up to its wake timeout.

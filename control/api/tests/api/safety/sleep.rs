@@ -467,3 +467,31 @@ async fn a_service_drains_only_workloads_that_the_user_who_opted_in_may_scale() 
     fixture.cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wake_does_not_wait_for_a_webhook_that_is_slower_than_the_node() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { admin, node, .. } = &fixture;
+    fixture.sleep().await?;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let webhook = json!({"name": "slow.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "failurePolicy": "Ignore", "clientConfig": {"url": format!("https://{}", silent.local_addr()?)},
+        "rules": [{"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["*/scale"]}]});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    create(
+        admin,
+        path,
+        json!({"metadata": {"name": "slow"}, "webhooks": [webhook]}),
+    )
+    .await?;
+    // A node gives up after three seconds, which cancels its request.
+    let demand = json!({"namespace": "default", "name": "web", "port": 80});
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(3), node.post(WAKE_PATH, &demand)).await;
+    eventually("the Service is Waking", async || {
+        Ok(admin.get(SERVICE).await?.json()["status"]["conditions"][0]["reason"] == "Waking")
+    })
+    .await?;
+    assert_eq!(fixture.replicas().await?, json!([0, "3"]));
+    fixture.cluster.stop().await;
+    Ok(())
+}
