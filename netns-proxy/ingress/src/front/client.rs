@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Version, header::UPGRADE};
+use http::{HeaderMap, Request, Version, header::UPGRADE};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -46,7 +46,9 @@ pub(crate) struct Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.worker.proxy.admission.unregister(self.id);
-        self.activity.get_mut().account.settle(&self.worker.proxy.memory);
+        let account = &mut self.activity.get_mut().account;
+        account.settle(&self.worker.proxy.memory);
+        account.flush_heads(&self.worker.proxy.memory);
     }
 }
 
@@ -166,12 +168,15 @@ impl OpenRequest {
         self.cost.map(drop)
     }
 
-    /// Returns the memory of the request's head and body, once its response begins.
-    pub fn end_wait(&mut self) {
-        if let Ok(cost @ 1..) = std::mem::replace(&mut self.cost, Ok(0)) {
-            let account = &mut self.client.activity.lock().account;
-            account.end_wait(self.client.memory(), cost);
+    /// Exchanges the memory of the request for that of its response's head, which an HTTP/2 client can leave unread in every stream.
+    pub fn begin_response(&mut self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let cost = std::mem::replace(&mut self.cost, Ok(0)).unwrap_or(0);
+        let account = &mut self.client.activity.lock().account;
+        account.end_wait(self.client.memory(), cost);
+        if self.is_http2 {
+            account.queue_head(self.client.memory(), headers)?;
         }
+        Ok(())
     }
 
     pub fn is_http2(&self) -> bool {

@@ -1,6 +1,12 @@
 //! HTTP on a client connection, up to its close by the client, a timeout or a drain.
 
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use http::{Method, Request, Version};
 use http_body::Body as _;
@@ -21,13 +27,13 @@ use crate::{config::MAX_HEADER_BYTES, request};
 /// The time that an idle HTTP/2 client has to acknowledge GOAWAY.
 const GOAWAY_GRACE: Duration = Duration::from_secs(1);
 
-const STREAM_WINDOW: u32 = 512 * 1024;
+pub(super) const STREAM_WINDOW: u32 = 512 * 1024;
 pub(super) const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 /// The response data of one stream that may wait for the socket.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
-const MAX_STREAMS: u32 = 200;
+pub(super) const MAX_STREAMS: u32 = 200;
 
 /// Returns the HTTP settings for client connections.
 pub(super) fn builder() -> Builder<TokioExecutor> {
@@ -75,7 +81,7 @@ where
     let ending = AbortOnDropHandle::new(tokio::spawn(Arc::clone(client).ending()));
     tokio::select! {
         biased;
-        outcome = &mut connection => return outcome.map_err(io::Error::other),
+        outcome = drive(client, connection.as_mut()) => return outcome.map_err(io::Error::other),
         is_graceful = ending => if !is_graceful? {
             return Ok(());
         },
@@ -87,8 +93,21 @@ where
     };
     tokio::select! {
         biased;
-        outcome = connection => outcome.map_err(io::Error::other),
+        outcome = drive(client, connection) => outcome.map_err(io::Error::other),
         () = expired => Ok(()),
         () = client.closed() => Ok(()),
     }
+}
+
+/// Polls a connection. hyper writes all response heads that are ready, unless the socket takes no more.
+async fn drive<F: Future>(client: &Client, mut connection: Pin<&mut F>) -> F::Output {
+    poll_fn(|cx| {
+        let polled = connection.as_mut().poll(cx);
+        let mut activity = client.activity.lock();
+        if activity.blocked_since.is_none() {
+            activity.account.flush_heads(client.memory());
+        }
+        polled
+    })
+    .await
 }

@@ -5,27 +5,33 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use http::Request;
+use http::{HeaderMap, Request};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use skiff_netns_proxy::{accept::ShedCounter, budget::Holder};
 
-use super::{Client, http::CONNECTION_WINDOW};
+use super::{
+    Client,
+    http::{CONNECTION_WINDOW, MAX_STREAMS, STREAM_WINDOW},
+};
 use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
 
 /// The bytes that a connection holds outside the ledger. They cover one usual request, and the descriptor budget bounds their sum.
 const ALLOWANCE: usize = 8 * 1024;
 /// The bytes that a client may hold however full the ledger is. They cover a request with 16 KB of cookies.
 const MIN_SHARE: usize = 64 * 1024;
-/// The memory of a request besides its head, and of a header besides its text.
+/// The bytes that a client may hold until the ledger is overdrawn by half. They cover the window of one HTTP/2 upload, or a few
+/// downloads, so that these go on during a flood from dozens of addresses.
+const RESERVED_SHARE: usize = STREAM_WINDOW as usize + 2 * MAX_HEADER_BYTES;
+/// The memory of a request or a response besides its head, and of a header besides its text.
 const REQUEST_BYTES: usize = 2048;
-const HEADER_BYTES: usize = 128;
+const HEADER_BYTES: usize = 64;
 
 /// The memory of all clients.
 pub(crate) struct Memory {
     requests: Ledger,
-    /// The HTTP/2 response data that clients have not read. It is apart, so that slow downloads refuse no request.
+    /// The HTTP/2 responses that clients have not read. They are apart, so that slow downloads refuse no request.
     responses: Ledger,
     pub refused: ShedCounter,
 }
@@ -89,7 +95,12 @@ impl Ledger {
         let total = held.total - old + new;
         let own = held.by_client.get(&payer.holder).copied().unwrap_or(0) - old + new;
         let divisor = if payer.is_shared { 1 } else { self.divisor };
-        if new > old && own > MIN_SHARE.max(self.size.saturating_sub(total) / divisor) {
+        let floor = if total <= self.size + self.size / 2 {
+            RESERVED_SHARE
+        } else {
+            MIN_SHARE
+        };
+        if new > old && own > floor.max(self.size.saturating_sub(total) / divisor) {
             return false;
         }
         held.total = total;
@@ -112,8 +123,11 @@ pub(super) struct Account {
     unread_bodies: usize,
     /// What the ledger of requests knows of the fields above.
     charged: usize,
-    /// The HTTP/2 response data that has not been written.
+    /// The HTTP/2 response data that has not been written, and `heads`.
     output: usize,
+    /// An upper bound on the HTTP/2 response heads that have not been written, and the largest of them.
+    heads: usize,
+    largest_head: usize,
 }
 
 impl Account {
@@ -125,6 +139,8 @@ impl Account {
             unread_bodies: 0,
             charged: 0,
             output: 0,
+            heads: 0,
+            largest_head: 0,
         }
     }
 
@@ -175,6 +191,24 @@ impl Account {
         Ok(())
     }
 
+    /// Counts the head of an HTTP/2 response until [`Self::flush_heads`].
+    pub fn queue_head(&mut self, memory: &Memory, headers: &HeaderMap) -> Result<(), Refusal> {
+        let bytes = REQUEST_BYTES + size(headers);
+        let largest = self.largest_head.max(bytes);
+        // A slow download can keep the socket busy while many heads pass, but only one for each stream can wait.
+        let heads = (self.heads + bytes).min(MAX_STREAMS as usize * largest);
+        self.set_output(memory, self.output - self.heads + heads)?;
+        (self.heads, self.largest_head) = (heads, largest);
+        Ok(())
+    }
+
+    /// Notes that all response heads have been written.
+    pub fn flush_heads(&mut self, memory: &Memory) {
+        // Less is never refused.
+        let _ = self.set_output(memory, self.output - self.heads);
+        (self.heads, self.largest_head) = (0, 0);
+    }
+
     /// Counts a request until [`Self::end_wait`].
     pub fn begin_wait(&mut self, memory: &Memory, bytes: usize) -> Result<(), Refusal> {
         self.waiting += bytes;
@@ -187,12 +221,16 @@ impl Account {
     }
 }
 
+fn size(headers: &HeaderMap) -> usize {
+    let fields = headers.iter();
+    fields
+        .map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len())
+        .sum()
+}
+
 /// Estimates the memory of a request while it waits. Its head counts twice, because a backend or an authentication server gets a copy.
 pub(super) fn cost(request: &Request<Incoming>, is_http2: bool) -> usize {
-    let headers = request.headers().iter();
-    let headers: usize = headers
-        .map(|(name, value)| HEADER_BYTES + 2 * (name.as_str().len() + value.len()))
-        .sum();
+    let headers = 2 * size(request.headers());
     let uri = request.uri();
     let target = uri.path_and_query().map_or(0, |target| target.as_str().len())
         + uri.authority().map_or(0, |authority| authority.as_str().len());

@@ -93,14 +93,16 @@ pub(crate) async fn handle(
             .map_err(Answer::from),
         Err(answer) => Err(answer),
     };
-    let (mut response, rest) = match outcome.and_then(|response| accept(response, upgrade)) {
+    let (mut response, mut rest) = match outcome.and_then(|response| accept(response, upgrade)) {
         Ok(accepted) => accepted,
         Err(answer) => (answer.into_response(is_head), Rest::Nothing),
     };
     filters::edit_response(&exchange, &facts, &mut response);
+    if let Err(refusal) = exchange.request.begin_response(response.headers()) {
+        (response, rest) = (Answer::from(refusal).into_response(is_head), Rest::Nothing);
+    }
     announce_close(&exchange.request, &mut response);
     exchange.responded(response.status());
-    exchange.request.end_wait();
     match rest {
         Rest::Nothing => {}
         Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),

@@ -1,6 +1,6 @@
 //! The routes of one tenant on one host, indexed by path.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -89,6 +89,8 @@ fn unshadowed(candidates: &Candidates) -> &[Arc<Target>] {
 pub(super) struct Query<'a> {
     pub head: &'a Parts,
     pub steps: Steps,
+    /// Whether the headers and the query meet the conditions of a route, by its address. They are the same in every reading of the path.
+    checked: RefCell<BTreeMap<usize, bool>>,
 }
 
 impl<'a> Query<'a> {
@@ -96,7 +98,18 @@ impl<'a> Query<'a> {
         Self {
             head,
             steps: Steps::default(),
+            checked: RefCell::default(),
         }
+    }
+
+    fn meets(&self, conditions: &Conditions) -> bool {
+        if conditions.headers.is_empty() && conditions.query.is_empty() {
+            return conditions.hold(self);
+        }
+        let mut checked = self.checked.borrow_mut();
+        *checked
+            .entry(std::ptr::from_ref(conditions).addr())
+            .or_insert_with(|| conditions.hold(self))
     }
 }
 
@@ -192,8 +205,8 @@ impl Paths {
         };
         let holds = |target: &&Arc<Target>| {
             namespace.is_none_or(|namespace| namespace == target.route.namespace())
-                && target.route.conditions.hold(query)
                 && target.route.pattern().is_none_or(matches)
+                && query.meets(&target.route.conditions)
         };
         if let Some(exact) = index
             .exact
@@ -278,7 +291,7 @@ fn ignores_path(target: &Target) -> bool {
 
 impl Conditions {
     /// Checks all but the pattern.
-    fn hold(&self, Query { head, steps }: &Query<'_>) -> bool {
+    fn hold(&self, Query { head, steps, .. }: &Query<'_>) -> bool {
         self.method.as_ref().is_none_or(|method| *method == head.method)
             && self.headers.iter().all(|(name, wanted)| {
                 headers::joined(&head.headers, name, b",").is_some_and(|value| wanted.matches(&value, steps))

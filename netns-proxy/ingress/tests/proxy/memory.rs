@@ -10,10 +10,10 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use skiff_ingress::{AuthServer, Challenges, ExternalAuth, Guards, PathMatch, Pattern, Upstream};
+use skiff_ingress::{AuthServer, Challenges, ExternalAuth, Filter, Guards, PathMatch, Pattern, Upstream};
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpSocket, TcpStream},
@@ -244,6 +244,92 @@ async fn http2_responses_that_a_client_does_not_read_are_bounded() {
     );
     drop((responses, sender, other));
     eventually(|| site.metric("bytes") == 0).await;
+}
+
+#[tokio::test]
+async fn http2_response_heads_that_a_client_does_not_read_are_bounded() {
+    let site = Site::start().await;
+    let redirect = Filter::RedirectTo(StatusCode::FOUND, "$request_uri".repeat(16).parse().unwrap());
+    site.fixture
+        .proxy
+        .set_table(table([ruled(prefix("/"), |rule| rule.filters.push(redirect))]));
+    // The frames are written by hand, because a library would read the responses. Each gets 48 KB of `Location`.
+    let frame = |kind: u8, flags: u8, stream: u32, data: &[u8]| {
+        [
+            &(data.len() as u32).to_be_bytes()[1..],
+            &[kind, flags],
+            &stream.to_be_bytes(),
+            data,
+        ]
+        .concat()
+    };
+    let head = [&b"\x82\x86\x01\x01a\x04\x7f\xb9\x16/"[..], &[b'a'; 2999]].concat();
+    let mut streams = Vec::new();
+    for _ in 0..4 {
+        let mut stream = site.connect(2).await;
+        stream
+            .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, b"")].concat())
+            .await
+            .unwrap();
+        for number in 0..200 {
+            let counted = site.fixture.report().requests;
+            stream
+                .write_all(&frame(1, 5, 2 * number + 1, &head))
+                .await
+                .unwrap();
+            if site.metric("refusals_total") > 0 {
+                break;
+            }
+            eventually(|| site.fixture.report().requests > counted).await;
+        }
+        streams.push(stream);
+    }
+    assert!(site.metric("refusals_total") > 0 && site.metric("bytes") > SHARE);
+    assert!(site.metric("bytes") <= MEMORY / 2 + SHARE);
+    drop(streams);
+    eventually(|| site.metric("bytes") == 0).await;
+}
+
+#[tokio::test]
+async fn an_upload_goes_on_while_other_addresses_fill_the_memory() {
+    let site = Site::start().await;
+    let mut flood = Vec::new();
+    for client in 10..17 {
+        let Client::Http2(mut sender) = Client::over(site.connect(client).await, true).await else {
+            unreachable!()
+        };
+        let (waiting, refusals) = (site.waiting.0.load(SeqCst), site.metric("refusals_total"));
+        for sent in 1.. {
+            let head = request("GET")
+                .uri("http://app.test/silent")
+                .header("cookie", "a".repeat(30_000));
+            flood.push(sender.send_request(head.body(text("")).unwrap()));
+            let is_refused = || site.metric("refusals_total") > refusals;
+            eventually(|| is_refused() || site.waiting.0.load(SeqCst) == waiting + sent).await;
+            if is_refused() {
+                break;
+            }
+        }
+    }
+    assert!(site.metric("bytes") > MEMORY - SHARE);
+    let echo = Backend::echoing().await;
+    site.fixture
+        .proxy
+        .set_backends("web", group(&[echo.address], &[]));
+    let response = site
+        .fixture
+        .client(true)
+        .await
+        .send(request("POST").body(text(vec![0; MEMORY])).unwrap())
+        .await;
+    assert_eq!(
+        soon(response.into_body().collect())
+            .await
+            .unwrap()
+            .to_bytes()
+            .len(),
+        MEMORY
+    );
 }
 
 #[tokio::test]

@@ -4,12 +4,16 @@
 
 use serde_json::Value;
 use skiff_ingress_rules::claims::RouteRecord;
-use skiff_resources::{Part, Resource, value::list};
+use skiff_resources::{
+    Part, Resource,
+    value::{list, text},
+};
 
 use super::{IngressClaims, recorded, write};
 use crate::{
     admission::attributes::{Attributes, Operation},
     status::Status,
+    storage::Storage,
 };
 
 const GROUP: &str = "gateway.networking.k8s.io";
@@ -20,14 +24,33 @@ pub(super) fn is_route(resource: &Resource) -> bool {
     plurals.iter().any(|plural| resource.is(GROUP, plural))
 }
 
-fn hostnames(route: &Value) -> impl Iterator<Item = &str> {
-    list(route, "spec.hostnames").iter().filter_map(Value::as_str)
-}
-
-/// Whether `route` has a host name already, and does not leave it to `rival`.
-fn is_ahead(route: &Value, host: &str, rival: &str) -> bool {
-    hostnames(route).any(|name| name == host)
-        && !RouteRecord::parse(recorded(route)).0.contains(&(host, rival))
+/// Returns the host names of a route in `namespace`. One that lists none has those of the listeners that it refers to.
+fn hostnames(storage: &Storage, namespace: &str, route: &Value) -> Vec<String> {
+    let own = list(route, "spec.hostnames");
+    if !own.is_empty() {
+        return own.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    }
+    let mut inherited = Vec::new();
+    for reference in list(route, "spec.parentRefs") {
+        let plural = match text(reference, "kind") {
+            "ListenerSet" => "listenersets",
+            _ => "gateways",
+        };
+        let namespace = reference["namespace"].as_str().unwrap_or(namespace);
+        let key = skiff_store::key::object(GROUP, plural, namespace, text(reference, "name"));
+        let Some(parent) = storage
+            .store()
+            .get(&key)
+            .and_then(|entry| storage.parse(&entry).ok())
+        else {
+            continue;
+        };
+        let section = text(reference, "sectionName");
+        let listeners = list(&parent, "spec.listeners").iter();
+        let selected = listeners.filter(|listener| section.is_empty() || listener["name"] == section);
+        inherited.extend(selected.filter_map(|listener| listener["hostname"].as_str().map(str::to_owned)));
+    }
+    inherited
 }
 
 impl IngressClaims {
@@ -41,7 +64,8 @@ impl IngressClaims {
             storage, namespace, ..
         } = *attributes;
         let old = attributes.old.unwrap_or(&Value::Null);
-        let has_new_host = hostnames(object).any(|host| hostnames(old).all(|known| known != host));
+        let [hosts, known] = [&*object, old].map(|route| hostnames(storage, namespace, route));
+        let has_new_host = hosts.iter().any(|host| !known.contains(host));
         if attributes.operation == Operation::Update(Part::Status)
             || !has_new_host && recorded(old).is_empty()
         {
@@ -51,7 +75,7 @@ impl IngressClaims {
         // This member may not have applied the Ingress of another namespace yet.
         storage.fresh(None).await?;
         let (rivals, mut record) = (self.holders_outside(storage, namespace)?, RouteRecord::default());
-        for host in hostnames(object) {
+        for host in hosts.iter().map(String::as_str) {
             let overlapping = rivals
                 .iter()
                 .filter(|rival| rival.hosts.iter().any(|held| RouteRecord::overlaps(host, held)));
@@ -61,13 +85,17 @@ impl IngressClaims {
         }
         if !record.0.is_empty() {
             // The siblings include the stored route itself. Any of them passes on its place, so that one route can replace another.
-            let (_, siblings) = storage.all(attributes.resource, namespace)?;
-            record
-                .0
-                .retain(|(host, rival)| !siblings.iter().any(|sibling| is_ahead(sibling, host, rival)));
+            for sibling in storage.all(attributes.resource, namespace)?.1 {
+                let (held, late) = (
+                    hostnames(storage, namespace, &sibling),
+                    RouteRecord::parse(recorded(&sibling)),
+                );
+                record
+                    .0
+                    .retain(|entry| late.0.contains(entry) || held.iter().all(|host| host != entry.0));
+            }
         }
-        let text = record.to_string();
-        write(object, text);
+        write(object, record.to_string());
         Ok(())
     }
 }

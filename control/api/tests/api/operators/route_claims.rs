@@ -19,11 +19,13 @@ async fn a_route_yields_only_the_names_that_an_ingress_of_another_namespace_had_
 {
     let (cluster, admin, _controllers) = cluster().await?;
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let mut routes = definition("HTTPRoute", json!([version("v1", true, any)]));
-    routes["spec"]["group"] = json!("gateway.networking.k8s.io");
-    routes["metadata"] = json!({"name": "httproutes.gateway.networking.k8s.io",
-        "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}});
-    establish(&admin, routes).await?;
+    for kind in ["HTTPRoute", "Gateway"] {
+        let mut served = definition(kind, json!([version("v1", true, any.clone())]));
+        served["spec"]["group"] = json!("gateway.networking.k8s.io");
+        served["metadata"] = json!({"name": format!("{}s.gateway.networking.k8s.io", kind.to_lowercase()),
+            "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}});
+        establish(&admin, served).await?;
+    }
     let route = |name: &str, hosts: &[&str]| {
         json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "spec": {"hostnames": hosts},
             "metadata": {"name": name, "annotations": {ANNOTATION: "forged=entry"}}})
@@ -60,6 +62,15 @@ async fn a_route_yields_only_the_names_that_an_ingress_of_another_namespace_had_
     assert_eq!(
         record(&admin.patch(&first, MERGE, &edit).await?.json()),
         "shop.test=default"
+    );
+    let listeners = json!([{"name": "a", "hostname": "*.example"}, {"name": "b", "hostname": "free.test"}, {"name": "c"}]);
+    let gateway = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "edge"},
+        "spec": {"listeners": listeners}});
+    create(&admin, &ROUTES.replace("httproutes", "gateways"), gateway).await?;
+    let inherit = json!({"spec": {"hostnames": null, "parentRefs": [{"name": "edge"}]}});
+    assert_eq!(
+        record(&admin.patch(&first, MERGE, &inherit).await?.json()),
+        "*.example=default"
     );
     admin.delete(&format!("{INGRESSES}/site"), &json!({})).await?;
     assert_eq!(record(&admin.patch(&late, MERGE, &erase).await?.json()), "");
