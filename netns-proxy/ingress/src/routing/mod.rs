@@ -219,7 +219,7 @@ impl Router {
                 return outcome;
             }
             if let Some(owner) = host.reserved_for()
-                && let Some(outcome) = decided(self.route_alone(owner, None, name, head))
+                && let Some(outcome) = decided(self.route_alone(owner, name, head))
             {
                 return outcome;
             }
@@ -228,26 +228,22 @@ impl Router {
             }
         }
         let default = self.hostless_default().ok_or(Refusal::NoRoute)?;
-        // The host hides the broader routes of all other namespaces, also of those that are one tenant with this one.
-        let namespace = default.route.namespace();
-        self.route_alone(namespace, Some(namespace), name, head)
+        self.route_alone(default.route.namespace(), name, head)
     }
 
     fn hostless_default(&self) -> Option<&Arc<Target>> {
         self.host(&Host::Any)?.all().find_map(Paths::default_route)
     }
 
-    /// Routes a request as if the Ingress table had only the tenants of `namespace`. `only` leaves out their other namespaces too.
-    fn route_alone(
-        &self,
-        namespace: &str,
-        only: Option<&str>,
-        name: &str,
-        head: &Parts,
-    ) -> Result<Routed, Refusal> {
+    /// Routes a request as if the Ingress table had only the tenants of `namespace`.
+    fn route_alone(&self, namespace: &str, name: &str, head: &Parts) -> Result<Routed, Refusal> {
         let mut indexes = self.of_namespace(namespace, name);
         let mut view = View::new(once(indexes.next().ok_or(Refusal::NoRoute)?));
-        view.namespace = only;
+        // The nearest host with routes hides the broader routes of other namespaces, also of those in one tenant with this one.
+        let nearest = self.nested(name).find(|host| host.has_routes());
+        if nearest.is_some_and(|host| host.of_namespace(namespace).is_none()) {
+            view.namespace = Some(namespace);
+        }
         if let Some(outcome) = decided(view.route(head)) {
             return outcome;
         }

@@ -212,8 +212,13 @@ async fn http2_bodies_count_only_while_nothing_reads_them() {
     let mut unread: FuturesUnordered<_> = (0..4)
         .map(|_| sender.send_request(upload("/guarded", 400_000)))
         .collect();
-    assert!(soon(unread.next()).await.unwrap().is_err());
-    eventually(|| site.metric("bytes") == 0 && site.metric("refusals_total") > 0).await;
+    // The share runs out either at the head of a request, which gets 503, or in a body, which ends the connection.
+    if let Ok(response) = soon(unread.next()).await.unwrap() {
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    }
+    assert!(site.metric("bytes") <= SHARE && site.metric("refusals_total") > 0);
+    drop((unread, read, sender));
+    eventually(|| site.metric("bytes") == 0).await;
 }
 
 #[tokio::test]
