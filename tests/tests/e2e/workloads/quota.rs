@@ -1,6 +1,6 @@
 //! ResourceQuotas, and ReplicationControllers under them.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, ReplicationController, ResourceQuota};
 use kube::{
@@ -58,6 +58,11 @@ fn a_replication_controller_stays_within_its_quota(cluster: &Cluster) -> Result<
     wait_status("to have one pod and no failure", |status| {
         status["replicas"] == 1 && status["conditions"].is_null()
     })?;
+    // The status and the quota stop counting the other pod before it is gone.
+    let kept = eventually("one pod", || match ns.pods("app=web")?.as_slice() {
+        [only] => Ok(only.clone()),
+        several => bail!("there are {several:?}"),
+    })?;
     let scale = ns
         .kubectl("get rc web --subresource=scale -o jsonpath={.status.selector}")
         .ok()?;
@@ -70,7 +75,7 @@ fn a_replication_controller_stays_within_its_quota(cluster: &Cluster) -> Result<
             .delete("web", &DeleteParams::default()),
     )?;
     wait_used(&ns, &json!({"pods": "1", "replicationcontrollers": "0"}))?;
-    let orphan: Pod = ns.get(&ns.pods("app=web")?[0])?;
+    let orphan: Pod = ns.get(&kept)?;
     same(orphan.metadata.owner_references, None)
 }
 
