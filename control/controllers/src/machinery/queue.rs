@@ -66,7 +66,8 @@ struct State<K> {
     /// With the time at which each was queued.
     ready: Turns<(K, Instant)>,
     queued: HashSet<K>,
-    active: HashSet<K>,
+    /// The running keys, each with the tenant whose worker it holds.
+    active: HashMap<K, Arc<str>>,
     /// Added while active: to run once more afterwards.
     dirty: HashSet<K>,
     later: BTreeMap<(Instant, u64), K>,
@@ -75,8 +76,12 @@ struct State<K> {
     failures: HashMap<K, u32>,
     /// Keys that do not run before a time.
     paused: HashMap<K, Instant>,
+    /// Overrides [`QueueKey::tenant`] for the keys for which it returns a namespace.
+    owner: Box<OwnerLookup<K>>,
     metrics: Option<QueueMetrics>,
 }
+
+type OwnerLookup<K> = dyn Fn(&K) -> Option<String> + Send;
 
 impl<K: QueueKey> Default for Queue<K> {
     fn default() -> Self {
@@ -84,13 +89,14 @@ impl<K: QueueKey> Default for Queue<K> {
             state: Mutex::new(State {
                 ready: Turns::new(Limits::new(usize::MAX)),
                 queued: HashSet::new(),
-                active: HashSet::new(),
+                active: HashMap::new(),
                 dirty: HashSet::new(),
                 later: BTreeMap::new(),
                 due: HashMap::new(),
                 ticket: 0,
                 failures: HashMap::new(),
                 paused: HashMap::new(),
+                owner: Box::new(|_| None),
                 metrics: None,
             }),
             changed: Notify::new(),
@@ -106,6 +112,13 @@ impl<K: QueueKey> Queue<K> {
         queue
     }
 
+    /// Creates a queue for objects that have no namespace but belong to one. `owner` is called each time that a key is queued.
+    pub fn with_owners(owner: impl Fn(&K) -> Option<String> + Send + 'static) -> Self {
+        let queue = Self::default();
+        queue.state.lock().owner = Box::new(owner);
+        queue
+    }
+
     /// Asks for a run of `key`.
     pub fn add(&self, key: K) {
         if self.state.lock().add(key) {
@@ -118,10 +131,15 @@ impl<K: QueueKey> Queue<K> {
     pub fn pace(&self, key: &K, objects: usize) {
         let objects = u32::try_from(objects).unwrap_or(u32::MAX);
         if objects >= PACED_FROM {
-            let (now, paused) = (Instant::now(), &mut self.state.lock().paused);
-            paused.retain(|_, until| *until > now);
-            paused.insert(key.clone(), now + (PAUSE_PER_OBJECT * objects).min(MAX_PAUSE));
+            self.pause(key, (PAUSE_PER_OBJECT * objects).min(MAX_PAUSE));
         }
+    }
+
+    /// Keeps a key from running again within `pause` from now.
+    pub fn pause(&self, key: &K, pause: Duration) {
+        let (now, paused) = (Instant::now(), &mut self.state.lock().paused);
+        paused.retain(|_, until| *until > now);
+        paused.insert(key.clone(), now + pause);
     }
 
     #[cfg(test)]
@@ -139,8 +157,8 @@ impl<K: QueueKey> Queue<K> {
             .depth
             .set(i64::try_from(state.ready.waiting()).unwrap_or(i64::MAX));
         state.metrics = Some(metrics.clone());
-        for key in std::mem::take(&mut state.active) {
-            state.ready.finish(key.tenant());
+        for (key, tenant) in std::mem::take(&mut state.active) {
+            state.ready.finish(&tenant);
             state.add(key);
         }
     }
@@ -159,13 +177,13 @@ impl<K: QueueKey> Queue<K> {
                     state.due.remove(&key);
                     state.add(key);
                 }
-                if let Some((_, (key, queued))) = state.ready.start() {
+                if let Some((tenant, (key, queued))) = state.ready.start() {
                     if let Some(metrics) = &state.metrics {
                         metrics.depth.dec();
                         metrics.waited.observe((now - queued).as_secs_f64());
                     }
                     state.queued.remove(&key);
-                    state.active.insert(key.clone());
+                    state.active.insert(key.clone(), tenant);
                     return key;
                 }
                 state.later.keys().next().map(|(at, _)| *at)
@@ -228,7 +246,7 @@ impl<K> Drop for State<K> {
 impl<K: QueueKey> State<K> {
     /// Returns whether the consumer must be woken.
     fn add(&mut self, key: K) -> bool {
-        if self.active.contains(&key) {
+        if self.active.contains_key(&key) {
             self.dirty.insert(key);
             return false;
         }
@@ -239,7 +257,9 @@ impl<K: QueueKey> State<K> {
         }
         let new = self.queued.insert(key.clone());
         if new {
-            self.ready.push(key.tenant(), (key.clone(), Instant::now()));
+            let owner = (self.owner)(&key);
+            let tenant = owner.as_deref().unwrap_or(key.tenant());
+            self.ready.push(tenant, (key.clone(), Instant::now()));
             if let Some(metrics) = &self.metrics {
                 metrics.depth.inc();
                 metrics.adds.inc();
@@ -261,8 +281,8 @@ impl<K: QueueKey> State<K> {
     }
 
     fn finish(&mut self, key: K) {
-        if self.active.remove(&key) {
-            self.ready.finish(key.tenant());
+        if let Some(tenant) = self.active.remove(&key) {
+            self.ready.finish(&tenant);
         }
         if self.dirty.remove(&key) {
             self.add(key);

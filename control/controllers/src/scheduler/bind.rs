@@ -95,18 +95,24 @@ impl Work {
     }
 
     fn add_to_batch(&mut self, pod: Arc<Pod>, node: String) {
-        self.batch.push((pod, node));
-        if self.batch.len() == BATCH {
-            self.flush_batch();
+        let batch = self.batches.entry(pod.namespace().to_owned()).or_default();
+        batch.push((pod, node));
+        if batch.len() == BATCH {
+            let full = std::mem::take(batch);
+            self.bind(full);
         }
     }
 
-    /// Binds the queued pods in one call.
-    pub fn flush_batch(&mut self) {
-        if self.batch.is_empty() {
-            return;
+    /// Binds the queued pods, in one call for each namespace.
+    pub fn flush_batches(&mut self) {
+        for batch in std::mem::take(&mut self.batches).into_values() {
+            if !batch.is_empty() {
+                self.bind(batch);
+            }
         }
-        let pods = std::mem::take(&mut self.batch);
+    }
+
+    fn bind(&mut self, pods: Vec<(Arc<Pod>, String)>) {
         let api = self.client.api.clone();
         let bindings = pods.iter().map(|(pod, node)| Binding {
             namespace: pod.namespace().to_owned(),

@@ -1,7 +1,7 @@
 //! Scheduler: finds a node for every pod without one.
 //!
 //! One task owns all state: the [`snapshot`] of nodes and the [`pending`] pods. It applies changes, places all pods that are due ([`filter`],
-//! then [`score`]), assumes them as bound at once, and binds them in one call, during which the next batch collects. An unschedulable pod
+//! then [`score`]), assumes them as bound at once, and binds those of a namespace in one call, during which the next batch collects. An unschedulable pod
 //! waits for a change ([`message`] says why).
 //!
 //! ```text

@@ -48,8 +48,8 @@ pub struct Work {
     pub reservations: Reservations,
     /// UIDs of preemption victims that are still on their nodes.
     pub evicted: HashSet<String>,
-    /// Pods and their nodes for the next call of bind.
-    pub batch: Vec<(Arc<Pod>, String)>,
+    /// Pods and their nodes for the next calls of bind, by namespace, because a call waits for the webhooks of all its pods.
+    pub batches: HashMap<String, Vec<(Arc<Pod>, String)>>,
     pub tasks: JoinSet<Done>,
     /// The last node that the previous search looked at.
     pub cursor: Mutex<String>,
@@ -68,7 +68,7 @@ impl Work {
             nominations: Nominations::default(),
             reservations: Reservations::default(),
             evicted: HashSet::new(),
-            batch: Vec::new(),
+            batches: HashMap::new(),
             tasks: JoinSet::new(),
             cursor: Mutex::default(),
         }
@@ -197,7 +197,7 @@ impl Work {
             }
             *spent.entry(namespace).or_default() += began.elapsed();
         }
-        self.flush_batch();
+        self.flush_batches();
     }
 
     fn park(&mut self, pod: Arc<Pod>, refusal: Refusal, now: Instant) {

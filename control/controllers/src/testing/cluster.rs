@@ -27,6 +27,8 @@ pub struct Cluster {
     pub certificate_authority: Option<Arc<dyn crate::CertificateAuthority>>,
     /// The pool of load balancer addresses.
     pub pool: Option<crate::Pool>,
+    /// Whether the Gateway API is served. It needs the namespace `kube-system`.
+    pub has_gateway: bool,
     running: Option<(CancellationToken, JoinHandle<()>)>,
 }
 
@@ -44,26 +46,32 @@ impl Cluster {
             root_ca: tokio::sync::watch::Sender::new("CA".into()),
             certificate_authority: None,
             pool: None,
+            has_gateway: false,
             running: None,
         }
     }
 
     /// Starts all controllers.
     pub fn start(&mut self) {
+        let (resolved, gateways) = tokio::sync::watch::channel(None);
         let config = Config {
             root_ca: self.root_ca.subscribe(),
             certificate_authority: self.certificate_authority.clone(),
             pod_cidr: "10.42.0.0/16".into(),
             node_cidr_mask_size: 24,
             node_grace_seconds: 40,
-            gateways: tokio::sync::watch::channel(None).1,
-            has_gateway: false,
+            gateways,
+            has_gateway: self.has_gateway,
             load_balancer_pool: self.pool.clone(),
             has_autoscaler: false,
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();
         let (api, clock, token) = (self.api.clone(), self.clock.clone(), stop.clone());
+        if self.has_gateway {
+            let resolver = crate::resolve_gateways(api.clone(), self.pool.is_some(), resolved);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(resolver));
+        }
         let task = tokio::spawn(async move {
             let client = move |_: &'static str| -> Arc<dyn Api> { api.clone() };
             let running = run_with(&client, config, clock, token);

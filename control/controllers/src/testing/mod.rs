@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod crash;
+mod neighbours;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -11,12 +12,14 @@ use std::{
         atomic::{AtomicI64, Ordering},
     },
     task::{Poll, ready},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
     StreamExt as _,
+    future::join_all,
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
@@ -53,6 +56,8 @@ pub struct MemoryApi {
     state: Mutex<State>,
     /// Writes left before every call fails; negative for no limit.
     budget: AtomicI64,
+    /// The time that the controllers' writes take, by the namespace that they concern.
+    delays: Mutex<HashMap<String, Duration>>,
 }
 
 struct State {
@@ -85,6 +90,14 @@ fn id_of(r: ResourceName<'static>, object: &Value) -> Id {
     (r, text("namespace"), text("name"))
 }
 
+/// Returns the namespace of an object, or of a volume's claim.
+fn owner(object: &Value) -> &str {
+    let namespace = object["metadata"]["namespace"].as_str();
+    namespace
+        .or(object["spec"]["claimRef"]["namespace"].as_str())
+        .unwrap_or_default()
+}
+
 impl MemoryApi {
     /// Creates an empty server.
     pub fn new(clock: Clock) -> Arc<Self> {
@@ -98,12 +111,27 @@ impl MemoryApi {
                 binds: 0,
             }),
             budget: AtomicI64::new(-1),
+            delays: Mutex::default(),
         })
     }
 
     /// Fails every call after `writes` more writes, or never with `None`.
     pub fn die_after(&self, writes: Option<i64>) {
         self.budget.store(writes.unwrap_or(-1), Ordering::SeqCst);
+    }
+
+    /// Delays the writes of a namespace's objects and volumes, as a slow webhook does.
+    pub fn delay_writes(&self, namespace: &str, delay: Duration) {
+        self.delays.lock().insert(namespace.to_owned(), delay);
+    }
+
+    async fn admit(&self, r: ResourceName<'static>, namespace: &str, name: &str) {
+        let stored = self.state.lock().objects.get(&path(r, namespace, name)).cloned();
+        let owner = stored.as_ref().map_or(namespace, |(_, object)| owner(object));
+        let delay = self.delays.lock().get(owner).copied();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Whether it has died.
@@ -395,14 +423,16 @@ impl Api for MemoryApi {
 
     async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<bytes::Bytes, ApiError> {
         let r = leak(r);
+        self.admit(r, owner(&object), "").await;
         self.spend()?;
         Ok(self.insert(r, object)?.to_string().into())
     }
 
     async fn update(&self, r: ResourceName<'_>, _: &str, object: &Value) -> Result<Arc<Value>, ApiError> {
         let r = leak(r);
-        self.spend()?;
         let (_, namespace, name) = id_of(r, object);
+        self.admit(r, &namespace, &name).await;
+        self.spend()?;
         let mut state = self.state.lock();
         let Some((_, old)) = state.objects.get(&path(r, &namespace, &name)).cloned() else {
             return Err(error(404, "NotFound", "not found"));
@@ -423,6 +453,7 @@ impl Api for MemoryApi {
         patch: &Value,
     ) -> Result<bytes::Bytes, ApiError> {
         let r = leak(r);
+        self.admit(r, namespace, name).await;
         self.spend()?;
         assert_eq!(kind, PatchKind::Merge);
         let mut state = self.state.lock();
@@ -468,6 +499,7 @@ impl Api for MemoryApi {
         options: &DeleteOptions,
     ) -> Result<(), ApiError> {
         let r = leak(r);
+        self.admit(r, namespace, name).await;
         self.spend()?;
         self.state.lock().delete(r, namespace, name, options)
     }
@@ -516,14 +548,11 @@ impl Api for MemoryApi {
     }
 
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
+        let r = resource_of::<k8s_openapi::api::core::v1::Pod>();
+        join_all(bindings.iter().map(|b| self.admit(r, &b.namespace, &b.name))).await;
         if let Err(error) = self.spend() {
             return bindings.iter().map(|_| Err(error.clone())).collect();
         }
-        let r = ResourceName {
-            group: "",
-            version: "v1",
-            plural: "pods",
-        };
         let mut state = self.state.lock();
         state.binds += 1;
         let bind = |b: &Binding| {
@@ -596,5 +625,8 @@ pub fn kinds() -> Vec<Arc<ResourceKind>> {
         kind("", "persistentvolumes", "PersistentVolume", false),
         kind("discovery.k8s.io", "endpointslices", "EndpointSlice", true),
         kind("coordination.k8s.io", "leases", "Lease", true),
+        kind(skiff_gateway::GROUP, "gatewayclasses", "GatewayClass", false),
+        kind(skiff_gateway::GROUP, "gateways", "Gateway", true),
+        kind(skiff_gateway::GROUP, "httproutes", "HTTPRoute", true),
     ]
 }

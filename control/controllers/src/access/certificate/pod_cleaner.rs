@@ -21,7 +21,7 @@ impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let all = || self.client.caches.pod_certificate_requests.keys();
         worker
-            .process(&self.queue, 1, all, |key| self.reconcile(key))
+            .process(&self.queue, 4, all, |key| self.reconcile(key))
             .await;
     }
 }

@@ -2,16 +2,16 @@
 //!
 //! Events may outnumber all other objects, so they have no cache: a periodic sweep reads the store's bytes in batches.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
-use futures::{StreamExt as _, stream};
+use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{api::core::v1::Event, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::Deserialize;
 
 use crate::{
     DeleteOptions, WatchEvent,
-    machinery::{self, COALESCE_DELAY, Client, Worker, resource_of},
+    machinery::{self, COALESCE_DELAY, Client, Key, Outcome, Queue, Worker, queue::QueueKey, resource_of},
 };
 
 /// How long an event is kept after it was last written.
@@ -21,24 +21,54 @@ const PERIOD: Duration = Duration::from_secs(5 * 60);
 /// Events deleted at the same time: they share log writes.
 const PARALLEL: usize = 32;
 
+/// An Event to delete, unless it has been written since.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Expired {
+    key: Key,
+    uid: Option<String>,
+    resource_version: Option<String>,
+}
+
+impl QueueKey for Expired {
+    fn tenant(&self) -> &str {
+        &self.key.namespace
+    }
+}
+
+impl fmt::Display for Expired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
 /// The controller.
 pub struct Controller {
     client: Client,
+    queue: Queue<Expired>,
 }
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {
-        loop {
-            self.sweep().await;
-            tokio::time::sleep(PERIOD).await;
-        }
+    async fn run(&self, worker: &Worker) {
+        let sweeps = async {
+            loop {
+                self.sweep().await;
+                tokio::time::sleep(PERIOD).await;
+            }
+        };
+        tokio::join!(
+            sweeps,
+            worker.process(&self.queue, PARALLEL, Vec::new, |event| self.delete(event))
+        );
     }
 }
 
 impl Controller {
     /// Needs no listeners.
     pub fn new(client: Client) -> Self {
-        Self { client }
+        Self {
+            client,
+            queue: Queue::default(),
+        }
     }
 
     async fn sweep(&self) {
@@ -49,11 +79,16 @@ impl Controller {
                 WatchEvent::Applied(json) => metadata(json),
                 _ => None,
             });
-            let expired: Vec<_> = listed.filter(|m| last_write(m) <= Some(before)).collect();
-            let deletes = stream::iter(expired);
-            deletes
-                .for_each_concurrent(PARALLEL, |event| self.delete(event))
-                .await;
+            for event in listed.filter(|event| last_write(event) <= Some(before)) {
+                self.queue.add(Expired {
+                    key: Key::new(
+                        event.namespace.unwrap_or_default(),
+                        event.name.unwrap_or_default(),
+                    ),
+                    uid: event.uid,
+                    resource_version: event.resource_version,
+                });
+            }
             if batch.iter().any(|event| matches!(event, WatchEvent::Synced)) {
                 return;
             }
@@ -62,26 +97,21 @@ impl Controller {
         }
     }
 
-    async fn delete(&self, event: ObjectMeta) {
-        let (namespace, name) = (
-            event.namespace.unwrap_or_default(),
-            event.name.unwrap_or_default(),
-        );
-        // The precondition protects an Event that was written meanwhile.
+    /// Leaves an Event whose deletion fails to the next sweep.
+    async fn delete(&self, event: Expired) -> Outcome {
         let options = DeleteOptions {
             uid: event.uid,
             resource_version: event.resource_version,
             ..DeleteOptions::default()
         };
-        let resource = resource_of::<Event>();
-        if let Err(error) = self
-            .client
-            .api
-            .delete(resource, &namespace, &name, &options)
+        let (api, Key { namespace, name }) = (&self.client.api, event.key);
+        if let Err(error) = api
+            .delete(resource_of::<Event>(), &namespace, &name, &options)
             .await
         {
-            tracing::debug!(namespace, name, %error, "expired event not deleted");
+            tracing::debug!(%error, "expired event not deleted");
         }
+        Ok(None)
     }
 }
 

@@ -9,7 +9,6 @@ mod tests;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, stream};
 use k8s_openapi::{
     api::core::v1::Node,
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time},
@@ -17,7 +16,7 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::machinery::{self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods};
+use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, pods};
 use cidr::Allocator;
 use disruption::{Limiter, Verdict};
 use plan::{Observed, Plan, is_evicting, plan, ready};
@@ -43,6 +42,8 @@ pub struct Settings {
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+    /// The pods of unready nodes, to be marked as not ready.
+    stranded: Queue<Arc<Key>>,
     grace: Duration,
     /// `None` if the settings are invalid.
     first_range: Option<PodRange>,
@@ -57,7 +58,7 @@ struct Liveness {
     lease: Option<MicroTime>,
     heartbeat: Option<Time>,
     at: Instant,
-    /// Its pods have been marked not ready since it was last ready.
+    /// Its pods have been queued for marking since it was last ready.
     marked: bool,
     /// The rate limit has let it be tainted since it was last ready; the write may have failed.
     had_turn: bool,
@@ -68,9 +69,10 @@ struct Liveness {
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let all = || self.client.caches.nodes.keys();
-        worker
-            .process(&self.queue, 16, all, |key| self.reconcile(key))
-            .await;
+        tokio::join!(
+            worker.process(&self.queue, 16, all, |key| self.reconcile(key)),
+            worker.process(&self.stranded, 128, Vec::new, |key| self.mark_pod(key)),
+        );
     }
 }
 
@@ -103,6 +105,7 @@ impl Controller {
         Self {
             client,
             queue,
+            stranded: Queue::default(),
             grace: settings.grace,
             first_range: first_range.ok(),
             allocator,
@@ -174,7 +177,9 @@ impl Controller {
                 .event(&*current, EventType::Normal, "NodeNotReady", text);
         }
         if !is_ready && (is_silent || !marked) {
-            self.mark_pods(&key.name).await?;
+            for pod in caches.pods.on_node(&key.name) {
+                self.stranded.add(pod);
+            }
         }
         if let Some(liveness) = self.liveness.lock().get_mut(&key.name) {
             liveness.marked = !is_ready;
@@ -294,20 +299,16 @@ impl Controller {
         None
     }
 
-    /// Marks the pods of an unready node as not ready.
-    async fn mark_pods(&self, node: &str) -> Result<(), Error> {
-        let pods = self.client.caches.pods.on_node(node);
-        let marks = stream::iter(pods).map(|key| self.mark_pod(key));
-        // All pods are tried; any failure requeues the node.
-        let results = marks.buffer_unordered(16);
-        results.fold(Ok(()), async |all, one| all.and(one)).await
-    }
-
-    async fn mark_pod(&self, key: Arc<Key>) -> Result<(), Error> {
-        let pod = self.client.caches.pods.get_key(&key);
-        let Some(pod) = pod.filter(|pod| pods::is_ready(pod)) else {
-            return Ok(());
+    /// Marks a pod as not ready, if its node still is.
+    async fn mark_pod(&self, key: Arc<Key>) -> Outcome {
+        let caches = &self.client.caches;
+        let Some(pod) = caches.pods.get_key(&key).filter(|pod| pods::is_ready(pod)) else {
+            return Ok(None);
         };
+        let node = caches.nodes.get("", pods::node_name(&pod));
+        if node.is_some_and(|node| ready(&node) == Some("True")) {
+            return Ok(None);
+        }
         let mut new = (*pod).clone();
         let status = new.status.iter_mut();
         let conditions = status.flat_map(|s| s.conditions.iter_mut().flatten());
@@ -316,12 +317,12 @@ impl Controller {
             condition.last_transition_time = Some(self.client.time());
         }
         match self.client.patch(&*pod, &new, "status").await {
-            Err(error) if error.is_not_found() => return Ok(()),
+            Err(error) if error.is_not_found() => return Ok(None),
             other => other?,
         };
         let text = "Node is not ready".to_owned();
         self.client.event(&*pod, EventType::Warning, "NodeNotReady", text);
-        Ok(())
+        Ok(None)
     }
 }
 

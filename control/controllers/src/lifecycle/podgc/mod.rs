@@ -2,7 +2,7 @@
 
 pub mod plan;
 
-use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Error, Object, Outcome, Queue, Worker, pods},
+    machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, pods},
 };
 use plan::{Candidates, Reason, is_never_bound, is_out_of_service};
 
@@ -19,35 +19,33 @@ const PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods are deleted, since it may be about to register again.
 const QUARANTINE: Duration = Duration::from_secs(40);
 
-/// The only key: one sweep covers all pods.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct All;
-
-impl machinery::queue::QueueKey for All {
-    fn tenant(&self) -> &str {
-        ""
-    }
-}
-
-impl fmt::Display for All {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("all")
-    }
+/// Returns the key of the sweep, which finds the pods to delete. Every other key is such a pod.
+fn sweep_key() -> Key {
+    Key::new("", "sweep")
 }
 
 /// The controller.
 pub struct Controller {
     client: Client,
-    queue: Arc<Queue<All>>,
+    queue: Arc<Queue<Key>>,
     candidates: Arc<Mutex<Candidates>>,
     /// Nodes that have pods and do not exist, with the time since when.
     missing: Mutex<HashMap<String, Instant>>,
+    /// The pods that the last sweep found, each with its UID.
+    due: Mutex<HashMap<Key, (String, Reason)>>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
+        let reconcile = |key| async move {
+            if key == sweep_key() {
+                self.sweep().await
+            } else {
+                self.collect(&key).await.map(|()| None)
+            }
+        };
         worker
-            .process(&self.queue, 1, || vec![All], |_| self.sweep())
+            .process(&self.queue, 8, || vec![sweep_key()], reconcile)
             .await;
     }
 }
@@ -55,11 +53,15 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<All>> = Arc::new(Queue::default());
+        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
-        client.caches.nodes.listen(move |_, new| {
-            if new.is_none_or(|node| is_out_of_service(node)) {
-                q.add(All);
+        client.caches.nodes.listen(move |old, new| {
+            // A node that comes back takes its pods out of those that are due.
+            if [old, new]
+                .into_iter()
+                .any(|node| node.is_none_or(|node| is_out_of_service(node)))
+            {
+                q.add(sweep_key());
             }
         });
         let candidates: Arc<Mutex<Candidates>> = Arc::default();
@@ -71,7 +73,7 @@ impl Controller {
             let node = terminating.and_then(|pod| caches.upgrade()?.nodes.get("", pods::node_name(pod)));
             if node.is_some_and(|node| is_out_of_service(&node)) || new.is_some_and(|pod| is_never_bound(pod))
             {
-                q.add(All);
+                q.add(sweep_key());
             }
         });
         Self {
@@ -79,6 +81,7 @@ impl Controller {
             queue,
             candidates,
             missing: Mutex::default(),
+            due: Mutex::default(),
         }
     }
 
@@ -109,17 +112,17 @@ impl Controller {
                 .into_iter()
                 .filter_map(|key| caches.pods.get_key(&key))
         };
-        // A pod whose deletion is refused must not keep the others.
-        let mut results = Vec::new();
+        let mut due = HashMap::new();
+        let mut add = |pod: Arc<Pod>, reason| {
+            due.entry(pod.key()).or_insert((pod.uid().to_owned(), reason));
+        };
         for node in missing {
             let is_gone = match self.client.live::<Node>("", &node).await {
                 Err(error) if error.is_unreadable() => false,
                 live => live?.is_none(),
             };
             if is_gone {
-                for pod in pods_on(&node) {
-                    results.push(self.delete(&pod, Reason::NodeGone).await);
-                }
+                pods_on(&node).for_each(|pod| add(pod, Reason::NodeGone));
             }
         }
         let mut stopped = caches.nodes.all();
@@ -127,18 +130,30 @@ impl Controller {
         for node in stopped {
             for pod in pods_on(node.name()) {
                 if pod.is_terminating() {
-                    results.push(self.delete(&pod, Reason::OutOfService).await);
+                    add(pod, Reason::OutOfService);
                 }
             }
         }
-        let due = self.candidates.lock().due();
-        for (key, reason) in due {
+        let candidates = self.candidates.lock().due();
+        for (key, reason) in candidates {
             if let Some(pod) = caches.pods.get_key(&key) {
-                results.push(self.delete(&pod, reason).await);
+                add(pod, reason);
             }
         }
-        results.into_iter().collect::<Result<(), _>>()?;
+        self.queue.pace(&sweep_key(), due.len());
+        let mut current = self.due.lock();
+        *current = due;
+        current.keys().for_each(|key| self.queue.add(key.clone()));
         Ok(Some(PERIOD))
+    }
+
+    /// Deletes a pod, if the last sweep found it.
+    async fn collect(&self, key: &Key) -> Result<(), Error> {
+        let due = self.due.lock().get(key).cloned();
+        match self.client.caches.pods.get_key(key).zip(due) {
+            Some((pod, (uid, reason))) if pod.uid() == uid => self.delete(&pod, reason).await,
+            _ => Ok(()),
+        }
     }
 
     async fn delete(&self, pod: &Arc<Pod>, reason: Reason) -> Result<(), Error> {

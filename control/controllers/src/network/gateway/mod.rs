@@ -7,9 +7,15 @@ mod follow;
 mod services;
 mod writer;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
+use parking_lot::Mutex;
 use serde_json::json;
 use skiff_gateway::{BUILT_IN_CLASS, CONTROLLER, GROUP, Kind, NodeState, Resolution, Resolutions};
 use skiff_gateway_config::{REPORT_ANNOTATION, Report};
@@ -18,18 +24,56 @@ pub use self::follow::resolve_gateways;
 use self::writer::Writer;
 use crate::{
     Api, Config, DeleteOptions, Pool, ResourceName,
-    machinery::{self, Client, Error, Object, Outcome, Queue, Worker, client::api_error},
+    machinery::{self, Client, Error, Object, Outcome, Queue, Worker, client::api_error, queue::QueueKey},
     network::loadbalancer,
 };
 
-/// Separate keys, so that the statuses of many routes do not delay a Gateway.
-const CLASS: &str = "class";
-const GATEWAYS: &str = "gateways";
-const ROUTES: &str = "routes";
-const KEYS: [&str; 3] = [CLASS, GATEWAYS, ROUTES];
-/// The pause after the Gateways' reconcile, because each new route and each node's report changes their statuses.
+/// The least time between two passes over the Gateways, because each new route and each node's report changes their statuses.
 const GATEWAY_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A key of the queue.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Task {
+    Class,
+    /// Keeps the Service that tells nodes that there are Gateways.
+    Marker,
+    /// Queues the namespaces that have Gateways.
+    Gateways,
+    Namespace(String),
+}
+
+const CLUSTER_TASKS: [Task; 3] = [Task::Class, Task::Marker, Task::Gateways];
+
+impl QueueKey for Task {
+    fn tenant(&self) -> &str {
+        match self {
+            Self::Namespace(name) => name,
+            Self::Class | Self::Marker | Self::Gateways => "",
+        }
+    }
+}
+
+impl fmt::Display for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Class => "the class",
+            Self::Marker => "the marker",
+            Self::Gateways => "all gateways",
+            Self::Namespace(name) => name,
+        })
+    }
+}
+
+/// The inputs of a [`Task::Namespace`].
+#[derive(Clone)]
+struct NamespaceInputs {
+    resolution: Arc<Resolution>,
+    nodes: Arc<[NodeState]>,
+    /// The positions of the namespace's Gateways in the resolution.
+    gateways: Vec<usize>,
+    unused_services: Vec<Arc<Service>>,
+}
 
 /// The version matters only for core kinds: controllers get custom resources in their storage version.
 fn resource(kind: Kind) -> ResourceName<'static> {
@@ -57,11 +101,14 @@ fn installed_kinds(api: &dyn Api) -> BTreeSet<Kind> {
 /// The controller.
 pub struct Controller {
     client: Client,
-    queue: Arc<Queue<&'static str>>,
+    queue: Arc<Queue<Task>>,
+    namespaces: Mutex<HashMap<String, NamespaceInputs>>,
     resolutions: Resolutions,
     pool: Option<Pool>,
     is_enabled: bool,
+    /// Has a group for each namespace with Gateways.
     gateway_writer: Writer,
+    /// Is separate, so that the statuses of many routes do not delay a Gateway's.
     route_writer: Writer,
 }
 
@@ -69,18 +116,26 @@ impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let mut resolutions = self.resolutions.clone();
         let follow = async {
-            while resolutions.changed().await.is_ok() {
-                KEYS.into_iter().for_each(|key| self.queue.add(key));
+            loop {
+                if let Some(resolution) = resolutions.borrow_and_update().clone() {
+                    self.route_writer.set("", resolution.updates.iter().cloned());
+                }
+                if resolutions.changed().await.is_err() {
+                    return;
+                }
+                CLUSTER_TASKS.into_iter().for_each(|task| self.queue.add(task));
             }
         };
         tokio::join!(
             follow,
             worker.process(
                 &self.queue,
-                KEYS.len(),
-                || KEYS.to_vec(),
-                |key| self.reconcile(key)
-            )
+                8,
+                || CLUSTER_TASKS.to_vec(),
+                |task| self.reconcile(task)
+            ),
+            self.gateway_writer.run(worker, &*self.client.api),
+            self.route_writer.run(worker, &*self.client.api),
         );
     }
 }
@@ -88,11 +143,11 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, config: &Config) -> Self {
-        let queue: Arc<Queue<&'static str>> = Arc::new(Queue::default());
+        let queue: Arc<Queue<Task>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.nodes.listen(move |old, new| {
             if old.and_then(|node| node_inputs(node)) != new.and_then(|node| node_inputs(node)) {
-                q.add(GATEWAYS);
+                q.add(Task::Gateways);
             }
         });
         let q = queue.clone();
@@ -102,12 +157,14 @@ impl Controller {
                 .chain(new)
                 .any(|service| services::is_managed(service))
             {
-                q.add(GATEWAYS);
+                q.add(Task::Marker);
+                q.add(Task::Gateways);
             }
         });
         Self {
             client,
             queue,
+            namespaces: Mutex::default(),
             resolutions: config.gateways.clone(),
             pool: config.load_balancer_pool.clone(),
             is_enabled: config.has_gateway,
@@ -116,18 +173,20 @@ impl Controller {
         }
     }
 
-    async fn reconcile(&self, key: &str) -> Outcome {
+    async fn reconcile(&self, task: Task) -> Outcome {
         let Some(resolution) = self.resolutions.borrow().clone() else {
             return Ok(None);
         };
-        let is_done = match key {
-            CLASS => resolution.has_class || self.reconcile_class().await?,
-            GATEWAYS => self.reconcile_gateways(&resolution).await?,
-            _ => {
-                self.route_writer
-                    .write(&*self.client.api, &resolution.updates)
-                    .await
+        let is_done = match task {
+            Task::Class => resolution.has_class || self.reconcile_class().await?,
+            Task::Marker => services::reconcile_marker(&self.client, &resolution)
+                .await
+                .map(|()| true)?,
+            Task::Gateways => {
+                self.queue_namespaces(&resolution);
+                true
             }
+            Task::Namespace(name) => self.reconcile_namespace(&name).await?,
         };
         Ok((!is_done).then_some(RETRY_DELAY))
     }
@@ -167,32 +226,66 @@ impl Controller {
         }
     }
 
-    /// Returns false if something must be tried again.
-    async fn reconcile_gateways(&self, resolution: &Resolution) -> Result<bool, Error> {
-        let pool = self.pool.as_ref();
-        let marked = services::reconcile_marker(&self.client, resolution).await;
-        let released = services::release(&self.client, resolution, pool.is_some()).await;
+    /// Sorts the Gateways and their unused Services by namespace, and queues those namespaces.
+    fn queue_namespaces(&self, resolution: &Arc<Resolution>) {
         let nodes = self.client.caches.nodes.all();
-        let nodes: Vec<_> = nodes.iter().filter_map(|node| node_state(node)).collect();
+        let empty = NamespaceInputs {
+            resolution: Arc::clone(resolution),
+            nodes: nodes.iter().filter_map(|node| node_state(node)).collect(),
+            gateways: Vec::new(),
+            unused_services: Vec::new(),
+        };
+        let mut namespaces = self.namespaces.lock();
+        namespaces.clear();
+        for (position, gateway) in resolution.gateways.iter().enumerate() {
+            let name = &gateway.meta().namespace;
+            namespaces
+                .entry(name.clone())
+                .or_insert_with(|| empty.clone())
+                .gateways
+                .push(position);
+            self.queue.add(Task::Namespace(name.clone()));
+        }
+        for service in services::unused(&self.client, resolution, self.pool.is_some()) {
+            let name = service.namespace().to_owned();
+            namespaces
+                .entry(name.clone())
+                .or_insert_with(|| empty.clone())
+                .unused_services
+                .push(service);
+            self.queue.add(Task::Namespace(name));
+        }
+        self.gateway_writer.retain(|name| namespaces.contains_key(name));
+        if !resolution.gateways.is_empty() {
+            self.queue.pause(&Task::Gateways, GATEWAY_INTERVAL);
+        }
+    }
+
+    /// Keeps the Services and the statuses of a namespace's Gateways. Returns false if something must be tried again.
+    async fn reconcile_namespace(&self, name: &str) -> Result<bool, Error> {
+        let Some(inputs) = self.namespaces.lock().get(name).cloned() else {
+            return Ok(true);
+        };
+        let mut released = Ok(());
+        for service in &inputs.unused_services {
+            released = released.and(self.client.delete(&**service, DeleteOptions::default()).await);
+        }
         let (now, mut updates, mut is_done) = (self.client.time().0.to_string(), Vec::new(), true);
-        for gateway in resolution.gateways.iter() {
-            let fault = match pool {
+        for position in inputs.gateways {
+            let gateway = &inputs.resolution.gateways[position];
+            let fault = match &self.pool {
                 Some(pool) => services::allocate(&self.client, pool, gateway).await.err(),
                 None => None,
             };
             is_done &= fault.is_none();
             updates.extend(
-                resolution
-                    .gateway_updates(gateway, &nodes, fault.as_ref(), &now)
-                    .into_iter()
-                    .map(Arc::new),
+                inputs
+                    .resolution
+                    .gateway_updates(gateway, &inputs.nodes, fault.as_ref(), &now),
             );
         }
-        is_done &= self.gateway_writer.write(&*self.client.api, &updates).await;
-        if !resolution.gateways.is_empty() {
-            tokio::time::sleep(GATEWAY_INTERVAL).await;
-        }
-        marked.and(released).map(|()| is_done)
+        self.gateway_writer.set(name, updates.into_iter().map(Arc::new));
+        released.map(|()| is_done)
     }
 }
 

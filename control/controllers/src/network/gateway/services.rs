@@ -84,9 +84,9 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
     write(client, old.as_deref(), &new).await
 }
 
-/// Deletes the Services of Gateways that another controller has taken over, or all if there is no pool. The garbage collector deletes
-/// those of deleted Gateways. One whose class is only missing keeps its address.
-pub async fn release(client: &Client, resolution: &Resolution, has_pool: bool) -> Result<(), Error> {
+/// Returns the Services to delete: those of Gateways that another controller has taken over, or all if there is no pool.
+/// The garbage collector deletes those of deleted Gateways. One whose class is only missing keeps its address.
+pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<Arc<Service>> {
     let services = &client.caches.services;
     let mut unused: Vec<_> = match has_pool {
         true => resolution
@@ -101,10 +101,7 @@ pub async fn release(client: &Client, resolution: &Resolution, has_pool: bool) -
             .collect(),
     };
     unused.retain(|service| owner(service).is_some() && !services.is_deleting(service));
-    for service in unused {
-        client.delete(&*service, DeleteOptions::default()).await?;
-    }
-    Ok(())
+    unused
 }
 
 /// Creates or updates the Service of a Gateway. An address that cannot be had is not asked for, so the Gateway keeps the one it has.

@@ -1,77 +1,101 @@
-//! Writes statuses, each once.
+//! Writes statuses, each once. Namespaces take turns.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, fmt, sync::Arc};
 
-use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_gateway::Update;
-use tokio::time::Instant;
 
-use super::{RETRY_DELAY, resource};
-use crate::{Api, PatchKind};
+use super::resource;
+use crate::{
+    Api, PatchKind,
+    machinery::{Key, Outcome, Queue, Worker, client::api_error, queue::QueueKey},
+};
 
 const PARALLEL: usize = 8;
 
-struct Attempt {
-    update: Arc<Update>,
-    /// Set if it failed.
-    retry: Option<Instant>,
+/// An object whose status is to be written.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Target {
+    group: String,
+    key: Key,
+    uid: String,
 }
 
-/// Remembers the last attempt for each object, by UID. An update stays in the resolution until the watch shows its result, and for
-/// ever if an older CRD prunes one of its fields.
+impl QueueKey for Target {
+    fn tenant(&self) -> &str {
+        &self.key.namespace
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
+/// Writes the updates that it is given, in groups that their sources replace as a whole.
 #[derive(Default)]
-pub struct Writer(Mutex<HashMap<String, Attempt>>);
+pub struct Writer {
+    queue: Queue<Target>,
+    /// The updates by group and UID. One stays in the resolution until the watch shows its result, and for ever if an older CRD prunes
+    /// one of its fields, so only a changed one is written again.
+    groups: Mutex<HashMap<String, HashMap<String, Arc<Update>>>>,
+}
 
 impl Writer {
-    /// Returns false if a write must be tried again.
-    pub async fn write(&self, api: &dyn Api, updates: &[Arc<Update>]) -> bool {
-        let mut before = std::mem::take(&mut *self.0.lock());
-        let (mut attempts, mut due) = (Vec::new(), Vec::new());
+    /// Replaces the updates of a group.
+    pub fn set(&self, group: &str, updates: impl IntoIterator<Item = Arc<Update>>) {
+        let mut groups = self.groups.lock();
+        let (before, mut after) = (groups.remove(group).unwrap_or_default(), HashMap::new());
         for update in updates {
-            match before.remove(&update.meta.uid) {
-                Some(last) if last.update == *update && last.retry.is_none_or(|at| at > Instant::now()) => {
-                    attempts.push(last)
-                }
-                _ => due.push(attempt(api, Arc::clone(update))),
+            let meta = &update.meta;
+            if before.get(&meta.uid) != Some(&update) {
+                self.queue.add(Target {
+                    group: group.to_owned(),
+                    key: Key::new(&meta.namespace, &meta.name),
+                    uid: meta.uid.clone(),
+                });
             }
+            after.insert(meta.uid.clone(), update);
         }
-        attempts.extend(
-            stream::iter(due)
-                .buffer_unordered(PARALLEL)
-                .collect::<Vec<_>>()
-                .await,
-        );
-        let is_done = attempts.iter().all(|attempt| attempt.retry.is_none());
-        *self.0.lock() = attempts
-            .into_iter()
-            .map(|attempt| (attempt.update.meta.uid.clone(), attempt))
-            .collect();
-        is_done
+        if !after.is_empty() {
+            groups.insert(group.to_owned(), after);
+        }
     }
-}
 
-async fn attempt(api: &dyn Api, update: Arc<Update>) -> Attempt {
-    let Update { kind, meta, status } = &*update;
-    let patch = json!({"metadata": {"resourceVersion": meta.resource_version}, "status": status});
-    let written = api
-        .patch(
-            resource(*kind),
-            &meta.namespace,
-            &meta.name,
-            "status",
-            PatchKind::Merge,
-            &patch,
-        )
-        .await;
-    // After a conflict or a deletion, the next resolution is on its way.
-    let failure = written.err().filter(|error| !matches!(error.code, 404 | 409));
-    if let Some(error) = &failure {
-        tracing::warn!(kind = kind.name(), object = meta.key(), %error, "writing a status failed");
+    /// Drops the updates of the groups for which `exists` is false.
+    pub fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.groups.lock().retain(|group, _| exists(group));
     }
-    Attempt {
-        update,
-        retry: failure.map(|_| Instant::now() + RETRY_DELAY),
+
+    /// Writes until the future is dropped.
+    pub async fn run(&self, worker: &Worker, api: &dyn Api) {
+        worker
+            .process(&self.queue, PARALLEL, Vec::new, |target| self.write(api, target))
+            .await;
+    }
+
+    async fn write(&self, api: &dyn Api, target: Target) -> Outcome {
+        let update = self
+            .groups
+            .lock()
+            .get(&target.group)
+            .and_then(|group| group.get(&target.uid).cloned());
+        let Some(Update { kind, meta, status }) = update.as_deref() else {
+            return Ok(None);
+        };
+        let (resource, namespace, name) = (resource(*kind), &meta.namespace, &meta.name);
+        let patch = json!({"metadata": {"resourceVersion": meta.resource_version}, "status": status});
+        match api
+            .patch(resource, namespace, name, "status", PatchKind::Merge, &patch)
+            .await
+        {
+            // After a conflict or a deletion, the next resolution is on its way.
+            Err(error) if !matches!(error.code, 404 | 409) => {
+                Err(api_error("patch", resource, namespace, name)(error))
+            }
+            _ => Ok(None),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Writes `status.loadBalancer.ingress` of the Ingresses that the nodes serve.
 //!
-//! Each node publishes its listeners in an annotation of its Node. All Ingresses get the same list, so one reconcile covers them all.
+//! Each node publishes its listeners in an annotation of its Node. All Ingresses get the same list of addresses.
 
 #[cfg(test)]
 mod tests;
@@ -22,15 +22,14 @@ use skiff_ingress_rules::class::{BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAUL
 use skiff_names::ingress::LISTENERS;
 
 use crate::{
-    machinery::{self, Client, Object, Outcome, Queue, Worker},
+    machinery::{self, Client, Key, Object, Outcome, Queue, Worker},
     network::loadbalancer,
 };
 
 /// Every node receives every status, so its size must not grow with the cluster.
 const MAX_ADDRESSES: usize = 64;
-/// The pause after a reconcile that wrote, so that nodes which start to listen together cause few writes.
+/// The least time between two writes of one status, so that nodes which start to listen together cause few writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
-const KEY: &str = "all";
 
 type Addresses = Arc<[IngressLoadBalancerIngress]>;
 
@@ -44,15 +43,27 @@ struct Listeners {
 /// The controller.
 pub struct Controller {
     client: Client,
-    queue: Arc<Queue<&'static str>>,
-    /// The status last given to each Ingress, by uid, to tell it from another controller's when the class changes.
-    written: Mutex<HashMap<String, Addresses>>,
+    queue: Arc<Queue<Key>>,
+    /// The list of addresses, from its first use until a node or a class changes.
+    addresses: Mutex<Option<Addresses>>,
+    /// The status last given to each Ingress, with its UID, to tell it from another controller's when the class changes.
+    written: Mutex<HashMap<Key, (String, Addresses)>>,
+}
+
+/// Returns the key whose reconcile queues every Ingress.
+fn all_ingresses() -> Key {
+    Key::new("", "all")
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         worker
-            .process(&self.queue, 1, || vec![KEY], |_| self.reconcile())
+            .process(
+                &self.queue,
+                4,
+                || vec![all_ingresses()],
+                |key| self.reconcile(key),
+            )
             .await;
     }
 }
@@ -60,79 +71,83 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<&'static str>> = Arc::new(Queue::default());
+        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.ingresses.listen(move |old, new| {
-            let [old, new] = [old, new].map(|one| one.map(|one| (one.uid(), class_name(one), status(one))));
-            if old != new {
-                q.add(KEY);
+            let [before, after] =
+                [old, new].map(|one| one.map(|one| (one.uid(), class_name(one), status(one))));
+            if let Some(ingress) = new.or(old).filter(|_| before != after) {
+                q.add(ingress.key());
             }
         });
         let q = queue.clone();
-        client.caches.ingress_classes.listen(move |_, _| q.add(KEY));
+        client
+            .caches
+            .ingress_classes
+            .listen(move |_, _| q.add(all_ingresses()));
         let q = queue.clone();
         client.caches.nodes.listen(move |old, new| {
             let [old, new] = [old, new].map(|node| node.map(|node| listeners(node)).unwrap_or_default());
             if old != new {
-                q.add(KEY);
+                q.add(all_ingresses());
             }
         });
         Self {
             client,
             queue,
+            addresses: Mutex::default(),
             written: Mutex::default(),
         }
     }
 
-    async fn reconcile(&self) -> Outcome {
-        let caches = &self.client.caches;
-        let ingresses = caches.ingresses.all();
-        if ingresses.is_empty() {
-            self.written.lock().clear();
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let ingresses = &self.client.caches.ingresses;
+        if key == all_ingresses() {
+            *self.addresses.lock() = None;
+            self.queue.pace(&key, ingresses.len());
+            ingresses.keys().into_iter().for_each(|key| self.queue.add(key));
             return Ok(None);
         }
-        let classes = caches.ingress_classes.all();
-        let classes: Vec<_> = classes
-            .iter()
-            .map(|object| (object.name(), class(object)))
-            .collect();
-        let is_disabled = classes.iter().all(|(name, _)| *name != BUILT_IN_CLASS);
-        let (addresses, none) = (addresses(&caches.nodes.all()), Addresses::default());
-        let mut before = std::mem::take(&mut *self.written.lock());
-        let (mut outcome, mut wrote) = (Ok(None), false);
-        for ingress in ingresses {
-            let (named, current) = (class_name(&ingress), status(&ingress));
-            let previous = before.remove(ingress.uid());
-            let is_served = is_built_in(named, classes.iter().copied());
-            let is_stale =
-                previous.as_deref() == Some(current) || is_disabled && named == Some(BUILT_IN_CLASS);
-            let wanted = match (is_served, is_stale) {
-                (true, _) => &addresses,
-                (false, true) => &none,
-                (false, false) => continue,
-            };
-            let mut given = is_served.then(|| wanted.clone());
-            if **wanted != *current {
-                let mut new = (*ingress).clone();
-                let balancer = new
-                    .status
-                    .get_or_insert_default()
-                    .load_balancer
-                    .get_or_insert_default();
-                balancer.ingress = (!wanted.is_empty()).then(|| wanted.to_vec());
-                wrote = true;
-                if let Err(error) = self.client.patch(&*ingress, &new, "status").await {
-                    (outcome, given) = (Err(error), previous);
-                }
-            }
-            self.written
-                .lock()
-                .extend(given.map(|given| (ingress.uid().to_owned(), given)));
+        let Some(ingress) = ingresses.get_key(&key) else {
+            self.written.lock().remove(&key);
+            return Ok(None);
+        };
+        let Some(wanted) = self.wanted_status(&ingress) else {
+            self.written.lock().remove(&key);
+            return Ok(None);
+        };
+        if *wanted != *status(&ingress) {
+            let mut new = (*ingress).clone();
+            let status = new.status.get_or_insert_default();
+            status.load_balancer.get_or_insert_default().ingress =
+                (!wanted.is_empty()).then(|| wanted.to_vec());
+            self.queue.pause(&key, WRITE_INTERVAL);
+            self.client.patch(&*ingress, &new, "status").await?;
         }
-        if wrote {
-            tokio::time::sleep(WRITE_INTERVAL).await;
+        self.written
+            .lock()
+            .insert(key, (ingress.uid().to_owned(), wanted));
+        Ok(None)
+    }
+
+    /// Returns the addresses that an Ingress is to have, or `None` if its status is another controller's.
+    fn wanted_status(&self, ingress: &Ingress) -> Option<Addresses> {
+        let caches = &self.client.caches;
+        let (named, classes) = (class_name(ingress), caches.ingress_classes.all());
+        if is_built_in(named, classes.iter().map(|object| (object.name(), class(object)))) {
+            let mut cached = self.addresses.lock();
+            return Some(
+                cached
+                    .get_or_insert_with(|| addresses(&caches.nodes.all()))
+                    .clone(),
+            );
         }
-        outcome
+        let is_disabled = classes.iter().all(|class| class.name() != BUILT_IN_CLASS);
+        let written = self.written.lock();
+        let is_ours = written
+            .get(&ingress.key())
+            .is_some_and(|(uid, given)| uid == ingress.uid() && **given == *status(ingress));
+        (is_ours || is_disabled && named == Some(BUILT_IN_CLASS)).then(Addresses::default)
     }
 }
 

@@ -9,7 +9,11 @@ mod pool;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 use k8s_openapi::{
     api::{
@@ -32,15 +36,26 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     pool: Option<Pool>,
+    choices: Mutex<Choices>,
+}
+
+/// The allocations that running reconciles have made, and which the cache may not show yet.
+#[derive(Default)]
+struct Choices {
+    addresses: BTreeMap<Key, Ipv4Addr>,
+    /// The Services that were refused meanwhile. They try again if one of the addresses is not written.
+    refused: BTreeSet<Key>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let all = || self.client.caches.services.keys();
-        // One key at a time, so that each allocation sees the previous one.
-        worker
-            .process(&self.queue, 1, all, |key| self.reconcile(key))
-            .await;
+        let reconcile = |key| async move {
+            let outcome = self.reconcile(&key).await;
+            self.end_choice(&key);
+            outcome
+        };
+        worker.process(&self.queue, 4, all, reconcile).await;
     }
 }
 
@@ -95,12 +110,17 @@ impl Controller {
                 }
             }
         });
-        Self { client, queue, pool }
+        Self {
+            client,
+            queue,
+            pool,
+            choices: Mutex::default(),
+        }
     }
 
-    async fn reconcile(&self, key: Key) -> Outcome {
+    async fn reconcile(&self, key: &Key) -> Outcome {
         let caches = &self.client.caches;
-        let Some(service) = caches.services.get_key(&key) else {
+        let Some(service) = caches.services.get_key(key) else {
             return Ok(None);
         };
         if service.is_terminating() || !(is_ours(&service) || has_condition(&service)) {
@@ -113,7 +133,7 @@ impl Controller {
             Some(pool) => {
                 let choice = match privileged_port(&service, &caches.nodes.all()) {
                     Some(port) if pool::address(&service).is_none() => Err(Refusal::PrivilegedPort(port)),
-                    _ => pool.choose(&service, &caches.services.all()),
+                    _ => self.choose(pool, &service),
                 };
                 let condition = from_pool(&service, &choice, self.client.time());
                 self.record_event(&service, &status, &condition);
@@ -143,6 +163,35 @@ impl Controller {
         Ok(None)
     }
 
+    /// Chooses an address that no other Service has or is being given.
+    fn choose(&self, pool: &Pool, service: &Service) -> Result<Ipv4Addr, Refusal> {
+        // A write enters the cache before its choice ends, so under this lock one of the two shows each address.
+        let mut choices = self.choices.lock();
+        let choice = pool.choose_beside(service, &self.client.caches.services.all(), &choices.addresses);
+        if let Ok(address) = choice {
+            choices.addresses.insert(service.key(), address);
+        } else if !choices.addresses.is_empty() {
+            choices.refused.insert(service.key());
+        }
+        choice
+    }
+
+    /// Forgets the address that a reconcile has chosen, once its write has succeeded or failed.
+    fn end_choice(&self, key: &Key) {
+        let mut choices = self.choices.lock();
+        let Some(address) = choices.addresses.remove(key) else {
+            return;
+        };
+        let service = self.client.caches.services.get_key(key);
+        if service.and_then(|service| pool::address(&service)) != Some(address) {
+            for refused in std::mem::take(&mut choices.refused) {
+                self.queue.add(refused);
+            }
+        } else if choices.addresses.is_empty() {
+            choices.refused.clear();
+        }
+    }
+
     /// Records an event when a Service gets its address, or when the reason why it has none changes.
     fn record_event(&self, service: &Service, before: &ServiceStatus, now: &Condition) {
         let mut known = before.conditions.iter().flatten();
@@ -160,7 +209,7 @@ impl Controller {
 }
 
 /// Builds the condition for an allocation result. Its transition time is `now` if the status changes.
-fn from_pool(service: &Service, choice: &Result<std::net::Ipv4Addr, Refusal>, now: Time) -> Condition {
+fn from_pool(service: &Service, choice: &Result<Ipv4Addr, Refusal>, now: Time) -> Condition {
     let (status, reason, message) = match choice {
         Ok(address) => ("True", "Allocated", format!("Assigned address {address}")),
         Err(refusal) => ("False", refusal.reason(), refusal.to_string()),

@@ -111,14 +111,22 @@ impl Pool {
 
     /// Chooses the address of a Service: the one it requests, else the one it has, else the lowest free one. `services` lists all Services.
     pub fn choose(&self, service: &Service, services: &[Arc<Service>]) -> Result<Ipv4Addr, Refusal> {
+        self.choose_beside(service, services, &BTreeMap::new())
+    }
+
+    /// Like [`Self::choose`], but also avoids the addresses that are about to be written for other Services.
+    pub(super) fn choose_beside(
+        &self,
+        service: &Service,
+        services: &[Arc<Service>],
+        chosen: &BTreeMap<Key, Ipv4Addr>,
+    ) -> Result<Ipv4Addr, Refusal> {
+        let written = services.iter().filter(|other| is_ours(other));
+        let written = written.filter_map(|other| Some((address(other)?, other.key())));
+        let chosen = chosen.iter().map(|(key, address)| (*address, key.clone()));
         let own = service.key();
-        let mut taken: BTreeMap<Ipv4Addr, Key> = BTreeMap::new();
-        for other in services.iter().filter(|other| is_ours(other)) {
-            let key = other.key();
-            if key != own {
-                taken.extend(address(other).map(|address| (address, key)));
-            }
-        }
+        let mut taken: BTreeMap<Ipv4Addr, Key> =
+            written.chain(chosen).filter(|(_, key)| *key != own).collect();
         if let Some(text) = asked_for(service) {
             let wanted: Ipv4Addr = text.parse().map_err(|_| Refusal::NoAddress(text.to_owned()))?;
             if !self.contains(wanted) {

@@ -189,3 +189,45 @@ async fn a_service_that_becomes_a_load_balancer_follows_the_address_of_its_node(
         assert_eq!(json!(service.status)["loadBalancer"]["ingress"][0]["ip"], address);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_and_failing_writes_neither_share_an_address_nor_leave_one_unused() {
+    use rand::{RngExt as _, SeedableRng as _};
+    for seed in 0..20 {
+        let mut random = rand::rngs::StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::new();
+        cluster.pool = Some("192.0.2.1-192.0.2.4".parse().unwrap());
+        let api = cluster.api.clone();
+        let namespaces = ["a", "b", "c"];
+        for namespace in namespaces {
+            api.delay_writes(
+                namespace,
+                std::time::Duration::from_millis(random.random_range(0..900)),
+            );
+        }
+        cluster.start();
+        let mut names = Vec::new();
+        for number in 0..16 {
+            let (namespace, name) = (namespaces[random.random_range(0..3)], format!("s{number}"));
+            api.put::<Service>(
+                json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"type": "LoadBalancer"}}),
+            );
+            names.push((namespace, name));
+            tokio::time::sleep(std::time::Duration::from_millis(random.random_range(0..100))).await;
+            // A deletion fails the write that is under way.
+            if number % 2 == 1 {
+                let (namespace, name) = names.swap_remove(random.random_range(0..names.len()));
+                api.remove::<Service>(namespace, &name, &crate::DeleteOptions::default());
+            }
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        let mut given = Vec::from_iter(api.all::<Service>().iter().filter_map(pool::address));
+        given.sort();
+        assert_eq!(
+            given,
+            [1, 2, 3, 4].map(|last| Ipv4Addr::new(192, 0, 2, last)),
+            "seed {seed}"
+        );
+        cluster.stop().await;
+    }
+}

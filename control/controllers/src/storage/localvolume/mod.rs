@@ -59,7 +59,7 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+        let queue = super::volume::queue(&client.caches);
         let caches = &client.caches;
         listen::own_keys::<PersistentVolumeClaim>(caches, &queue);
         listen::own_keys::<PersistentVolume>(caches, &queue);

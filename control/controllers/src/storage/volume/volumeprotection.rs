@@ -26,7 +26,7 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue = Arc::new(Queue::default());
+        let queue = super::queue(&client.caches);
         listen::own_keys::<PersistentVolume>(&client.caches, &queue);
         Self { client, queue }
     }

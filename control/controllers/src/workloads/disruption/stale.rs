@@ -22,7 +22,7 @@ impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         // The queue keeps every marked pod until its condition is reset, so a resync has nothing to add.
         worker
-            .process(&self.queue, 1, Vec::new, |key| self.reconcile(key))
+            .process(&self.queue, 4, Vec::new, |key| self.reconcile(key))
             .await;
     }
 }
