@@ -6,22 +6,55 @@ use std::{
     sync::{
         OnceLock,
         atomic::{AtomicUsize, Ordering},
-        mpsc::{self, SyncSender},
+        mpsc::{self, Receiver, Sender},
     },
     time::Duration,
 };
 
-/// Lines that wait to be written; more are dropped.
-const QUEUED_LINES: usize = 1024;
+use skiff_shares::{Allowance, Charge};
+
+/// The bytes of the lines that wait to be written. Those beyond a namespace's share are dropped.
+const QUEUE_BYTES: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
+static QUEUE: OnceLock<Queue> = OnceLock::new();
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
 enum Entry {
-    Line(Vec<u8>),
+    Line(Vec<u8>, Charge),
     /// Dropped when all earlier lines are written.
-    Flush(mpsc::Sender<()>),
+    Flush(Sender<()>),
+}
+
+struct Queue {
+    entries: Sender<Entry>,
+    room: Allowance,
+}
+
+impl Queue {
+    fn new() -> (Self, Receiver<Entry>) {
+        let ((entries, receiver), room) = (mpsc::channel(), Allowance::new(QUEUE_BYTES));
+        (Self { entries, room }, receiver)
+    }
+
+    /// Returns whether the line has found room.
+    fn push(&self, line: &[u8]) -> bool {
+        let charge = self.room.take(namespace_of(line), line.len());
+        charge.is_some_and(|charge| self.entries.send(Entry::Line(line.to_vec(), charge)).is_ok())
+    }
+}
+
+/// Returns the first `namespace` field of a line, which is that of its pod's span if it has one. Other lines have one share together.
+fn namespace_of(line: &[u8]) -> &str {
+    let (_, value) = str::from_utf8(line)
+        .unwrap_or_default()
+        .split_once("namespace=")
+        .unwrap_or_default();
+    value
+        .trim_start_matches('"')
+        .split(['"', ' ', '}', '\n'])
+        .next()
+        .unwrap_or_default()
 }
 
 /// Standard error for a logger. Once the agent may have threads, a write never blocks.
@@ -33,7 +66,7 @@ impl Write for LogWriter {
         let Some(queue) = QUEUE.get() else {
             return io::stderr().write(line);
         };
-        if queue.try_send(Entry::Line(line.to_vec())).is_err() {
+        if !queue.push(line) {
             DROPPED.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())
@@ -46,11 +79,11 @@ impl Write for LogWriter {
 
 /// Starts the thread. The process must have entered its namespaces.
 pub(crate) fn start_writer() -> io::Result<()> {
-    let (queue, entries) = mpsc::sync_channel(QUEUED_LINES);
+    let (queue, entries) = Queue::new();
     std::thread::Builder::new().name("log".into()).spawn(move || {
         for entry in entries {
             match entry {
-                Entry::Line(line) => drop(io::stderr().write_all(&line)),
+                Entry::Line(line, _charge) => drop(io::stderr().write_all(&line)),
                 Entry::Flush(waiter) => drop(waiter),
             }
             if let count @ 1.. = DROPPED.swap(0, Ordering::Relaxed) {
@@ -68,9 +101,29 @@ pub(crate) fn start_writer() -> io::Result<()> {
 /// Waits until the queued lines are written, for a second at most.
 pub(crate) fn flush() {
     let (waiter, written) = mpsc::channel();
-    if let Some(queue) = QUEUE.get() {
-        // A full queue refuses the entry, and then gets the whole timeout to drain.
-        let _refused = queue.try_send(Entry::Flush(waiter));
+    if QUEUE
+        .get()
+        .is_some_and(|queue| queue.entries.send(Entry::Flush(waiter)).is_ok())
+    {
         let _ = written.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_while_the_disk_hangs_loses_no_line_of_another_namespace_or_of_the_node() {
+        let (queue, _unwritten) = Queue::new();
+        let line = |namespace| {
+            format!("INFO pod{{namespace=\"{namespace}\" name=\"p\"}}: failed error=\"namespace=blue\"\n")
+        };
+        let flood = (0..).take_while(|_| queue.push(line("red").as_bytes()));
+        assert!(flood.count() * line("red").len() <= QUEUE_BYTES / 2 + line("red").len());
+        assert!(!queue.push(format!("WARN {:99} namespace=red\n", "a longer line").as_bytes()));
+        for _ in 0..1000 {
+            assert!(queue.push(line("blue").as_bytes()) && queue.push(b"INFO node registered\n"));
+        }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct App {
     pub(crate) join: Option<Arc<dyn Join>>,
     pub(crate) members: Option<Arc<dyn Members>>,
     /// Permits for the reads that are relayed to the leader.
-    pub(crate) relayed_reads: Arc<tokio::sync::Semaphore>,
+    pub(crate) relayed_reads: crate::handlers::stream::leader::RelayedReads,
     pub(crate) audit: Option<Arc<audit::Audit>>,
     pub(crate) exposes_registry: bool,
     pub(crate) unreachable_holders: crate::images::Unreachable,

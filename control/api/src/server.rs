@@ -123,9 +123,9 @@ impl Server {
             join: config.join,
             members: config.members,
             // The leader counts them among this member's connections, and Raft's must still fit.
-            relayed_reads: Arc::new(tokio::sync::Semaphore::new(
-                crate::handlers::stream::leader::MAX_RELAYED.min(listener::connection_share() / 2),
-            )),
+            relayed_reads: crate::handlers::stream::leader::RelayedReads::new(
+                listener::connection_share() / 2,
+            ),
             audit: config
                 .audit
                 .as_ref()

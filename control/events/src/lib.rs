@@ -11,7 +11,7 @@
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
-use lru::LruCache;
+use skiff_shares::Cache;
 
 /// Entries in each cache. Keys are hashes, so an entry's size does not depend on names and messages.
 const CACHE_ENTRIES: usize = 4096;
@@ -31,6 +31,8 @@ const MAX_NAME_PREFIX: usize = 236;
 pub struct Occurrence<'a, K> {
     /// Identifies the involved object and, if the recorder serves several, the reporting component.
     pub object: K,
+    /// The involved object's namespace, whose share of the caches it uses.
+    pub namespace: &'a str,
     /// The involved object's name, with which the Event's name begins.
     pub name: &'a str,
     /// The part of the object, such as a container; empty for all of it.
@@ -65,11 +67,11 @@ pub struct Write {
 pub struct Correlator {
     hasher: RandomState,
     /// By object and type: the time up to which the token bucket's refills are spent.
-    buckets: LruCache<u64, Timestamp>,
+    buckets: Cache<u64, Timestamp>,
     /// By object, type and reason.
-    series: LruCache<u64, Series>,
+    series: Cache<u64, Series>,
     /// By series, and unless combined by field path and message.
-    events: LruCache<u64, Counted>,
+    events: Cache<u64, Counted>,
     last_id: u64,
 }
 
@@ -89,12 +91,11 @@ struct Counted {
 
 impl Default for Correlator {
     fn default() -> Self {
-        // A cache with a capacity allocates all of it at once; `entry` bounds these.
         Self {
             hasher: RandomState::new(),
-            buckets: LruCache::unbounded(),
-            series: LruCache::unbounded(),
-            events: LruCache::unbounded(),
+            buckets: Cache::new(CACHE_ENTRIES),
+            series: Cache::new(CACHE_ENTRIES),
+            events: Cache::new(CACHE_ENTRIES),
             last_id: 0,
         }
     }
@@ -107,7 +108,9 @@ impl Correlator {
         let bucket_key = self.hasher.hash_one((&event.object, event.is_warning));
         let series_key = self.hasher.hash_one((bucket_key, event.reason));
 
-        let series = entry(&mut self.series, series_key, Series::default);
+        let series = self
+            .series
+            .get_or_insert_with(event.namespace, series_key, Series::default);
         if event.at.duration_since(series.last) > SERIES_TIMEOUT {
             series.messages.clear();
         }
@@ -122,7 +125,7 @@ impl Correlator {
                 message,
             ),
         };
-        let counted = entry(&mut self.events, key, || {
+        let counted = self.events.get_or_insert_with(event.namespace, key, || {
             let nanoseconds = u64::try_from(event.at.as_nanosecond()).unwrap_or_default();
             self.last_id = nanoseconds.max(self.last_id + 1);
             Counted {
@@ -133,7 +136,9 @@ impl Correlator {
         });
         counted.count = counted.count.saturating_add(1);
 
-        let spent_until = entry(&mut self.buckets, bucket_key, || Timestamp::MIN);
+        let spent_until = self
+            .buckets
+            .get_or_insert_with(event.namespace, bucket_key, || Timestamp::MIN);
         (take_token(spent_until, event.at) || is_first).then(|| Write {
             name: event_name(event.name, counted.id),
             message,
@@ -157,14 +162,6 @@ impl Series {
         }
         is_full
     }
-}
-
-/// Returns the entry for `key`. In a full cache, a new entry evicts the least recently used one.
-fn entry<T>(cache: &mut LruCache<u64, T>, key: u64, new: impl FnOnce() -> T) -> &mut T {
-    if cache.len() >= CACHE_ENTRIES && !cache.contains(&key) {
-        cache.pop_lru();
-    }
-    cache.get_or_insert_mut(key, new)
 }
 
 fn take_token(spent_until: &mut Timestamp, now: Timestamp) -> bool {
@@ -191,6 +188,7 @@ mod tests {
     fn warning<'a>(second: i64, reason: &'a str, message: &'a str) -> Occurrence<'a, u32> {
         Occurrence {
             object: 0,
+            namespace: "red",
             name: "web",
             field_path: "",
             is_warning: true,
@@ -278,18 +276,18 @@ mod tests {
     #[test]
     fn caches_names_and_messages_are_bounded() {
         let mut correlator = Correlator::default();
+        let red = warning(0, "Failed", "no");
+        let blue = Occurrence {
+            object: u32::MAX,
+            namespace: "blue",
+            ..red
+        };
+        correlator.observe(&blue);
         for object in 0..10_000 {
-            correlator.observe(&Occurrence {
-                object,
-                ..warning(0, "Failed", "no")
-            });
+            correlator.observe(&Occurrence { object, ..red });
         }
-        let sizes = [
-            correlator.buckets.len(),
-            correlator.series.len(),
-            correlator.events.len(),
-        ];
-        assert_eq!(sizes, [CACHE_ENTRIES; 3]);
+        let counts = [red, blue].map(|event| correlator.observe(&event).unwrap().count);
+        assert_eq!(counts, [1, 2], "a flood evicts only its own entries");
 
         let (name, message) = ("a-".repeat(126) + "a", "é".repeat(5000));
         let write = correlator

@@ -27,6 +27,9 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// The header in which a server tells a node whose share an upload uses. Releases up to 0.3.0 neither send nor read it.
+pub const TENANT_HEADER: &str = "skiff-tenant";
+
 /// Whether the text may name an upload, a pin or a cached blob. Such a name is safe in a path and in a URL.
 pub fn is_id(text: &str) -> bool {
     (1..=160).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')

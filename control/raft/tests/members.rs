@@ -18,6 +18,13 @@ use skiff_raft::{
 struct Disk {
     checkpoint: Option<(Position, Vec<Bytes>)>,
     full: bool,
+    /// Whether the next job that makes or receives a snapshot panics.
+    is_faulty: bool,
+}
+
+fn panic_if_faulty(disk: &Mutex<Disk>) {
+    let is_faulty = std::mem::take(&mut disk.lock().unwrap().is_faulty);
+    assert!(!is_faulty, "a planted fault");
 }
 
 struct List {
@@ -55,8 +62,11 @@ impl StateMachine for List {
     }
 
     fn snapshot(&mut self, _at: Position) -> Job<Vec<u8>> {
-        let items = self.items.lock().unwrap().clone();
-        Box::new(move || Ok(items.join(&b'\n')))
+        let (items, disk) = (self.items.lock().unwrap().clone(), self.disk.clone());
+        Box::new(move || {
+            panic_if_faulty(&disk);
+            Ok(items.join(&b'\n'))
+        })
     }
 
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt {
@@ -66,6 +76,7 @@ impl StateMachine for List {
                 .split(|byte| *byte == b'\n')
                 .map(Bytes::copy_from_slice)
                 .collect();
+            panic_if_faulty(&disk);
             let mut disk = disk.lock().unwrap();
             if disk.full {
                 return Err(ErrorKind::StorageFull.into());
@@ -450,6 +461,34 @@ async fn a_snapshot_that_finds_no_space_is_taken_in_when_there_is() {
     second.disk().fill_disk(false);
     until("the snapshot taken in", || two.items() == one.items()).await;
     assert_eq!(second.write_error(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_panic_of_the_log_writer_stops_the_member() {
+    let wires = Wires::default();
+    let [one, two] = [1, 2].map(|id| Member::new(id, &wires));
+    let first = one.start(FirstStart::Alone).await;
+    write(&[&first], "before").await;
+    let second = two.start(FirstStart::Join).await;
+    two.disk.lock().unwrap().is_faulty = true;
+    let join = change_of(ConfChangeType::AddLearnerNode, 2);
+    first.change_members(join).await.unwrap();
+    until("the member stops", || second.closed().is_some()).await;
+    assert!(format!("{:?}", second.closed()).contains("panicked"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_whose_job_panics_is_made_again() {
+    let wires = Wires::default();
+    let [one, two] = [1, 2].map(|id| Member::new(id, &wires));
+    let first = one.start(FirstStart::Alone).await;
+    write(&[&first], "before").await;
+    let _second = two.start(FirstStart::Join).await;
+    one.disk.lock().unwrap().is_faulty = true;
+    let join = change_of(ConfChangeType::AddLearnerNode, 2);
+    first.change_members(join).await.unwrap();
+    until("the snapshot taken in", || two.items() == one.items()).await;
+    assert!(!one.disk.lock().unwrap().is_faulty, "the job has panicked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

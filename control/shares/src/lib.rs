@@ -5,14 +5,20 @@
 //! - A lone tenant can use all of its [`Limits`], and its work starts in the order of arrival.
 //! - A free slot goes to the tenant that holds the fewest, and among equals to each in turn.
 //! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
+//!
+//! [`Allowance`] and [`Cache`] share resources for which nobody waits.
 
+mod allowance;
 mod backlog;
+mod cache;
 mod limiter;
 #[cfg(test)]
 mod tests;
 mod turns;
 
+pub use allowance::{Allowance, Charge};
 pub use backlog::Backlog;
+pub use cache::Cache;
 pub use limiter::{Limiter, Permit};
 pub use turns::{Ticket, Turns};
 

@@ -99,6 +99,13 @@ impl<T> Turns<T> {
         Some(item)
     }
 
+    /// Removes the waiting items that `keep` rejects.
+    pub fn retain(&mut self, keep: impl Fn(&T) -> bool) {
+        for name in Vec::from_iter(self.order.values().cloned()) {
+            self.change(&name, |tenant, _| tenant.waiting.retain(|(_, item)| keep(item)));
+        }
+    }
+
     /// Removes the newest item of the tenant that has the most waiting.
     pub fn shed(&mut self) -> Option<T> {
         let tenants = self.tenants.values();

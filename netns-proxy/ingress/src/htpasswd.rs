@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    hash::{BuildHasher as _, RandomState},
     sync::{Arc, LazyLock},
 };
 
@@ -11,8 +10,8 @@ use md5::Md5;
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
+use skiff_shares::{Limiter, Limits};
 use subtle::ConstantTimeEq as _;
-use tokio::sync::Semaphore;
 
 /// About a second of CPU. Strangers can make the node pay it, and a tenant chooses it.
 const MAX_BCRYPT_COST: u32 = 14;
@@ -22,12 +21,8 @@ const MAX_PASSWORD_BYTES: usize = 255;
 
 const MAX_USERS: usize = 10_000;
 
-/// One hash is computed at a time, so that guessing takes one core at most.
-static HASHING: Semaphore = Semaphore::const_new(1);
-
-/// Gives each namespace one place in the queue for [`HASHING`], by a keyed hash.
-static NAMESPACE_TURNS: [Semaphore; 64] = [const { Semaphore::const_new(1) }; _];
-static NAMESPACE_KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+/// One hash is computed at a time, so that guessing takes one core at most. Namespaces take turns.
+static HASHING: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(1)));
 
 /// The users of an htpasswd file. Clones share them. The default has none.
 #[derive(Clone, Default)]
@@ -102,13 +97,12 @@ impl Passwords {
         if is_known() {
             return true;
         }
-        let _namespace_turn = NAMESPACE_TURNS
-            [NAMESPACE_KEYS.hash_one(namespace) as usize % NAMESPACE_TURNS.len()]
-        .acquire()
-        .await;
-        let (hash, permit) = (hash.clone(), HASHING.acquire().await);
-        // The permit moves along, because a client that hangs up does not stop the thread.
-        let checking = tokio::task::spawn_blocking(move || permit.is_ok_and(|_held| hash.matches(&password)));
+        let (hash, permit) = (hash.clone(), HASHING.acquire(namespace).await);
+        let checking = tokio::task::spawn_blocking(move || {
+            // The permit moves along, because a client that hangs up does not stop the thread.
+            let _permit = permit;
+            hash.matches(&password)
+        });
         let is_right = checking.await.unwrap_or(false);
         if is_right {
             file.verified.lock().insert(user.to_vec(), digest);

@@ -5,7 +5,6 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
-    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -18,8 +17,8 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RData, RecordType},
 };
-use lru::LruCache;
 use parking_lot::Mutex;
+use skiff_shares::Cache;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UdpSocket,
@@ -28,7 +27,11 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{budget::Pool, netns::Namespace, share::SlotLimiter};
+use crate::{
+    budget::{Holder, Pool},
+    netns::Namespace,
+    share::SlotLimiter,
+};
 
 /// Limits on concurrent queries, in total and per client. Further ones get SERVFAIL at once.
 const MAX_QUERIES: usize = 1024;
@@ -48,7 +51,7 @@ const SILENT_PENALTY: Duration = Duration::from_secs(30);
 const MAX_CACHED_RECORDS: usize = 32;
 const MAX_CACHED_BYTES: usize = 2048;
 /// Cache entries; most are a few hundred bytes.
-const CACHE_ENTRIES: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
+const CACHE_ENTRIES: usize = 2048;
 /// Caps the time in the cache, whatever the answer's TTL.
 const MAX_CACHE_TTL: Duration = Duration::from_secs(30);
 
@@ -116,7 +119,7 @@ pub(crate) struct Upstream {
     servers: Mutex<Servers>,
     /// The server that answered last is asked first.
     first: AtomicUsize,
-    cache: Mutex<LruCache<Key, CacheEntry>>,
+    cache: Mutex<Cache<Key, CacheEntry>>,
     /// The queries that wait for stub domains. Each holds a slot.
     pending: Mutex<HashMap<Key, Pending>>,
     slots: Arc<SlotLimiter>,
@@ -135,7 +138,7 @@ impl Upstream {
             own,
             servers: Mutex::default(),
             first: AtomicUsize::new(0),
-            cache: Mutex::new(LruCache::new(CACHE_ENTRIES)),
+            cache: Mutex::new(Cache::new(CACHE_ENTRIES)),
             pending: Mutex::default(),
             slots: SlotLimiter::budgeted(MAX_QUERIES, MAX_QUERIES_PER_CLIENT, Pool::Dns, 1),
             stub_slots: SlotLimiter::new(MAX_QUERIES / 2, MAX_QUERIES_PER_CLIENT / 2),
@@ -164,7 +167,7 @@ impl Upstream {
         let _slot = self.slots.take(client)?;
         if let Some(stub) = stub {
             let _stub_slot = self.stub_slots.take(client)?;
-            return self.ask_stub(stub, &key, query).await;
+            return self.ask_stub(client, stub, &key, query).await;
         }
         let servers = self.servers();
         let message = timeout(
@@ -173,21 +176,21 @@ impl Upstream {
         )
         .await
         .ok()??;
-        self.keep(key, &message, keep_for(&message));
+        self.keep(client, key, &message, keep_for(&message));
         Some(message)
     }
 
     /// Shares one exchange among equal queries. A query that a server sends back here therefore waits, and does not go round again.
-    async fn ask_stub(&self, stub: &Stub, key: &Key, query: &Query) -> Option<Message> {
+    async fn ask_stub(&self, client: IpAddr, stub: &Stub, key: &Key, query: &Query) -> Option<Message> {
         let pending = Arc::clone(self.pending.lock().entry(key.clone()).or_default());
         let exchange = || async move {
             let asking = self.ask_all(&stub.targets, stub.first.as_ref(), query, key.dnssec);
             let found = timeout(TOTAL_TIMEOUT, asking).await.ok().flatten();
             if let Some(message) = &found {
-                self.keep(key.clone(), message, keep_for(message));
+                self.keep(client, key.clone(), message, keep_for(message));
             } else {
                 let failure = Message::error_msg(0, OpCode::Query, ResponseCode::ServFail);
-                self.keep(key.clone(), &failure, Some(FAILURE_TTL));
+                self.keep(client, key.clone(), &failure, Some(FAILURE_TTL));
             }
             self.pending.lock().remove(key);
             found
@@ -199,7 +202,7 @@ impl Upstream {
         let mut cache = self.cache.lock();
         let kept = cache.get(key)?;
         if kept.until <= now {
-            cache.pop(key);
+            cache.remove(key);
             return None;
         }
         let mut message = kept.message.clone();
@@ -215,10 +218,13 @@ impl Upstream {
         Some(message)
     }
 
-    fn keep(&self, key: Key, message: &Message, time: Option<Duration>) {
+    /// Caches an answer in the share of the namespace of `client`, or else of its address.
+    fn keep(&self, client: IpAddr, key: Key, message: &Message, time: Option<Duration>) {
         let Some(time) = time else { return };
         let now = Instant::now();
-        self.cache.lock().put(
+        let client = Holder::pod(client);
+        self.cache.lock().insert(
+            client.pod_namespace().unwrap_or(client),
             key,
             CacheEntry {
                 message: message.clone(),

@@ -111,6 +111,7 @@ impl Recorder {
         let mut correlator = self.correlator.lock();
         let Some(write) = correlator.observe(&Occurrence {
             object: (&about.kind, &about.namespace, &about.name, &about.uid),
+            namespace: about.namespace.as_deref().unwrap_or_default(),
             name: about.name.as_deref().unwrap_or_default(),
             field_path: about.field_path.as_deref().unwrap_or_default(),
             is_warning: warning,

@@ -29,7 +29,7 @@ use tokio::sync::{Notify, watch};
 use self::{
     address::{host_and_port, host_ips},
     events::Recorder,
-    readiness::FirstLists,
+    readiness::Readiness,
     servers::{NodeIdentity, Servers, listen},
 };
 
@@ -60,8 +60,8 @@ pub struct NodeContext {
     pub events: Recorder,
     /// This node's Node object as last seen; `None` until the API has answered.
     pub object: watch::Sender<Option<Arc<Node>>>,
-    /// The lists that the node needs before it is Ready.
-    pub first_lists: FirstLists,
+    /// The reasons why the node is not Ready, as far as they concern its lists and watches.
+    pub readiness: Readiness,
     /// The loopback address that leads to a healthy API server.
     pub forwarder: SocketAddr,
     /// The number of nodes in the cluster, which spaces the health checks of servers.
@@ -108,7 +108,7 @@ impl NodeContext {
             name: config.node_name.clone(),
             events: Recorder::start(client.clone(), config.node_name.clone(), tasks),
             object: watch::Sender::new(None),
-            first_lists: FirstLists::default(),
+            readiness: Readiness::default(),
             forwarder: connector.address,
             node_count: servers.node_count(),
             renewals: identity.renewals(),

@@ -1,49 +1,55 @@
-//! The lists that a node needs before it can start pods and serve Services.
+//! The lists and watches that a node needs to start pods and serve Services.
 
 use std::collections::BTreeSet;
 
 use tokio::sync::watch;
 
-type Names = BTreeSet<&'static str>;
+type Reasons = BTreeSet<String>;
 
-/// The names of the resources whose first list is incomplete. The node is not Ready while there are any.
-#[derive(Debug, Default)]
-pub struct FirstLists(watch::Sender<Names>);
+/// The reasons why the node cannot do its work. It is not Ready while there are any. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Readiness(watch::Sender<Reasons>);
 
-impl FirstLists {
-    /// Keeps the node from being Ready until the result is dropped. Call it before the node reports its status.
-    pub fn require(&self, resource: &'static str) -> PendingList {
-        self.0.send_modify(|pending| _ = pending.insert(resource));
-        PendingList {
-            pending: self.0.clone(),
-            resource,
+impl Readiness {
+    /// Keeps the node from being Ready until the first list of a resource is complete. Call it before the node reports its status.
+    pub fn require(&self, resource: &str) -> Obstacle {
+        self.withhold(format!("the node has not yet listed {resource}"))
+    }
+
+    /// Keeps the node from being Ready until the result is dropped. No two obstacles may have the same reason.
+    pub(crate) fn withhold(&self, reason: String) -> Obstacle {
+        self.0.send_modify(|reasons| _ = reasons.insert(reason.clone()));
+        Obstacle {
+            readiness: self.clone(),
+            reason,
         }
     }
 
-    /// Follows the names.
-    pub fn pending(&self) -> watch::Receiver<Names> {
+    /// Follows the reasons.
+    pub fn reasons(&self) -> watch::Receiver<Reasons> {
         self.0.subscribe()
     }
 
-    /// Returns the reason why the node is not Ready, if a list is incomplete.
+    /// Returns why the node is not Ready, if it has an obstacle.
     pub fn refusal(&self) -> Option<String> {
-        let pending = Vec::from_iter(self.0.borrow().iter().copied());
-        (!pending.is_empty()).then(|| format!("the node has not yet listed {}", pending.join(", ")))
+        let reasons = Vec::from_iter(self.0.borrow().iter().cloned());
+        (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 }
 
-/// A list that is incomplete until this is dropped.
+/// A reason why the node is not Ready, which holds until this is dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct PendingList {
-    pending: watch::Sender<Names>,
-    resource: &'static str,
+pub struct Obstacle {
+    readiness: Readiness,
+    reason: String,
 }
 
-impl Drop for PendingList {
+impl Drop for Obstacle {
     fn drop(&mut self) {
-        self.pending
-            .send_modify(|pending| _ = pending.remove(self.resource));
+        self.readiness
+            .0
+            .send_modify(|reasons| _ = reasons.remove(&self.reason));
     }
 }
 
@@ -53,18 +59,21 @@ mod tests {
 
     #[test]
     fn a_node_is_refused_until_every_list_is_complete() {
-        let lists = FirstLists::default();
-        let (pods, services) = (lists.require("Pods"), lists.require("Services"));
-        let mut pending = lists.pending();
+        let readiness = Readiness::default();
+        let (pods, services) = (readiness.require("Pods"), readiness.require("Services"));
+        let mut reasons = readiness.reasons();
         assert_eq!(
-            lists.refusal().unwrap(),
-            "the node has not yet listed Pods, Services"
+            readiness.refusal().unwrap(),
+            "the node has not yet listed Pods; the node has not yet listed Services"
         );
         drop(pods);
-        assert_eq!(lists.refusal().unwrap(), "the node has not yet listed Services");
-        pending.mark_unchanged();
+        assert_eq!(
+            readiness.refusal().unwrap(),
+            "the node has not yet listed Services"
+        );
+        reasons.mark_unchanged();
         drop(services);
-        assert!(pending.has_changed().unwrap());
-        assert_eq!(lists.refusal(), None);
+        assert!(reasons.has_changed().unwrap());
+        assert_eq!(readiness.refusal(), None);
     }
 }

@@ -13,16 +13,21 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use skiff_backoff::Backoff;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use crate::items::{self, Watched};
+use crate::{
+    items::{self, Watched},
+    readiness::{Obstacle, Readiness},
+};
 
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 /// Short, because a node without its watches routes to pods that are gone.
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(3);
 /// A failure this long after the previous one starts with the first delay again.
 const RESET_AFTER: Duration = Duration::from_secs(30);
+/// A node is not Ready once the server has refused a watch that it needs for this long.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
 /// The server-side timeout of a watch, which is then resumed. The client accepts less than 295.
 const WATCH_SECONDS: std::ops::Range<u32> = 240..295;
 
@@ -36,28 +41,98 @@ pub fn backoff(max: Duration) -> Backoff {
 ///
 /// [`items`] describes what becomes of an object that cannot be decoded.
 pub fn watch<K: Watched>(api: Api<K>, config: watcher::Config) -> BoxStream<'static, Event<K>> {
+    watch_needed(api, config, Readiness::default())
+}
+
+/// Like [`watch`], for a kind without which the node cannot work. The node is not Ready while the server keeps refusing it.
+pub fn watch_needed<K: Watched>(
+    api: Api<K>,
+    config: watcher::Config,
+    readiness: Readiness,
+) -> BoxStream<'static, Event<K>> {
     let events = items::watch(api, config.timeout(rand::random_range(WATCH_SECONDS))).boxed();
-    let state = (events, backoff(MAX_WATCH_DELAY), Instant::now());
-    let events = stream::unfold(state, |(mut events, mut backoff, mut failed_at)| async move {
+    let failures = Failures {
+        resource: K::plural(&()).into_owned(),
+        readiness,
+        backoff: backoff(MAX_WATCH_DELAY),
+        last: Instant::now(),
+        refused_since: None,
+        obstacle: None,
+    };
+    let events = stream::unfold((events, failures), |(mut events, mut failures)| async move {
         loop {
-            match events.next().await? {
+            let next = match failures.refused_since {
+                // A watch that is accepted again may have nothing to report.
+                Some(_) => timeout(RESET_AFTER, events.next()).await,
+                None => Ok(events.next().await),
+            };
+            match next {
                 // It precedes every attempt to list, so it is no sign of success.
-                Ok(Event::Init) => return Some((Event::Init, (events, backoff, failed_at))),
-                Ok(event) => {
-                    backoff.reset();
-                    return Some((event, (events, backoff, failed_at)));
+                Ok(Some(Ok(Event::Init))) => return Some((Event::Init, (events, failures))),
+                Ok(Some(Ok(event))) => {
+                    failures.end();
+                    return Some((event, (events, failures)));
                 }
-                Err(error) => {
-                    warn!(%error, resource = %K::plural(&()), "watch failed; retrying");
-                    if std::mem::replace(&mut failed_at, Instant::now()).elapsed() >= RESET_AFTER {
-                        backoff.reset();
-                    }
-                    sleep(backoff.next_jittered()).await;
-                }
+                Ok(Some(Err(error))) => sleep(failures.add(&error)).await,
+                Ok(None) => return None,
+                Err(_quiet) => failures.end(),
             }
         }
     });
     events.boxed()
+}
+
+/// The current series of failures of one watch.
+struct Failures {
+    resource: String,
+    readiness: Readiness,
+    backoff: Backoff,
+    last: Instant,
+    /// The start of an unbroken series of [refusals](is_refusal).
+    refused_since: Option<Instant>,
+    obstacle: Option<Obstacle>,
+}
+
+impl Failures {
+    /// Notes a failure, and returns the delay before the next attempt.
+    fn add(&mut self, error: &watcher::Error) -> Duration {
+        warn!(%error, resource = %self.resource, "watch failed; retrying");
+        if std::mem::replace(&mut self.last, Instant::now()).elapsed() >= RESET_AFTER {
+            self.end();
+        }
+        if !is_refusal(error) {
+            (self.refused_since, self.obstacle) = (None, None);
+        } else if self.refused_since.get_or_insert(self.last).elapsed() >= REFUSAL_LIMIT
+            && self.obstacle.is_none()
+        {
+            let reason = format!(
+                "the API server refuses the node's watch of {}; see the agent's log",
+                self.resource
+            );
+            self.obstacle = Some(self.readiness.withhold(reason));
+        }
+        self.backoff.next_jittered()
+    }
+
+    fn end(&mut self) {
+        self.backoff.reset();
+        (self.refused_since, self.obstacle) = (None, None);
+    }
+}
+
+/// Whether a working server has refused a request, or sent an illegible answer. An outage or an overload does not count: it would take
+/// the pods of all nodes out of their Services when it ends.
+fn is_refusal(error: &watcher::Error) -> bool {
+    use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
+    let code = match error {
+        InitialListFailed(cause) | WatchStartFailed(cause) | WatchFailed(cause) => match cause {
+            kube::Error::Api(status) => status.code,
+            other => return matches!(other, kube::Error::SerdeError(_)),
+        },
+        WatchError(status) => status.code,
+        NoResourceVersion => return true,
+    };
+    matches!(code, 400 | 403 | 404 | 500)
 }
 
 #[cfg(test)]
@@ -71,6 +146,48 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_not_ready_while_its_watch_is_refused_but_stays_so_in_an_outage() {
+        let code = Arc::new(Mutex::new(200));
+        let current = Arc::clone(&code);
+        let server = tower::service_fn(move |request: Request<Body>| {
+            let (current, is_watch) = (
+                Arc::clone(&current),
+                request.uri().to_string().contains("watch=true"),
+            );
+            async move {
+                // An accepted watch has nothing to report.
+                while is_watch && *current.lock() == 200 {
+                    sleep(Duration::from_secs(1)).await;
+                }
+                let code: u16 = *current.lock();
+                let body = match code {
+                    200 => json!({"metadata": {"resourceVersion": "7"}, "items": []}),
+                    _ => json!({"kind": "Status", "code": code}),
+                };
+                Response::builder()
+                    .status(code)
+                    .body(Body::from(format!("{body}\n").into_bytes()))
+            }
+        });
+        let (api, readiness) = (Api::<Node>::all(Client::new(server, "")), Readiness::default());
+        tokio::spawn(watch_needed(api, watcher::Config::default(), readiness.clone()).count());
+        for (next, seconds, is_ready) in [
+            (200, 5, true),
+            (503, 600, true),
+            (429, 600, true),
+            (403, 50, true),
+            (403, 20, false),
+            (200, 40, true),
+            (500, 70, false),
+            (503, 10, true),
+        ] {
+            *code.lock() = next;
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(readiness.refusal().is_none(), is_ready, "{next} for {seconds} s");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_backs_off_and_resumes_without_listing_again() {

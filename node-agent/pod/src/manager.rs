@@ -16,7 +16,7 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use parking_lot::RwLock;
-use skiff_node_client::readiness::PendingList;
+use skiff_node_client::readiness::Obstacle;
 use skiff_pod_spec::{
     Capacity,
     pod::{self, name, namespace, uid},
@@ -95,7 +95,7 @@ impl Pods {
             let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
             manager.pods.write().insert(uid, running);
         }
-        let first_list = context.node.first_lists.require("Pods");
+        let first_list = context.node.readiness.require("Pods");
         let task = manager
             .clone()
             .run(context, first_list, leftovers, done, finished);
@@ -189,7 +189,7 @@ impl Pods {
     async fn run(
         self,
         context: Arc<Context>,
-        first_list: PendingList,
+        first_list: Obstacle,
         mut leftovers: Leftovers,
         done: mpsc::UnboundedSender<String>,
         mut finished: mpsc::UnboundedReceiver<String>,
@@ -198,7 +198,7 @@ impl Pods {
         let selector = format!("spec.nodeName={}", context.node.name);
         // The watch includes the initial list: one round trip until the first pod.
         let config = watcher::Config::default().fields(&selector);
-        let mut events = skiff_node_client::retry::watch(api, config);
+        let mut events = skiff_node_client::retry::watch_needed(api, config, context.node.readiness.clone());
         let mut listing: Vec<Pod> = Vec::new();
         let mut trim_at = None;
         let mut arrivals = Arrivals::default();

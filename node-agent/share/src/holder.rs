@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::{Serialize, de::DeserializeOwned};
 use skiff_image::{BlobKey, Chunks, ImageStore, Origin};
-use skiff_image_protocol::{Pin, Prune, Pruned, Resolution};
+use skiff_image_protocol::{Pin, Prune, Pruned, Resolution, TENANT_HEADER};
 use skiff_shares::{Limiter, Limits};
 use skiff_streaming::transfer::{self, Body, Caller, Handler, json_response};
 
@@ -94,7 +94,13 @@ impl Holder {
                     transfer::empty(),
                 ))
             }
-            ("POST", ["uploads", id]) => json(uploads.park(id, uploads.start().await?)),
+            ("POST", ["uploads", id]) => {
+                let tenant = head
+                    .headers
+                    .get(TENANT_HEADER)
+                    .and_then(|value| value.to_str().ok());
+                json(uploads.park(id, uploads.start(tenant.unwrap_or_default()).await?))
+            }
             ("GET", ["uploads", id]) => json(uploads.park(id, uploads.take(id)?)),
             ("PATCH", ["uploads", id]) => {
                 json(uploads.park(id, uploads.append(uploads.take(id)?, body).await?))

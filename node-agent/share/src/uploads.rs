@@ -7,12 +7,11 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use skiff_image::{BlobWriter, ImageStore};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep, timeout},
-};
+use skiff_shares::{Allowance, Charge};
+use tokio::time::{Instant, sleep, timeout};
 
-const MAX_UPLOADS: usize = 128;
+/// The uploads of all tenants. One alone can have half of them.
+const MAX_UPLOADS: usize = 256;
 /// An upload is deleted after this long without a byte.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The frames that are written in one blocking call.
@@ -21,14 +20,14 @@ const BATCH_FRAMES: usize = 16;
 /// An upload that a request has taken. Dropping it deletes its data.
 pub struct Upload {
     pub writer: BlobWriter,
-    _permit: OwnedSemaphorePermit,
+    charge: Charge,
 }
 
 pub struct Uploads {
     store: ImageStore,
     /// The uploads between two requests, by ID.
     idle: Arc<Mutex<Idle>>,
-    room: Arc<Semaphore>,
+    room: Allowance,
 }
 
 #[derive(Default)]
@@ -42,29 +41,31 @@ impl Uploads {
         Self {
             store,
             idle: Arc::default(),
-            room: Arc::new(Semaphore::new(MAX_UPLOADS)),
+            room: Allowance::new(MAX_UPLOADS),
         }
     }
 
-    /// Starts an upload, if need be in the place of the one that has been idle longest.
-    pub async fn start(&self) -> io::Result<Upload> {
-        let oldest = self
-            .idle
-            .lock()
-            .uploads
+    /// Starts an upload. A tenant that has its share gives up its own idle uploads for it, the oldest first.
+    pub async fn start(&self, tenant: &str) -> io::Result<Upload> {
+        loop {
+            if let Some(charge) = self.room.take(tenant, 1) {
+                let writer = self.store.on_disk(ImageStore::create_blob).await?;
+                return Ok(Upload { writer, charge });
+            }
+            let evicted = self.take_oldest(tenant);
+            let evicted =
+                evicted.ok_or_else(|| io::Error::new(io::ErrorKind::ResourceBusy, "too many uploads"))?;
+            self.store.on_disk(|_| drop(evicted)).await;
+        }
+    }
+
+    fn take_oldest(&self, tenant: &str) -> Option<Upload> {
+        let uploads = &mut self.idle.lock().uploads;
+        let own = uploads
             .iter()
-            .min_by_key(|(_, (since, _))| *since)
-            .map(|(id, _)| id.clone());
-        let evicted = oldest
-            .filter(|_| self.room.available_permits() == 0)
-            .map(|id| self.take(&id));
-        self.store.on_disk(|_| drop(evicted)).await;
-        let permit = self.room.clone().try_acquire_owned();
-        let _permit = permit.map_err(|_| io::Error::new(io::ErrorKind::ResourceBusy, "too many uploads"))?;
-        Ok(Upload {
-            writer: self.store.on_disk(ImageStore::create_blob).await?,
-            _permit,
-        })
+            .filter(|(_, (_, upload))| upload.charge.tenant() == tenant);
+        let id = own.min_by_key(|(_, (since, _))| *since)?.0.clone();
+        uploads.remove(&id).map(|(_, upload)| upload)
     }
 
     pub fn take(&self, id: &str) -> io::Result<Upload> {
@@ -115,5 +116,27 @@ async fn expire(store: ImageStore, idle: Arc<Mutex<Idle>>) {
             idle.is_expiring = false;
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flood_of_uploads_evicts_only_those_of_its_tenant() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = skiff_image::Config {
+            dir: dir.path().into(),
+            ..Default::default()
+        };
+        let uploads = Uploads::new(ImageStore::open(config).unwrap());
+        uploads.park("early", uploads.start("blue").await.unwrap());
+        for number in 0..MAX_UPLOADS {
+            uploads.park(&number.to_string(), uploads.start("red").await.unwrap());
+        }
+        uploads.park("late", uploads.start("blue").await.unwrap());
+        let kept = ["early", "late", "0", "255"].map(|id| uploads.take(id).is_ok());
+        assert_eq!(kept, [true, true, false, true]);
     }
 }

@@ -131,14 +131,14 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         }
     };
     info!(name = reporter.node.name, "node registered");
-    let mut pending_lists = reporter.node.first_lists.pending();
+    let mut obstacles = reporter.node.readiness.reasons();
     if node.status.as_ref().is_some_and(status::is_ready) {
         // A moment of NotReady would take the node's pods out of their Services.
         let started = async {
             let _ = state
                 .wait_for(|state| state.network != NetworkStatus::default().network)
                 .await;
-            let _ = pending_lists.wait_for(|pending| pending.is_empty()).await;
+            let _ = obstacles.wait_for(|reasons| reasons.is_empty()).await;
             succession::reached(Phase::Serving).await;
         };
         let _ = tokio::time::timeout(START_TIMEOUT, started).await;
@@ -205,7 +205,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
             },
             // The node controller missed this node's heartbeats. Until that is corrected, its pods are heading for eviction.
             overwritten = marked_unknown(&mut own) => sent = Some(overwritten),
-            Ok(()) = pending_lists.changed() => {}
+            Ok(()) = obstacles.changed() => {}
             Ok(()) = pressure.changed() => {}
             Ok(()) = shutting_down.changed() => {}
             () = tokio::time::sleep(wait) => {}

@@ -104,7 +104,7 @@ pub(super) fn status(
         let text = format!("limits of {} are not enforced: {reason}", missing.join(", "));
         Observed::new("CgroupLimits", false, "LimitsNotEnforced", &text)
     };
-    let unlisted = reporter.node.first_lists.refusal();
+    let obstacles = reporter.node.readiness.refusal();
     // Reasons and messages are the kubelet's: people and tools look for them.
     let observed = [
         pressure(Condition::Memory),
@@ -115,7 +115,7 @@ pub(super) fn status(
             .storage
             .as_ref()
             .or(state.network.as_ref().err())
-            .or(unlisted.as_ref())
+            .or(obstacles.as_ref())
         {
             _ if *reporter.pods.is_shutting_down().borrow() => {
                 Observed::new("Ready", false, "KubeletNotReady", "node is shutting down")

@@ -7,56 +7,97 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skiff_pod_spec::{NodeDirs, pod};
-use skiff_volume::{
-    local::stats::Stats,
-    usage::{self, Usage},
-};
+use skiff_pod_spec::pod;
+use skiff_shares::{Limiter, Limits};
+use skiff_volume::{local::stats::Stats, usage::Usage};
 
 use super::{snapshot::Snapshot, summary::time};
 
-/// The shortest time between two walks over the pods' files.
+/// The shortest time between two walks over the files of a namespace's pods.
 const WALK_PERIOD: Duration = Duration::from_secs(30);
-/// With many files the period is at least this multiple of the last walk's duration.
+/// With many files the period is at least this multiple of the last walk's duration, for each namespace on the node.
 const WALK_BACKOFF: u32 = 100;
 /// How long a request waits for a walk before it reports the previous one.
 const WALK_WAIT: Duration = Duration::from_secs(1);
+const WALKS: Limits = Limits {
+    total: 2,
+    per_tenant: 1,
+};
 
 /// Ephemeral storage and the time of its measurement, by pod UID.
 type ByPod = HashMap<String, (Timestamp, Usage)>;
 
-/// The latest measurement of the pods' ephemeral storage.
-#[derive(Debug, Default)]
+/// The latest measurement of the pods' ephemeral storage. Each namespace has its own walk, so that many files delay only its own figures.
+#[derive(Debug)]
 pub(super) struct EphemeralStorage {
+    namespaces: Mutex<HashMap<String, Measurement>>,
+    walks: Limiter,
+}
+
+/// The measurement of one namespace.
+#[derive(Clone, Debug, Default)]
+struct Measurement {
     latest: Arc<Mutex<ByPod>>,
     /// When the next walk is due. Locked during a walk.
     due: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
-impl EphemeralStorage {
-    /// Returns the latest measurement, after a new one if that is due and quick.
-    pub async fn measure(&self, dirs: &NodeDirs, snapshot: &Arc<Snapshot>) -> ByPod {
-        if let Ok(mut due) = Arc::clone(&self.due).try_lock_owned()
-            && due.is_none_or(|due| due <= Instant::now())
-        {
-            let (dirs, snapshot, latest) = (dirs.clone(), Arc::clone(snapshot), Arc::clone(&self.latest));
-            let walk = tokio::task::spawn_blocking(move || {
-                let began = Instant::now();
-                let measure = |pod: &Pod| {
-                    let usage = usage::on_disk(&dirs.pod(pod), pod);
-                    (pod::uid(pod).to_owned(), (Timestamp::now(), usage))
-                };
-                let measured = snapshot.pods.iter().map(|usage| measure(&usage.pod)).collect();
-                *latest.lock() = measured;
-                *due = Some(Instant::now() + WALK_PERIOD.max(began.elapsed() * WALK_BACKOFF));
-            });
-            let _ = tokio::time::timeout(WALK_WAIT, walk).await;
+impl Default for EphemeralStorage {
+    fn default() -> Self {
+        Self {
+            namespaces: Mutex::default(),
+            walks: Limiter::new(WALKS),
         }
-        self.latest.lock().clone()
+    }
+}
+
+impl EphemeralStorage {
+    /// Returns the latest measurements, after new ones where those are due and quick. `walk` measures one pod, and may block.
+    pub async fn measure(
+        &self,
+        pods: &[Arc<Pod>],
+        walk: impl Fn(&Pod) -> Usage + Clone + Send + 'static,
+    ) -> ByPod {
+        let mut groups: HashMap<String, Vec<Arc<Pod>>> = HashMap::new();
+        for pod in pods {
+            groups
+                .entry(pod::namespace(pod).to_owned())
+                .or_default()
+                .push(Arc::clone(pod));
+        }
+        self.namespaces.lock().retain(|name, _| groups.contains_key(name));
+        let backoff = WALK_BACKOFF.saturating_mul(u32::try_from(groups.len()).unwrap_or(u32::MAX));
+        let mut started = Vec::new();
+        for (name, pods) in groups {
+            let Measurement { latest, due } = self.namespaces.lock().entry(name.clone()).or_default().clone();
+            let due = due.try_lock_owned().ok();
+            let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= Instant::now())) else {
+                continue;
+            };
+            let (walk, walks) = (walk.clone(), self.walks.clone());
+            let walk_all = move || {
+                let began = Instant::now();
+                let measure = |pod: &Arc<Pod>| (pod::uid(pod).to_owned(), (Timestamp::now(), walk(pod)));
+                let measured = pods.iter().map(measure).collect();
+                *latest.lock() = measured;
+                *due = Some(Instant::now() + WALK_PERIOD.max(began.elapsed() * backoff));
+            };
+            started.push(tokio::spawn(async move {
+                let _turn = walks.acquire(&name).await;
+                tokio::task::spawn_blocking(walk_all).await
+            }));
+        }
+        let _ = tokio::time::timeout(WALK_WAIT, join_all(started)).await;
+        let namespaces = self.namespaces.lock();
+        namespaces
+            .values()
+            .flat_map(|measurement| measurement.latest.lock().clone())
+            .collect()
     }
 }
 
@@ -135,4 +176,37 @@ fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
         Some(stats)
     });
     stats.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_walk_that_hangs_keeps_no_other_namespace_from_being_measured() {
+        let pods = ["red", "blue"].map(|name| {
+            Arc::new(serde_json::from_value(json!({"metadata": {"namespace": name, "uid": name}})).unwrap())
+        });
+        let (_hold, held) = std::sync::mpsc::channel::<()>();
+        let held = Arc::new(Mutex::new(held));
+        let walk = move |pod: &Pod| {
+            if pod::namespace(pod) == "red" {
+                held.lock().recv().unwrap_err();
+            }
+            Usage::default()
+        };
+        let storage = EphemeralStorage::default();
+        storage.measure(&pods, walk.clone()).await;
+        let due = Arc::clone(&storage.namespaces.lock()["blue"].due);
+        assert!(
+            tokio::time::timeout(WALK_PERIOD, due.lock())
+                .await
+                .unwrap()
+                .is_some()
+        );
+        assert_eq!(
+            Vec::from_iter(storage.measure(&pods, walk).await.into_keys()),
+            ["blue"]
+        );
+    }
 }

@@ -20,10 +20,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use k8s_openapi::api::core::v1::Pod;
 use skiff_pod::Pods;
 use skiff_streaming::monitoring::UsageFormat;
 use skiff_tasks::offload::{blocking, on_path};
-use skiff_volume::Volumes;
+use skiff_volume::{Volumes, usage};
 use tokio::sync::Mutex;
 
 pub(crate) use self::processes::Processes;
@@ -67,7 +68,10 @@ impl Collector {
             UsageFormat::CpuAndMemory => |snapshot| summary::render(snapshot, false).to_string(),
             UsageFormat::Summary => {
                 let dirs = &self.pods.config().dirs;
-                let disks = self.storage.measure(dirs, &snapshot).await;
+                let node_dirs = dirs.clone();
+                let walk = move |pod: &Pod| usage::on_disk(&node_dirs.pod(pod), pod);
+                let pods = Vec::from_iter(snapshot.pods.iter().map(|measured| Arc::clone(&measured.pod)));
+                let disks = self.storage.measure(&pods, walk).await;
                 let (dir, volumes) = (dirs.data.clone(), self.volumes.clone());
                 return on_path(&dirs.data, move || {
                     let mut summary = summary::render(&snapshot, true);

@@ -18,9 +18,9 @@ use crate::{
 /// The rule for a group of keys. Resources are given by their plural, and are in the core group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// Whoever may write the object. The key acts only within the object's namespace, or on what its writer could do directly.
+    /// Any writer of the object may set the key. It acts only within the object's namespace, or on what its writer could do directly.
     Anyone,
-    /// Whoever may create the pod. The annotation runs a command, so to change it later needs `pods/exec`.
+    /// The creator of a pod may set the annotation. It runs a command, so to change it later needs `pods/exec`.
     PodExec,
     /// On this resource, only the controller with this ServiceAccount and cluster administrators write the annotation.
     Controller(&'static str, &'static str),

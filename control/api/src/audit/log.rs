@@ -7,16 +7,20 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         atomic::{AtomicU64, Ordering},
-        mpsc::{self, Receiver, SyncSender, TrySendError},
+        mpsc::{self, Receiver, Sender},
     },
     time::{Duration, SystemTime},
 };
 
 use serde_json::Value;
+use skiff_shares::{Allowance, Charge};
 use skiff_tasks::Tasks;
 
-/// The capacity of the event queue. Further events are dropped and counted, so that requests never wait for the disk.
-const QUEUE: usize = 10_000;
+/// The bytes of the events that wait. Those beyond a tenant's share are dropped and counted, so that requests never wait for the disk.
+const QUEUE_BYTES: usize = 64 << 20;
+
+/// An event as a line of JSON, and its part of the queue.
+type Line = (String, Charge);
 
 /// The rotation and retention settings of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,61 +34,58 @@ pub struct Rotation {
 }
 
 pub(super) struct Log {
-    queue: SyncSender<Value>,
+    queue: Sender<Line>,
+    room: Allowance,
     lost: AtomicU64,
 }
 
 impl Log {
     pub(super) fn open(path: &Path, rotation: Rotation, tasks: &Tasks) -> io::Result<Self> {
-        let (queue, events) = mpsc::sync_channel(QUEUE);
+        let (log, events) = Self::with_queue();
         if path == Path::new("-") {
             tasks.spawn_essential_thread("audit", move || write_all(&events, &mut io::stdout().lock()))?;
         } else {
             let mut file = RotatingFile::open(path, rotation)?;
             tasks.spawn_essential_thread("audit", move || write_all(&events, &mut file))?;
         }
-        Ok(Self {
-            queue,
-            lost: AtomicU64::new(0),
-        })
+        Ok(log)
     }
 
-    /// Returns a log that sends its events to a test.
-    #[cfg(test)]
-    pub(super) fn capturing() -> (Self, Receiver<Value>) {
-        let (queue, events) = mpsc::sync_channel(QUEUE);
-        let lost = AtomicU64::new(0);
-        (Self { queue, lost }, events)
+    /// Returns a log, and the events that it queues.
+    pub(super) fn with_queue() -> (Self, Receiver<Line>) {
+        let (queue, events) = mpsc::channel();
+        let (room, lost) = (Allowance::new(QUEUE_BYTES), AtomicU64::new(0));
+        (Self { queue, room, lost }, events)
     }
 
-    pub(super) fn write(&self, event: Value) {
-        match self.queue.try_send(event) {
-            Ok(()) => {}
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
-                if lost.is_power_of_two() {
-                    tracing::error!(
-                        lost,
-                        "audit events were lost: the disk is too slow, or writing failed"
-                    );
-                }
-            }
+    pub(super) fn write(&self, tenant: &str, event: &Value) {
+        let mut line = event.to_string();
+        line.push('\n');
+        line.shrink_to_fit();
+        let charge = self.room.take(tenant, line.len());
+        if charge.is_some_and(|charge| self.queue.send((line, charge)).is_ok()) {
+            return;
+        }
+        let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
+        if lost.is_power_of_two() {
+            tracing::error!(
+                lost,
+                tenant,
+                "audit events were lost: the disk is too slow, or writing failed"
+            );
         }
     }
 }
 
 /// Writes events until the server is dropped.
-fn write_all(events: &Receiver<Value>, out: &mut impl Write) {
+fn write_all(events: &Receiver<Line>, out: &mut impl Write) {
     let mut failing = false;
-    while let Ok(event) = events.recv() {
-        let mut line = event.to_string();
-        line.push('\n');
+    while let Ok((mut line, _)) = events.recv() {
         // Batch the queued events into one write.
         while line.len() < 64 << 10
-            && let Ok(event) = events.try_recv()
+            && let Ok((next, _)) = events.try_recv()
         {
-            line.push_str(&event.to_string());
-            line.push('\n');
+            line.push_str(&next);
         }
         let written = out.write_all(line.as_bytes()).and_then(|()| out.flush());
         match written {
@@ -229,6 +230,25 @@ fn append(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flood_while_the_disk_hangs_loses_no_event_of_another_tenant() {
+        let (log, events) = Log::with_queue();
+        let large = Value::from("x".repeat(1 << 20));
+        for number in 0..40 {
+            log.write("red", &large);
+            log.write("blue", &number.into());
+        }
+        let (blue, red): (Vec<_>, Vec<_>) = events
+            .try_iter()
+            .partition(|(_, charge)| charge.tenant() == "blue");
+        assert!(
+            blue.iter()
+                .map(|(line, _)| line.trim().parse::<u32>().unwrap())
+                .eq(0..40)
+        );
+        assert!(red.len() <= 32 && red.len() as u64 + log.lost.into_inner() == 40);
+    }
 
     #[test]
     fn a_line_that_the_disk_had_no_space_for_does_not_spoil_the_next() {

@@ -151,6 +151,8 @@ impl Tap {
 /// The audit state of a request after authentication.
 struct UserAudit {
     verdict: Verdict,
+    /// The tenant whose share of the queue the events use.
+    tenant: String,
     user: Value,
     impersonated: Option<Value>,
 }
@@ -187,7 +189,7 @@ impl Trail {
         let known = self.audit_of(user, value(user));
         if known.verdict.wants("RequestReceived") {
             let event = self.event(&known, "RequestReceived");
-            self.audit.log.write(event);
+            self.audit.log.write(&known.tenant, &event);
         }
         let level = known.verdict.level;
         *self.known.lock() = Some(known);
@@ -207,6 +209,7 @@ impl Trail {
     fn audit_of(&self, user: &User, shown: Value) -> UserAudit {
         UserAudit {
             verdict: self.audit.policy.judge(user, &self.info),
+            tenant: crate::budget::tenant(user).to_owned(),
             user: shown,
             impersonated: None,
         }
@@ -274,7 +277,7 @@ impl Trail {
         {
             event["responseObject"] = known.verdict.trimmed(answer);
         }
-        self.audit.log.write(event);
+        self.audit.log.write(&known.tenant, &event);
         stage
     }
 
@@ -327,7 +330,7 @@ impl Drop for Trail {
         if known.verdict.wants("ResponseComplete") {
             let mut event = self.event(&known, "ResponseComplete");
             event["responseStatus"] = end;
-            self.audit.log.write(event);
+            self.audit.log.write(&known.tenant, &event);
         }
     }
 }
@@ -368,8 +371,6 @@ fn now() -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::Receiver;
-
     use http::Method;
 
     use super::*;
@@ -386,8 +387,10 @@ rules:
   users: [mary]
 ";
 
-    fn begin(path: &str) -> (Trail, Receiver<Value>) {
-        let (log, events) = Log::capturing();
+    fn begin(path: &str) -> (Trail, impl Iterator<Item = Value> + use<>) {
+        let (log, lines) = Log::with_queue();
+        let events =
+            std::iter::from_fn(move || Some(serde_json::from_str(&lines.try_recv().ok()?.0).unwrap()));
         let policy = Policy::parse(POLICY).unwrap();
         let info = RequestInfo::parse(&Method::POST, path, &Query::parse(""));
         let peer = ([127, 0, 0, 1], 1).into();
@@ -400,20 +403,20 @@ rules:
     fn a_request_whose_client_has_gone_is_written_down_once() {
         let jane = User::authenticated("jane", &[]);
         let pods = "/api/v1/namespaces/a/pods";
-        let (trail, events) = begin(pods);
+        let (trail, mut events) = begin(pods);
         let tap = trail.identified(&jane).unwrap();
         tap.leave(&Bytes::from_static(b"{\"kind\": \"Pod\"}"));
         drop(trail);
-        let event = events.try_recv().unwrap();
+        let event = events.next().unwrap();
         assert_eq!(event["stage"], "ResponseComplete");
         assert_eq!(event["requestObject"], json!({"kind": "Pod"}));
         assert_eq!(event["responseStatus"]["status"], "Failure");
 
-        let (trail, events) = begin(pods);
+        let (trail, mut events) = begin(pods);
         trail.identified(&jane);
         drop(trail.ended(Response::new(Body::empty())));
-        assert_eq!(events.try_recv().unwrap()["responseStatus"]["code"], 200);
-        assert!(events.try_recv().is_err());
+        assert_eq!(events.next().unwrap()["responseStatus"]["code"], 200);
+        assert!(events.next().is_none());
     }
 
     #[test]
@@ -424,7 +427,7 @@ rules:
             trail.identified(user);
             trail.acts_as(other);
             drop(trail);
-            let events: Vec<Value> = events.try_iter().collect();
+            let events: Vec<Value> = events.collect();
             assert_eq!(events.len(), events_of);
             for event in events {
                 assert_eq!(event["user"]["username"], "jane");
@@ -436,13 +439,13 @@ rules:
     #[test]
     fn the_body_names_an_object_that_the_path_does_not() {
         for (path, name) in [("secrets", "sent"), ("secrets/addressed", "addressed")] {
-            let (trail, events) = begin(&format!("/api/v1/namespaces/a/{path}"));
+            let (trail, mut events) = begin(&format!("/api/v1/namespaces/a/{path}"));
             let tap = trail.identified(&User::authenticated("mary", &[])).unwrap();
             let secret = json!({"metadata": {"name": "sent"}, "data": {"password": "aGk="}});
             tap.leave(&secret.to_string().into());
             tap.decoded(&secret);
             drop(trail);
-            let event = events.try_recv().unwrap();
+            let event = events.next().unwrap();
             assert_eq!(event["objectRef"]["name"], name);
             assert_eq!(event.get("requestObject"), None);
         }

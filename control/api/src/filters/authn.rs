@@ -1,11 +1,12 @@
 //! Authentication by client certificate, by bearer token or as anonymous, followed by impersonation.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use skiff_auth::{Attributes, User, token::Verified};
+use skiff_shares::Cache;
 
 use crate::{
     app::App,
@@ -17,9 +18,16 @@ use crate::{
 
 /// Caches tokens with a verified signature, because verifying costs more than the rest of a small request. The key is the whole token: hashing
 /// it would cost a tenth of such a request.
-#[derive(Default)]
 pub(crate) struct TokenCache {
-    known: Mutex<HashMap<Box<[u8]>, Arc<Verified>>>,
+    known: Mutex<Cache<Box<[u8]>, Arc<Verified>>>,
+}
+
+impl Default for TokenCache {
+    fn default() -> Self {
+        Self {
+            known: Mutex::new(Cache::new(MAX_CACHED_TOKENS)),
+        }
+    }
 }
 
 /// The capacity of the token cache.
@@ -40,11 +48,8 @@ impl TokenCache {
                     Status::unauthorized()
                 })?;
                 let verified = Arc::new(verified);
-                let mut known = self.known.lock();
-                if known.len() >= MAX_CACHED_TOKENS {
-                    known.clear();
-                }
-                known.insert(token.into(), verified.clone());
+                let tenant = crate::budget::tenant(&verified.user);
+                self.known.lock().insert(tenant, token.into(), verified.clone());
                 verified
             }
         };

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     app::App,
+    budget,
     request::{Call, body},
     response::{self, Body},
     status::Status,
@@ -31,7 +32,7 @@ pub(super) async fn answer(
     repository: &str,
     operation: Operation,
 ) -> Result<Response<Body>, Status> {
-    let user = call.user.name.clone();
+    let user = budget::tenant(&call.user).to_owned();
     match operation {
         Operation::Tags => tags(app, &call, repository).await,
         Operation::ReadManifest(name) => {
@@ -133,7 +134,7 @@ async fn read(
 ) -> Result<Response<Body>, Status> {
     let path = format!("/images/pushed/{digest}/0");
     for node in nodes.iter().take(MAX_TRIED) {
-        let mut link = match Link::open(app, node, &call.user.name).await {
+        let mut link = match Link::open(app, node, budget::tenant(&call.user)).await {
             Err(status) if status.code != 429 => continue,
             link => link?,
         };

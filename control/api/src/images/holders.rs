@@ -9,11 +9,12 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use skiff_image_protocol::TENANT_HEADER;
 use skiff_names::peer::TRANSFER_PROTOCOL;
 use skiff_store::key;
 use tokio::time::{Instant, timeout};
 
-use super::catalog;
+use super::{catalog, push::sha256};
 use crate::{
     app::App,
     dialer::{Holder, unreachable},
@@ -121,6 +122,8 @@ pub(super) fn candidates(app: &App) -> Result<Vec<String>, Status> {
 pub(super) struct Link<'a> {
     unreachable: &'a Unreachable,
     pub node: String,
+    /// A digest of the user, since a name may not fit into a header.
+    tenant: String,
     sender: http1::SendRequest<Body>,
 }
 
@@ -142,6 +145,7 @@ impl<'a> Link<'a> {
         Ok(Self {
             unreachable: &app.unreachable_holders,
             node: node.into(),
+            tenant: sha256(user.as_bytes()),
             sender: sender?,
         })
     }
@@ -175,6 +179,7 @@ impl<'a> Link<'a> {
         let request = Request::builder()
             .method(method)
             .uri(path)
+            .header(TENANT_HEADER, &self.tenant)
             .body(body)
             .map_err(Status::internal)?;
         let broken = |error: hyper::Error| failed(&self.node, &error);

@@ -113,6 +113,7 @@ impl Recorder {
                 &identity.name,
                 &identity.uid,
             ),
+            namespace: &identity.namespace,
             name: &identity.name,
             field_path: "",
             is_warning: event_type == EventType::Warning,

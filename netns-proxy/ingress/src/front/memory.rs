@@ -68,7 +68,7 @@ struct Held {
     by_client: HashMap<Holder, usize>,
 }
 
-/// Whose share the memory of a connection counts against.
+/// The client whose share the memory of a connection counts against.
 #[derive(Clone, Copy)]
 pub(super) struct Payer {
     pub holder: Holder,
@@ -121,7 +121,7 @@ pub(super) struct Account {
     input: usize,
     /// The HTTP/2 request bodies that may have data which no backend has taken.
     unread_bodies: usize,
-    /// What the ledger of requests knows of the fields above.
+    /// The bytes of the fields above that the ledger of requests has been charged.
     charged: usize,
     /// The HTTP/2 response data that has not been written, and `heads`.
     output: usize,

@@ -81,7 +81,7 @@ impl Cost {
     }
 }
 
-/// What stands for an Ingress while its namespace has no room for it. It is made once, so that it causes no further translation.
+/// The substitute for an Ingress while its namespace has no room for it. It is made once, so that it causes no further translation.
 /// All values are equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Substitute(OnceLock<Arc<Source>>);

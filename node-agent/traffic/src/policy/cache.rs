@@ -26,8 +26,12 @@ where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     pub fn watch(api: Api<K>, config: Config, keep: impl Fn(&K) -> Option<V> + Send + 'static) -> Self {
+        Self::of(skiff_node_client::retry::watch(api, config), keep)
+    }
+
+    pub fn of(events: BoxStream<'static, Event<K>>, keep: impl Fn(&K) -> Option<V> + Send + 'static) -> Self {
         Self {
-            events: skiff_node_client::retry::watch(api, config),
+            events,
             objects: BTreeMap::new(),
             listing: BTreeMap::new(),
             is_listed: false,

@@ -29,7 +29,10 @@ use k8s_openapi::api::{
 };
 use kube::{Api, Client, runtime::watcher::Config};
 use skiff_error_chain::chain;
-use skiff_node_client::readiness::PendingList;
+use skiff_node_client::{
+    readiness::{Obstacle, Readiness},
+    retry,
+};
 use skiff_pod_network::{PodAddress, policy::Rules};
 use skiff_pod_spec::pod::{namespace, uid};
 use skiff_tasks::offload::in_place;
@@ -76,10 +79,11 @@ struct Watches {
 }
 
 impl Watches {
-    fn new(client: Client, node: &str) -> Self {
+    fn new(client: Client, node: &str, readiness: Readiness) -> Self {
+        let policies = retry::watch_needed(Api::all(client.clone()), Config::default(), readiness);
         let keep = |policy: &NetworkPolicy| Some(policy.clone());
         Self {
-            policies: WatchCache::watch(Api::all(client.clone()), Config::default(), keep),
+            policies: WatchCache::of(policies, keep),
             client,
             node: node.to_owned(),
             namespaces: None,
@@ -207,9 +211,13 @@ pub(crate) fn start(
     pod_events: mpsc::UnboundedReceiver<PodEvent>,
 ) {
     let tasks = context.tasks.clone();
-    let (client, node) = (context.node.client.clone(), context.node.name.clone());
+    let watches = Watches::new(
+        context.node.client.clone(),
+        &context.node.name,
+        context.node.readiness.clone(),
+    );
     let lacks_policies = Arc::clone(&context.lacks_policies);
-    let first_list = context.node.first_lists.require("NetworkPolicies");
+    let first_list = context.node.readiness.require("NetworkPolicies");
     let local_pods = Arc::new(local_pods);
     let own = {
         let (context, local_pods) = (Arc::clone(&context), Arc::clone(&local_pods));
@@ -232,18 +240,7 @@ pub(crate) fn start(
         }
         Ok(())
     };
-    let task = async move {
-        follow(
-            client,
-            &node,
-            own,
-            set,
-            pod_events,
-            lacks_policies,
-            Some(first_list),
-        )
-        .await
-    };
+    let task = follow(watches, own, set, pod_events, lacks_policies, Some(first_list));
     tasks.spawn_essential("network policies", task);
 }
 
@@ -282,15 +279,13 @@ async fn apply(
 /// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API, which learns their
 /// addresses late.
 async fn follow(
-    client: Client,
-    node: &str,
+    mut watches: Watches,
     own: impl AsyncFn() -> Vec<PodFacts>,
     set: impl AsyncFn(Update) -> ApplyResult,
     mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
     lacks_policies: Arc<AtomicBool>,
-    mut first_list: Option<PendingList>,
+    mut first_list: Option<Obstacle>,
 ) {
-    let mut watches = Watches::new(client, node);
     let mut due = None;
     let mut quiet_from = Instant::now();
     let mut waiting = Vec::new();

@@ -150,7 +150,11 @@ fn a_hundred_policies_on_a_full_node_of_a_large_namespace_are_within_its_share()
 #[tokio::test]
 async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watches() {
     let silent = |_: Request<Body>| std::future::pending::<Result<Response<Body>, Infallible>>();
-    let mut watches = Watches::new(Client::new(tower::service_fn(silent), "default"), "n");
+    let mut watches = Watches::new(
+        Client::new(tower::service_fn(silent), "default"),
+        "n",
+        Default::default(),
+    );
     let own = pods("red", 1, 1);
     for number in 0..MAX_UNSETTLED_UPDATES * 3 {
         let ingress = json!([{"from": [{"podSelector": {"matchLabels": {"app": number.to_string()}}}]}]);

@@ -34,7 +34,7 @@ use skiff_netns_proxy::{
     dns::Dns,
     succession::{self, Loading},
 };
-use skiff_node_client::readiness::PendingList;
+use skiff_node_client::readiness::Obstacle;
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
 use tokio::sync::{oneshot, watch};
@@ -143,7 +143,7 @@ pub(crate) fn start(
         announcer,
         selection,
         succession::loading(crate::SERVICES),
-        context.node.first_lists.require("Services and their endpoints"),
+        context.node.readiness.require("Services and their endpoints"),
     );
     context.tasks.spawn_essential("services", task);
     announcing
@@ -168,11 +168,15 @@ async fn run(
     announcer: Announcer,
     mut selection: Selection,
     loading: Loading,
-    first_list: PendingList,
+    first_list: Obstacle,
 ) {
     let (mut loading, mut first_list) = (Some(loading), Some(first_list));
     let services: Api<Service> = Api::all(context.node.client.clone());
-    let mut services = skiff_node_client::retry::watch(services, watcher::Config::default());
+    let mut services = skiff_node_client::retry::watch_needed(
+        services,
+        watcher::Config::default(),
+        context.node.readiness.clone(),
+    );
     let mut own = context.node.object.subscribe();
     own.mark_changed();
     let mut cache = ServiceCache::default();

@@ -1,4 +1,4 @@
-//! What the API server records and refuses so that the Ingresses of a namespace are safe from other namespaces.
+//! The records and refusals with which the API server keeps the Ingresses of a namespace safe from other namespaces.
 
 use serde_json::{Value, json};
 use skiff_ingress_rules::claims::ANNOTATION;

@@ -104,8 +104,9 @@ impl Controller {
         let ingresses = &self.client.caches.ingresses;
         if key == all_ingresses() {
             *self.addresses.lock() = None;
-            self.queue.pace(&key, ingresses.len());
-            ingresses.keys().into_iter().for_each(|key| self.queue.add(key));
+            let keys = ingresses.keys();
+            self.queue.pace(&key, keys.len());
+            keys.into_iter().for_each(|key| self.queue.add(key));
             return Ok(None);
         }
         let Some(ingress) = ingresses.get_key(&key) else {

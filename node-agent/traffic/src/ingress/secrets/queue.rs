@@ -1,38 +1,34 @@
 //! The Secrets that are due to be read. Namespaces take turns, so the many names of one do not delay those of another.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::HashSet;
+
+use skiff_shares::{Limits, Turns};
 
 /// Holds each `namespace/name` at most once.
-#[derive(Default)]
 pub(super) struct Queue {
-    by_namespace: BTreeMap<String, VecDeque<String>>,
-    /// The namespaces with names, the next first.
-    turns: VecDeque<String>,
+    turns: Turns<String>,
     queued: HashSet<String>,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        Self {
+            turns: Turns::new(Limits::new(1)),
+            queued: HashSet::new(),
+        }
+    }
 }
 
 impl Queue {
     pub fn push(&mut self, key: &str) {
-        if !self.queued.insert(key.to_owned()) {
-            return;
+        if self.queued.insert(key.to_owned()) {
+            self.turns.push(namespace_of(key), key.to_owned());
         }
-        let namespace = namespace_of(key);
-        let keys = self.by_namespace.entry(namespace.to_owned()).or_default();
-        if keys.is_empty() {
-            self.turns.push_back(namespace.to_owned());
-        }
-        keys.push_back(key.to_owned());
     }
 
     pub fn pop(&mut self) -> Option<String> {
-        let namespace = self.turns.pop_front()?;
-        let keys = self.by_namespace.get_mut(&namespace)?;
-        let key = keys.pop_front()?;
-        if keys.is_empty() {
-            self.by_namespace.remove(&namespace);
-        } else {
-            self.turns.push_back(namespace);
-        }
+        let (namespace, key) = self.turns.start()?;
+        self.turns.finish(&namespace);
         self.queued.remove(&key);
         Some(key)
     }
@@ -40,12 +36,7 @@ impl Queue {
     /// Removes the keys that `keep` rejects, and keeps the order of the others.
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         self.queued.retain(|key| keep(key));
-        self.by_namespace.retain(|_, keys| {
-            keys.retain(|key| keep(key));
-            !keys.is_empty()
-        });
-        self.turns
-            .retain(|namespace| self.by_namespace.contains_key(namespace));
+        self.turns.retain(|key| keep(key));
     }
 }
 

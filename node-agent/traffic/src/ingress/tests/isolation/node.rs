@@ -23,7 +23,7 @@ pub struct Request {
     pub has_credentials: bool,
 }
 
-/// What a client gets.
+/// The outcome of a request, as its client sees it.
 #[derive(Debug, Default, PartialEq)]
 pub struct Outcome {
     pub status: u16,
