@@ -8,6 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use skiff_pattern::Pattern;
+use skiff_shares::Staging;
 
 use crate::{
     BUILT_IN_CLASS, Fault, Gateway, Kind, Meta, Update,
@@ -58,6 +60,12 @@ struct CachedRoute {
     status: Option<(bool, Option<Arc<Update>>)>,
 }
 
+/// Orders the routes of a namespace: the creation time, the name and the kind.
+type RouteKey = (String, String, Kind);
+
+/// New states of routes, by namespace and key. `None` removes one.
+type RouteChanges = BTreeMap<(String, RouteKey), Option<CachedRoute>>;
+
 /// The results that do not depend on routes.
 #[derive(Default)]
 struct Frame {
@@ -85,8 +93,12 @@ struct Changes {
 pub struct Resolver {
     has_pool: bool,
     objects: Objects,
-    /// By namespace, then by creation time, name and kind.
-    routes: BTreeMap<String, BTreeMap<(String, String, Kind), CachedRoute>>,
+    /// By namespace.
+    routes: BTreeMap<String, BTreeMap<RouteKey, CachedRoute>>,
+    /// The changes of routes that wait for the regular expressions of their namespace.
+    staging: Staging<RouteChanges>,
+    /// The first resolution must have all routes, so until then no change waits.
+    has_resolved: bool,
     frame: Frame,
     changes: Changes,
     snapshot: Arc<Snapshot>,
@@ -156,30 +168,60 @@ impl Resolver {
     }
 
     fn set_route(&mut self, kind: Kind, meta: Meta, json: Option<Bytes>) -> serde_json::Result<()> {
-        self.changes.some_route = true;
-        let routes = self.routes.entry(meta.namespace.clone()).or_default();
-        let key = (meta.creation_timestamp.clone(), meta.name.clone(), kind);
-        let old = routes.remove(&key);
-        if let Some(json) = json {
-            let object = Object::parse(meta, json)?;
-            let unchanged = old.filter(|old| {
-                old.object.spec == object.spec
-                    && routes::late_claims(&old.object) == routes::late_claims(&object)
-            });
-            let (patterns, binding) = unchanged
-                .map(|old| (old.patterns, old.binding))
-                .unwrap_or_default();
-            routes.insert(
-                key,
-                CachedRoute {
-                    object,
-                    patterns,
-                    binding,
-                    status: None,
-                },
-            );
+        let (namespace, key) = (
+            meta.namespace.clone(),
+            (meta.creation_timestamp.clone(), meta.name.clone(), kind),
+        );
+        let (object, outcome) = match json.map(|json| Object::parse(meta, json)).transpose() {
+            Ok(object) => (object, Ok(())),
+            Err(error) => (None, Err(error)),
+        };
+        let route = object.map(|object| CachedRoute {
+            object,
+            patterns: Patterns::default(),
+            binding: None,
+            status: None,
+        });
+        if self.has_resolved {
+            self.staging.batch(&namespace).insert((namespace, key), route);
+        } else {
+            self.replace_route(namespace, key, route);
         }
-        Ok(())
+        outcome
+    }
+
+    fn replace_route(&mut self, namespace: String, key: RouteKey, new: Option<CachedRoute>) {
+        self.changes.some_route = true;
+        let routes = self.routes.entry(namespace).or_default();
+        let old = routes.remove(&key);
+        let Some(mut new) = new else { return };
+        if let Some(old) = old.filter(|old| old.object.spec == new.object.spec) {
+            let has_same_claims = routes::late_claims(&old.object) == routes::late_claims(&new.object);
+            (new.patterns, new.binding) = (old.patterns, old.binding.filter(|_| has_same_claims));
+        }
+        routes.insert(key, new);
+    }
+
+    /// Checks a slice of the new regular expressions of each namespace, and takes in the routes of the namespaces that are done.
+    pub fn prepare(&mut self) {
+        let ready = self.staging.advance(|changes| {
+            let mut slice = Pattern::SLICE;
+            changes.iter_mut().all(|((namespace, key), new)| {
+                let old = self.routes.get(namespace).and_then(|routes| routes.get(key));
+                let changed = new
+                    .as_mut()
+                    .filter(|new| old.is_none_or(|old| old.object.spec != new.object.spec));
+                changed.is_none_or(|new| new.patterns.prepare(key.2, &new.object.spec, &mut slice))
+            })
+        });
+        for ((namespace, key), route) in ready.into_iter().flatten() {
+            self.replace_route(namespace, key, route);
+        }
+    }
+
+    /// Whether [`Self::prepare`] has work to do.
+    pub fn is_preparing(&self) -> bool {
+        self.staging.is_busy()
     }
 
     /// Whether anything that matters has changed since the last resolution.
@@ -187,8 +229,9 @@ impl Resolver {
         self.changes != Changes::default()
     }
 
-    /// Resolves all objects. `now` is the time of transitions, in RFC 3339.
+    /// Resolves all objects but the routes that wait for [`Self::prepare`]. `now` is the time of transitions, in RFC 3339.
     pub fn resolve(&mut self, now: &str) -> Resolution {
+        self.has_resolved = true;
         if self.changes.frame {
             let old = mem::replace(&mut self.frame, Frame::new(&self.objects, self.has_pool, now));
             self.changes.all_routes |=

@@ -40,12 +40,19 @@ impl Cluster {
         self.set(Kind::Gateway, key, json!({"spec": spec}));
     }
 
+    fn resolve_at(&mut self, now: &str) -> Resolution {
+        while self.0.is_preparing() {
+            self.0.prepare();
+        }
+        self.0.resolve(now)
+    }
+
     fn items(&mut self) -> BTreeMap<String, Item> {
         let parse = |line: &bytes::Bytes| match serde_json::from_slice(line).unwrap() {
             Message::Set(key, item) => (key, item),
             _ => panic!("not an item"),
         };
-        self.0.resolve(NOW).snapshot.items.values().map(parse).collect()
+        self.resolve_at(NOW).snapshot.items.values().map(parse).collect()
     }
 
     fn route(&mut self, key: &str) -> Option<Route> {
@@ -57,7 +64,7 @@ impl Cluster {
 
     /// Returns the status to write, if no node can listen on port 80.
     fn status(&mut self, key: &str) -> Value {
-        let resolution = self.0.resolve(NOW);
+        let resolution = self.resolve_at(NOW);
         let sockets = resolution.gateways.iter().flat_map(Gateway::sockets);
         let (failed, open): (Vec<_>, _) = sockets.partition(|socket| socket.port == 80);
         let failed = failed
@@ -206,7 +213,7 @@ fn a_status_is_written_once_and_keeps_other_controllers_entries() {
     let foreign = json!({"controllerName": "example.com/other", "parentRef": {"name": "x"}});
     object["status"] = json!({"parents": [cluster.status("shop/r")["parents"][0], foreign]});
     cluster.set(Kind::HttpRoute, "shop/r", object);
-    assert!(cluster.0.resolve("2027-01-01T00:00:00Z").updates.is_empty());
+    assert!(cluster.resolve_at("2027-01-01T00:00:00Z").updates.is_empty());
     cluster.set(Kind::Gateway, "edge/main", Value::Null);
     assert_eq!(cluster.status("shop/r"), json!({"parents": [foreign]}));
     assert!(cluster.items().is_empty());
@@ -291,6 +298,28 @@ fn a_namespace_over_its_limit_loses_only_its_own_newest_routes() {
 }
 
 #[test]
+fn only_the_routes_of_a_namespace_wait_for_its_regular_expressions() {
+    let mut cluster = Cluster::new();
+    cluster.resolve_at(NOW);
+    let with_patterns = |count: usize| {
+        let one =
+            |number| json!({"path": {"type": "RegularExpression", "value": format!("/{number}a{{2}}")}});
+        route(json!([{"matches": Vec::from_iter((0..count).map(one))}]))
+    };
+    cluster.set(Kind::HttpRoute, "blog/heavy", with_patterns(128));
+    cluster.set(Kind::HttpRoute, "blog/light", with_patterns(0));
+    for number in 0..10 {
+        cluster.set(Kind::HttpRoute, &format!("shop/r{number}"), with_patterns(2));
+        cluster.0.prepare();
+        let items = &cluster.0.resolve(NOW).snapshot.items;
+        assert!(items.contains_key(&*format!("HTTPRoute/shop/r{number}")));
+        assert!(!items.keys().any(|key| key.contains("blog")));
+    }
+    assert_eq!(cluster.route("blog/heavy").unwrap().rules[0].matches.len(), 128);
+    assert!(cluster.route("blog/light").is_some());
+}
+
+#[test]
 fn a_route_tells_the_nodes_whose_ingresses_keep_its_host_names() {
     let mut cluster = Cluster::new();
     let mut object = route(json!([to_web()]));
@@ -333,7 +362,7 @@ async fn a_node_gets_only_what_has_changed_since_it_last_read() {
     ] {
         for (key, object) in changes {
             cluster.set(Kind::HttpRoute, key, object);
-            output.send_replace(Some(Arc::new(cluster.0.resolve(NOW))));
+            output.send_replace(Some(Arc::new(cluster.resolve_at(NOW))));
         }
         let mut seen = Vec::new();
         loop {

@@ -65,6 +65,9 @@ pub enum PatternError {
 }
 
 impl Pattern {
+    /// The [cost](Self::cost) that is compiled for one namespace before the others get their turn. It stands for about 5 ms.
+    pub const SLICE: usize = 512 * 1024;
+
     /// Compiles an expression that must match a whole value.
     pub fn whole(text: &str) -> Result<Self, PatternError> {
         Self::new(text, Extent::Whole)

@@ -6,12 +6,13 @@
 //! - A free slot goes to the tenant that holds the fewest, and among equals to each in turn.
 //! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
 //!
-//! [`Allowance`] and [`Cache`] share resources for which nobody waits.
+//! [`Allowance`] and [`Cache`] share resources for which nobody waits, and [`Staging`] the time of a loop that applies changes.
 
 mod allowance;
 mod backlog;
 mod cache;
 mod limiter;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -20,6 +21,7 @@ pub use allowance::{Allowance, Charge};
 pub use backlog::Backlog;
 pub use cache::Cache;
 pub use limiter::{Limiter, Permit};
+pub use staging::Staging;
 pub use turns::{Ticket, Turns};
 
 /// How much work may run at once.

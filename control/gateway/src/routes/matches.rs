@@ -16,17 +16,38 @@ const CONDITION_BYTES: usize = 96;
 
 /// Remembers which regular expressions of a route are valid, because compiling them is the slow part of resolving it.
 #[derive(Default)]
-pub struct Patterns(HashMap<String, bool>);
+pub struct Patterns {
+    validity: HashMap<String, bool>,
+    /// The cost of all that it has compiled.
+    cost: usize,
+}
 
 impl Patterns {
+    /// Checks a route's expressions, and takes their cost from `slice`. Returns false if that ends before they do.
+    pub fn prepare(&mut self, kind: Kind, route: &spec::Route, slice: &mut usize) -> bool {
+        for one in route.rules.iter().flat_map(|rule| &rule.matches) {
+            if *slice == 0 {
+                return false;
+            }
+            let before = self.cost;
+            // Binding the route reports a fault.
+            let _ = resolve(kind, one, self);
+            *slice = slice.saturating_sub(self.cost - before);
+        }
+        true
+    }
+
     fn check(&mut self, text: &str) -> Result<Text, Fault> {
-        if self.0.len() == MAX_PATTERNS && !self.0.contains_key(text) {
+        if self.validity.len() == MAX_PATTERNS && !self.validity.contains_key(text) {
             return Err(Fault::unsupported(format!(
                 "a route can have {MAX_PATTERNS} regular expressions"
             )));
         }
-        let compiles = || Pattern::whole(text).is_ok();
-        if *self.0.entry(text.to_owned()).or_insert_with(compiles) {
+        let compiles = || {
+            self.cost += Pattern::cost(text);
+            Pattern::whole(text).is_ok()
+        };
+        if *self.validity.entry(text.to_owned()).or_insert_with(compiles) {
             return Ok(Text::Pattern(text.to_owned()));
         }
         Err(Fault::unsupported(format!(

@@ -6,6 +6,7 @@
 //! ```
 
 mod backends;
+mod compiler;
 mod sockets;
 mod stream;
 mod tables;
@@ -98,6 +99,7 @@ impl Controller {
                     self.apply(batch).await;
                     is_configured = true;
                 }
+                () = tokio::task::yield_now(), if self.tables.is_busy() => self.apply(stream::Batch::default()).await,
                 () = self.backends.follow(), if is_configured => {}
                 Ok(()) = self.ingress.changed(), if is_configured => {}
                 () = tokio::time::sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
@@ -117,7 +119,7 @@ impl Controller {
 
     /// Backends are added before their routes, and removed after them.
     async fn apply(&mut self, batch: stream::Batch) {
-        // Large tables and their regular expressions take a while. Leases and pods move to another thread meanwhile.
+        // Large tables take a while. Leases and pods move to another thread meanwhile.
         let has_new_sites =
             block_in_place(|| self.tables.update(batch, &self.proxy, &mut self.backends.uses));
         self.backends.add_used().await;

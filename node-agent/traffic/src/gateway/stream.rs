@@ -20,6 +20,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(150);
 type Lines = BoxStream<'static, io::Result<String>>;
 
 /// Changes to apply together.
+#[derive(Default)]
 pub(super) struct Batch {
     /// `None` removes an item.
     pub items: HashMap<String, Option<Item>>,

@@ -8,7 +8,13 @@ use std::{
 use skiff_gateway_config::{self as config, Item, Listener, Protocol};
 use skiff_ingress::{Host, Mode, Proxy, Route, Site, SiteListener, Table};
 
-use super::{backends::Uses, stream::Batch, tls::Keyring, translate};
+use super::{
+    backends::Uses,
+    compiler::{CompiledRoute, Compiler},
+    stream::Batch,
+    tls::Keyring,
+    translate,
+};
 
 /// Orders routes: the creation time, `namespace/name`, and the key.
 type Rank = (String, String, String);
@@ -25,7 +31,8 @@ struct ListenerTable {
 pub(super) struct Tables {
     keyring: Keyring,
     listeners: BTreeMap<String, ListenerTable>,
-    routes: HashMap<String, config::Route>,
+    routes: HashMap<String, CompiledRoute>,
+    compiler: Compiler,
 }
 
 impl Tables {
@@ -41,7 +48,7 @@ impl Tables {
     ) -> bool {
         if is_complete {
             for key in self
-                .routes
+                .compiler
                 .keys()
                 .chain(self.listeners.keys())
                 .chain(self.keyring.keys())
@@ -53,13 +60,7 @@ impl Tables {
         let (mut changed, mut stale) = (HashSet::new(), HashSet::new());
         for (key, item) in items {
             match item {
-                Some(Item::Route(route)) if self.routes.get(&key) == Some(&route) => {}
-                Some(Item::Route(route)) => {
-                    self.remove_route(&key, uses);
-                    uses.count(&route, 1);
-                    self.routes.insert(key.clone(), route);
-                    stale.insert(key);
-                }
+                Some(Item::Route(route)) => self.compiler.set(key, route),
                 Some(Item::Listener(listener))
                     if self
                         .listeners
@@ -77,26 +78,42 @@ impl Tables {
                     changed.insert(key);
                 }
                 other => {
-                    self.remove_route(&key, uses);
+                    self.compiler.remove(&key);
                     if self.listeners.remove(&key).is_some() || self.keyring.set(&key, other.as_ref()) {
                         changed.insert(key);
                     }
                 }
             }
         }
+        for (key, new) in self.compiler.advance(&self.routes) {
+            if self.routes.get(&key).map(|old| &old.route) == new.as_ref().map(|new| &new.route) {
+                continue;
+            }
+            self.remove_route(&key, uses);
+            if let Some(new) = new {
+                uses.count(&new.route, 1);
+                self.routes.insert(key.clone(), new);
+                stale.insert(key);
+            }
+        }
         if !changed.is_empty() {
             let affected = self
                 .routes
                 .iter()
-                .filter(|(_, route)| dependencies(route).any(|key| changed.contains(key)));
+                .filter(|(_, known)| dependencies(&known.route).any(|key| changed.contains(key)));
             stale.extend(affected.map(|(key, _)| key.clone()));
         }
         stale.iter().for_each(|key| self.translate(key));
         !changed.is_empty()
     }
 
+    /// Whether [`Self::update`] has held back changes, and must be called again.
+    pub fn is_busy(&self) -> bool {
+        self.compiler.is_busy()
+    }
+
     fn remove_route(&mut self, key: &str, uses: &mut Uses) {
-        let Some(route) = self.routes.remove(key) else {
+        let Some(CompiledRoute { route, .. }) = self.routes.remove(key) else {
             return;
         };
         uses.count(&route, -1);
@@ -109,13 +126,13 @@ impl Tables {
     }
 
     fn translate(&mut self, key: &str) {
-        let route = &self.routes[key];
+        let CompiledRoute { route, patterns } = &self.routes[key];
         let is_passthrough = |key: &str| {
             self.listeners
                 .get(key)
                 .is_some_and(|known| known.listener.protocol == Protocol::Passthrough)
         };
-        let translated = translate::route(route, &mut self.keyring, is_passthrough);
+        let translated = translate::route(route, patterns, &mut self.keyring, is_passthrough);
         for (attachment, entries) in route.attachments.iter().zip(translated) {
             if let Some(known) = self.listeners.get_mut(&attachment.listener) {
                 known.entries.insert(rank(key, route), entries);
@@ -137,7 +154,7 @@ impl Tables {
 
     /// Returns each listener with its oldest route.
     pub fn listeners(&self) -> impl Iterator<Item = (&Listener, Option<&config::Route>)> {
-        let oldest = |known: &ListenerTable| self.routes.get(&known.entries.keys().next()?.2);
+        let oldest = |known: &ListenerTable| Some(&self.routes.get(&known.entries.keys().next()?.2)?.route);
         self.listeners
             .values()
             .map(move |known| (&known.listener, oldest(known)))

@@ -5,17 +5,18 @@ use std::{collections::HashMap, sync::Arc};
 use http::{HeaderValue, StatusCode};
 use skiff_gateway_config::{self as config, Text};
 use skiff_ingress::{
-    BackendRef, Conditions, Cors, Filter, HeaderEdits, Host, Limits, Mirror, PathMatch, PathRewrite, Pattern,
+    BackendRef, Conditions, Cors, Filter, HeaderEdits, Host, Limits, Mirror, PathMatch, PathRewrite,
     Redirect, Retry, Route, Rule, Tenancy, Upstream, ValueMatch,
 };
 
-use super::{backends::group_name, tls::Keyring};
+use super::{backends::group_name, compiler::Patterns, tls::Keyring};
 
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
 
 /// Returns the entries for each attachment; none for a UDPRoute. `is_passthrough` is asked with the key of a listener.
 pub(super) fn route(
     route: &config::Route,
+    patterns: &Patterns,
     keyring: &mut Keyring,
     is_passthrough: impl Fn(&str) -> bool,
 ) -> Vec<Vec<Arc<Route>>> {
@@ -25,7 +26,7 @@ pub(super) fn route(
     let matches = route.rules.iter().enumerate().flat_map(|(index, rule)| {
         rule.matches
             .iter()
-            .filter_map(move |one| Some((index, conditions(one)?)))
+            .filter_map(move |one| Some((index, conditions(one, patterns)?)))
     });
     let matches: Vec<_> = matches.collect();
     let (mut variants, mut all) = (HashMap::new(), Vec::new());
@@ -67,17 +68,17 @@ pub(super) fn route(
     all
 }
 
-fn conditions(one: &config::Match) -> Option<(PathMatch, Conditions)> {
+fn conditions(one: &config::Match, patterns: &Patterns) -> Option<(PathMatch, Conditions)> {
     let value = |text: &Text| match text {
         Text::Exact(text) => Some(ValueMatch::Exact(text.clone())),
-        Text::Pattern(text) => Pattern::whole(text).ok().map(ValueMatch::Pattern),
+        Text::Pattern(text) => patterns.get(text)?.clone().map(ValueMatch::Pattern),
         Text::Prefix(_) => None,
     };
     let path = match &one.path {
         None => PathMatch::Default,
         Some(Text::Exact(path)) => PathMatch::Exact(path.clone()),
         Some(Text::Prefix(path)) => PathMatch::Prefix(path.clone()),
-        Some(Text::Pattern(text)) => PathMatch::Pattern(Pattern::whole(text).ok()?),
+        Some(Text::Pattern(text)) => PathMatch::Pattern(patterns.get(text)?.clone()?),
     };
     let headers = one
         .headers
@@ -255,6 +256,7 @@ mod tests {
             "rules": [{"matches": [{"headers": [], "query": []}], "filters": [], "backends": [backend]}]});
         let entries = route(
             &serde_json::from_value(source).unwrap(),
+            &Patterns::new(),
             &mut Keyring::default(),
             |key| key == "pass",
         );

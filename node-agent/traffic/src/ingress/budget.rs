@@ -42,14 +42,10 @@ impl Cost {
         // Each route may hold a copy of each value. Longer values are lists of addresses, which the routes share.
         let copied: usize = lengths.clone().map(|length| length.min(MAX_VALUE_BYTES)).sum();
         let route = |host: &str, path: &str| ROUTE_BYTES + copied + TEXT_COPIES * (host.len() + path.len());
-        let canary = settings
-            .canary
-            .as_ref()
-            .and_then(|canary| canary.pattern.as_ref());
         let mut cost = Self {
             plain: INGRESS_BYTES
                 + 2 * lengths.sum::<usize>()
-                + canary.map_or(0, |(_, text)| Pattern::cost(text)),
+                + settings.canary_pattern().map_or(0, Pattern::cost),
             patterns: 0,
         };
         let rules = spec.rules.as_deref().unwrap_or_default();
@@ -115,7 +111,6 @@ pub(super) fn enforce(ingresses: &mut [&Arc<Source>]) {
 }
 
 fn substitute(ingress: &Source) -> &Arc<Source> {
-    ingress.patterns.clear();
     ingress.substitute.0.get_or_init(|| {
         Arc::new(ingress.unserved(format!(
             "the Ingresses of its namespace would take more than {} MiB on each node; remove some, or use another namespace",

@@ -10,6 +10,7 @@ mod annotations;
 mod budget;
 mod certificate;
 mod class;
+mod compiler;
 mod connector;
 mod groups;
 mod listeners;
@@ -37,8 +38,8 @@ use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 pub(crate) use self::listeners::Status;
 use self::{
-    connector::Connector, groups::Groups, listeners::Listeners, mirror::Mirror, secrets::Secrets,
-    shards::Shards, source::Source, translate::Inputs,
+    compiler::Compiler, connector::Connector, groups::Groups, listeners::Listeners, mirror::Mirror,
+    secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
 };
 use crate::{
     context::Context,
@@ -133,6 +134,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         services: table.subscription.subscribe(),
         services_version: 0,
         listeners: Listeners::default(),
+        compiler: Compiler::default(),
         shards: Shards::default(),
         groups: Groups::default(),
         changes: Changes::default(),
@@ -170,6 +172,7 @@ struct Controller {
     /// The version of the Services in `groups`.
     services_version: u64,
     listeners: Listeners,
+    compiler: Compiler,
     shards: Shards,
     groups: Groups,
     changes: Changes,
@@ -191,8 +194,10 @@ impl Controller {
                 .retry
                 .or(warm_up)
                 .map(|at| at.max(Instant::now() + MIN_TIMER));
+            let is_compiling = self.compiler.is_busy();
             tokio::select! {
                 () = self.changed() => {}
+                () = tokio::task::yield_now(), if is_compiling => {}
                 () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }
             // Changes that have already arrived share one translation.
@@ -230,11 +235,12 @@ impl Controller {
             std::mem::take(&mut self.changes),
             &self.context.config.cluster_domain,
         );
-        if changes.ingresses || changes.classes {
+        if changes.ingresses || changes.classes || self.compiler.is_busy() {
             let served = ingresses
                 .values()
                 .filter(|ingress| class::is_served(ingress.class.as_deref(), classes));
-            if self.shards.assign(&served.collect::<Vec<_>>(), cluster_domain) {
+            let ready = block_in_place(|| self.compiler.advance(&Vec::from_iter(served)));
+            if self.shards.assign(&Vec::from_iter(ready), cluster_domain) {
                 self.secrets.request(self.shards.secrets().cloned().collect());
                 self.table
                     .subscription
@@ -271,7 +277,7 @@ impl Controller {
         if self.shards.lacks_service(inputs) {
             return None;
         }
-        // Large tables and their regular expressions take a while. Leases and pods move to another thread meanwhile.
+        // Large tables take a while. Leases and pods move to another thread meanwhile.
         let translated = match self.shards.is_stale() {
             true => block_in_place(|| self.shards.translate(inputs)),
             false => None,

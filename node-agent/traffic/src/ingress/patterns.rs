@@ -27,7 +27,12 @@ pub(super) enum Error {
     TooMany,
 }
 
-type Compiled = HashMap<(String, Syntax), Result<Pattern, Error>>;
+#[derive(Debug, Default)]
+struct Compiled {
+    by_text: HashMap<(String, Syntax), Result<Pattern, Error>>,
+    /// Whether the expressions that the Ingress needs, or causes in others, have been compiled.
+    is_prepared: bool,
+}
 
 /// A cache, because compiling takes far longer than translating. All values are equal.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +46,7 @@ impl PartialEq for Patterns {
 
 impl Patterns {
     pub fn compile(&self, text: &str, syntax: Syntax) -> Result<Pattern, Error> {
-        let mut compiled = self.0.lock();
+        let compiled = &mut self.0.lock().by_text;
         let is_full = compiled.len() >= MAX_PATTERNS;
         let entry = compiled
             .entry((text.to_owned(), syntax))
@@ -54,8 +59,26 @@ impl Patterns {
         entry.clone()
     }
 
+    /// Whether [`Self::compile`] has its result already.
+    pub fn has(&self, text: &str, syntax: Syntax) -> bool {
+        self.0.lock().by_text.contains_key(&(text.to_owned(), syntax))
+    }
+
+    #[cfg(test)]
+    pub fn count(&self) -> usize {
+        self.0.lock().by_text.len()
+    }
+
+    pub fn is_prepared(&self) -> bool {
+        self.0.lock().is_prepared
+    }
+
+    pub fn set_prepared(&self) {
+        self.0.lock().is_prepared = true;
+    }
+
     /// Frees the expressions of an Ingress that is no longer served.
     pub fn clear(&self) {
-        *self.0.lock() = Compiled::new();
+        *self.0.lock() = Compiled::default();
     }
 }

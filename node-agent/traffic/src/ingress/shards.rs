@@ -12,7 +12,6 @@ use std::{
 use skiff_ingress::{Host, RouteTable};
 
 use super::{
-    budget,
     secrets::Loaded,
     source::Source,
     translate::{Inputs, Plan, translate},
@@ -91,11 +90,9 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
 impl Shards {
     /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services or Secrets.
     pub fn assign(&mut self, ingresses: &[&Arc<Source>], cluster_domain: &str) -> bool {
-        let mut ingresses = ingresses.to_vec();
-        budget::enforce(&mut ingresses);
-        self.update_division(&ingresses);
+        self.update_division(ingresses);
         let mut members = vec![Vec::new(); 1 + SHARDS];
-        for (shard, ingress) in self.division.iter().copied().zip(&ingresses) {
+        for (shard, ingress) in self.division.iter().copied().zip(ingresses) {
             members[shard].push(*ingress);
         }
         self.broad_names = members[0]

@@ -186,7 +186,7 @@ impl Source {
     }
 
     /// Returns the hosts of the rules as they are spelled, or an empty one if there are no rules.
-    fn host_names(&self) -> impl Iterator<Item = &str> {
+    pub fn host_names(&self) -> impl Iterator<Item = &str> {
         let rules = self.spec.rules.as_deref().unwrap_or_default();
         let names = rules.iter().map(|rule| rule.host.as_deref().unwrap_or_default());
         names.chain((rules.is_empty() && self.exceeded.is_none()).then_some(""))

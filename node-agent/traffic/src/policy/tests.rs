@@ -274,7 +274,7 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
     });
     let [first, second] = answers;
     let answers = tokio::select! {
-        () = follow(Watches::new(api, "n", Default::default()), own, set, pod_events, Default::default(), None) => panic!("it ends"),
+        () = follow(super::Watches::new(api, "n", Default::default()), own, set, pod_events, Default::default(), None) => panic!("it ends"),
         answers = async { [first.await.unwrap(), second.await.unwrap()] } => answers,
     };
     taken.close();

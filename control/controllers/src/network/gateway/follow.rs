@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use jiff::Timestamp;
 use skiff_gateway::{Kind, Resolution, Resolver};
 use tokio::sync::watch;
@@ -62,7 +62,14 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
     };
     let mut batches = stream::select_all(kinds.iter().copied().map(watch)).ready_chunks(MAX_BATCHES);
     let (mut unlisted, mut objects, mut is_first) = (kinds.clone(), Vec::new(), true);
-    while let Some(batches) = batches.next().await {
+    loop {
+        // While regular expressions are left to check, only the events that have arrived are taken.
+        let next = if resolver.is_preparing() {
+            batches.next().now_or_never().unwrap_or(Some(Vec::new()))
+        } else {
+            batches.next().await
+        };
+        let Some(batches) = next else { return };
         for (kind, events) in batches {
             for event in events {
                 match event {
@@ -74,7 +81,7 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
                 }
             }
         }
-        if objects.is_empty() && !is_first {
+        if objects.is_empty() && !is_first && !resolver.is_preparing() {
             continue;
         }
         let (objects, is_listed) = (std::mem::take(&mut objects), unlisted.is_empty());
@@ -85,6 +92,7 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
                     report_undecodable(&api, skipped);
                 }
             }
+            resolver.prepare();
             let is_due = is_listed && (is_first || resolver.has_changes());
             let now = seconds(Timestamp::now()).0.to_string();
             (is_due.then(|| resolver.resolve(&now)), resolver)

@@ -55,6 +55,16 @@ pub(super) struct Backend {
 }
 
 impl Settings {
+    /// Returns the regular expression with which a canary chooses requests.
+    pub fn canary_pattern(&self) -> Option<&str> {
+        Some(&self.canary.as_ref()?.pattern.as_ref()?.1)
+    }
+
+    /// Whether the Ingress may make a node compile regular expressions, its own or the paths of others.
+    pub fn has_patterns(&self) -> bool {
+        self.uses_regex || self.rewrite.is_some() || self.canary_pattern().is_some()
+    }
+
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
         let reader = &mut Reader::new(annotations, namespace);
         let (mut access, backend) = (Access::read(reader), Backend::read(reader));

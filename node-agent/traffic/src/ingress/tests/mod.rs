@@ -4,6 +4,7 @@ mod access;
 mod annotations;
 mod budget;
 mod claims;
+mod compiler;
 mod isolation;
 mod shards;
 

@@ -11,7 +11,9 @@ pub(super) fn update(
     all: &[Arc<Source>],
     secrets: &[(&str, Loaded)],
 ) -> Option<RouteTable> {
-    shards.assign(&all.iter().collect::<Vec<_>>(), "");
+    let mut all = Vec::from_iter(all);
+    crate::ingress::budget::enforce(&mut all);
+    shards.assign(&all, "");
     let inputs = Inputs {
         services: &services(),
         secrets: &secrets

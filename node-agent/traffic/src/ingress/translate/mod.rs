@@ -23,6 +23,7 @@ pub(super) use self::backends::GroupSource;
 use self::{hosts::Hosts, owners::Owners, rule::Shared};
 use super::{
     class::{self, Classes},
+    patterns::{Patterns, Syntax},
     secrets::Loaded,
     source::Source,
 };
@@ -114,6 +115,36 @@ pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Pla
     translator.add_routes(ingresses);
     translator.add_certificates(ingresses);
     translator.plan
+}
+
+/// A regular expression, and the cache of its Ingress.
+pub(super) struct Expression {
+    pub patterns: Patterns,
+    pub text: String,
+    pub syntax: Syntax,
+}
+
+/// Lists the expressions that a translation of these Ingresses would have to compile.
+pub(super) fn expressions(ingresses: &[&Source]) -> Vec<Expression> {
+    let (hosts, mut missing) = (Hosts::new(ingresses), Vec::new());
+    for ingress in ingresses {
+        let routes = ingress.routes().into_iter();
+        let paths = routes.filter(|route| hosts.get(ingress, &route.host).is_regex);
+        let paths = paths.filter_map(|route| Some((route.text?, Syntax::Regex)));
+        let header = ingress
+            .settings
+            .canary_pattern()
+            .map(|text| (text, Syntax::Anywhere));
+        let needed = paths
+            .chain(header)
+            .filter(|(text, syntax)| !ingress.patterns.has(text, *syntax));
+        missing.extend(needed.map(|(text, syntax)| Expression {
+            patterns: ingress.patterns.clone(),
+            text: text.to_owned(),
+            syntax,
+        }));
+    }
+    missing
 }
 
 struct Translator<'a> {
