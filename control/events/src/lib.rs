@@ -15,6 +15,8 @@ use skiff_shares::Cache;
 
 /// Entries in each cache. Keys are hashes, so an entry's size does not depend on names and messages.
 const CACHE_ENTRIES: usize = 4096;
+/// An entry that is not used for this long may be evicted by any namespace. Its Event has expired by then.
+const IDLE_TIME: std::time::Duration = std::time::Duration::from_secs(3600);
 /// Similar events are combined once they have this many different messages.
 const COMBINE_AT: usize = 10;
 /// A series of similar events ends after a pause this long.
@@ -93,9 +95,9 @@ impl Default for Correlator {
     fn default() -> Self {
         Self {
             hasher: RandomState::new(),
-            buckets: Cache::new(CACHE_ENTRIES),
-            series: Cache::new(CACHE_ENTRIES),
-            events: Cache::new(CACHE_ENTRIES),
+            buckets: Cache::new(CACHE_ENTRIES, IDLE_TIME),
+            series: Cache::new(CACHE_ENTRIES, IDLE_TIME),
+            events: Cache::new(CACHE_ENTRIES, IDLE_TIME),
             last_id: 0,
         }
     }

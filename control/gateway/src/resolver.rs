@@ -63,8 +63,21 @@ struct CachedRoute {
 /// Orders the routes of a namespace: the creation time, the name and the kind.
 type RouteKey = (String, String, Kind);
 
-/// New states of routes, by namespace and key. `None` removes one.
-type RouteChanges = BTreeMap<(String, RouteKey), Option<CachedRoute>>;
+/// The changes of one namespace's routes that wait for their regular expressions.
+#[derive(Default)]
+struct RouteChanges {
+    /// By namespace and key.
+    routes: BTreeMap<(String, RouteKey), RouteChange>,
+    /// The cost of the expressions that have been checked for this batch.
+    spent: usize,
+}
+
+struct RouteChange {
+    /// `None` removes the route.
+    new: Option<CachedRoute>,
+    /// Whether binding the route will compile nothing.
+    is_prepared: bool,
+}
 
 /// The results that do not depend on routes.
 #[derive(Default)]
@@ -183,7 +196,17 @@ impl Resolver {
             status: None,
         });
         if self.has_resolved {
-            self.staging.batch(&namespace).insert((namespace, key), route);
+            let is_prepared = route
+                .as_ref()
+                .is_none_or(|route| routes::cost_of_patterns(&route.object.spec) == 0);
+            let change = RouteChange {
+                new: route,
+                is_prepared,
+            };
+            self.staging
+                .batch(&namespace)
+                .routes
+                .insert((namespace, key), change);
         } else {
             self.replace_route(namespace, key, route);
         }
@@ -203,19 +226,32 @@ impl Resolver {
     }
 
     /// Checks a slice of the new regular expressions of each namespace, and takes in the routes of the namespaces that are done.
+    ///
+    /// A batch ends after a namespace's limit of expressions, so that a deletion never waits long. Its other routes join the next one.
     pub fn prepare(&mut self) {
-        let ready = self.staging.advance(|changes| {
+        let ready = self.staging.advance(|batch| {
             let mut slice = Pattern::SLICE;
-            changes.iter_mut().all(|((namespace, key), new)| {
-                let old = self.routes.get(namespace).and_then(|routes| routes.get(key));
-                let changed = new
-                    .as_mut()
-                    .filter(|new| old.is_none_or(|old| old.object.spec != new.object.spec));
-                changed.is_none_or(|new| new.patterns.prepare(key.2, &new.object.spec, &mut slice))
-            })
+            let is_done = batch.routes.iter_mut().all(|((namespace, key), change)| {
+                if let Some(new) = change.new.as_mut().filter(|_| !change.is_prepared) {
+                    let old = self.routes.get(namespace).and_then(|routes| routes.get(key));
+                    change.is_prepared = old.is_some_and(|old| old.object.spec == new.object.spec)
+                        || new.patterns.prepare(key.2, &new.object.spec, &mut slice);
+                }
+                change.is_prepared
+            });
+            batch.spent += Pattern::SLICE - slice;
+            is_done || batch.spent >= NAMESPACE_BYTES
         });
-        for ((namespace, key), route) in ready.into_iter().flatten() {
-            self.replace_route(namespace, key, route);
+        for ((namespace, key), change) in ready.into_iter().flat_map(|batch| batch.routes) {
+            if change.is_prepared {
+                self.replace_route(namespace, key, change.new);
+            } else {
+                self.staging
+                    .batch(&namespace)
+                    .routes
+                    .entry((namespace, key))
+                    .or_insert(change);
+            }
         }
     }
 

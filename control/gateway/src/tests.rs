@@ -320,6 +320,35 @@ fn only_the_routes_of_a_namespace_wait_for_its_regular_expressions() {
 }
 
 #[test]
+fn a_deletion_does_not_wait_for_more_expressions_than_fit_its_namespace() {
+    let mut cluster = Cluster::new();
+    cluster.set(Kind::HttpRoute, "blog/old", route(json!([to_web()])));
+    cluster.resolve_at(NOW);
+    let one = |number| json!({"path": {"type": "RegularExpression", "value": format!("{number}{{2}}")}});
+    for number in 0..20 {
+        let rules = json!([{"matches": Vec::from_iter((0..128).map(one))}]);
+        cluster.set(Kind::HttpRoute, &format!("blog/new{number}"), route(rules));
+    }
+    cluster.set(Kind::HttpRoute, "blog/old", Value::Null);
+    while !cluster.0.has_changes() {
+        cluster.0.prepare();
+    }
+    assert!(
+        !cluster
+            .0
+            .resolve(NOW)
+            .snapshot
+            .items
+            .contains_key("HTTPRoute/blog/old")
+    );
+    assert!(cluster.0.is_preparing());
+    assert_eq!(
+        reasons(&cluster.status("blog/new9")["parents"][0])[0],
+        "UnsupportedValue"
+    );
+}
+
+#[test]
 fn a_route_tells_the_nodes_whose_ingresses_keep_its_host_names() {
     let mut cluster = Cluster::new();
     let mut object = route(json!([to_web()]));

@@ -3,30 +3,47 @@
 use std::{
     collections::HashMap,
     hash::{BuildHasher as _, Hash, RandomState},
+    time::{Duration, Instant},
 };
 
 use lru::LruCache;
 
 /// A cache with a fixed number of entries, each of which counts for the tenant that added it. A tenant with fewer entries than the
-/// average loses none. Among the others, the least recently used entry goes first.
+/// average loses none that it still uses. Among the others, the least recently used entry goes first.
 #[derive(Debug)]
 pub struct Cache<K: Hash + Eq, V> {
-    /// Each value has the hash of its tenant.
-    entries: LruCache<K, (u64, V)>,
-    /// Has no count for a tenant without entries.
+    entries: LruCache<K, Entry<V>>,
+    /// By the hash of a tenant. Has no count for a tenant without entries.
     counts: HashMap<u64, usize>,
     hasher: RandomState,
     capacity: usize,
+    idle_time: Duration,
+}
+
+#[derive(Debug)]
+struct Entry<V> {
+    tenant: u64,
+    used: Instant,
+    value: V,
+}
+
+impl<V> Entry<V> {
+    fn touch(&mut self) -> &mut V {
+        self.used = Instant::now();
+        &mut self.value
+    }
 }
 
 impl<K: Hash + Eq + Clone, V> Cache<K, V> {
-    /// Creates a cache of `capacity` entries, which takes no memory for them yet.
-    pub fn new(capacity: usize) -> Self {
+    /// Creates a cache of `capacity` entries, which takes no memory for them yet. An entry that is not used for `idle_time` loses its
+    /// protection, or the leftovers of departed tenants would fill the cache.
+    pub fn new(capacity: usize, idle_time: Duration) -> Self {
         Self {
             entries: LruCache::unbounded(),
             counts: HashMap::new(),
             hasher: RandomState::new(),
             capacity,
+            idle_time,
         }
     }
 
@@ -35,7 +52,7 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        self.entries.get_mut(key).map(|(_, value)| value)
+        self.entries.get_mut(key).map(Entry::touch)
     }
 
     /// Adds or replaces a value.
@@ -52,14 +69,18 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
         let entry = self.entries.get_or_insert_mut(key, || {
             let tenant = self.hasher.hash_one(tenant);
             *self.counts.entry(tenant).or_default() += 1;
-            (tenant, new())
+            Entry {
+                tenant,
+                used: Instant::now(),
+                value: new(),
+            }
         });
-        &mut entry.1
+        entry.touch()
     }
 
     /// Removes a value, if it is there.
     pub fn remove(&mut self, key: &K) {
-        if let Some((tenant, _)) = self.entries.pop(key)
+        if let Some(Entry { tenant, .. }) = self.entries.pop(key)
             && let Some(count) = self.counts.remove(&tenant).filter(|count| *count > 1)
         {
             self.counts.insert(tenant, count - 1);
@@ -67,12 +88,12 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
     }
 
     fn evict(&mut self) {
-        let has_many = |tenant| self.counts[tenant] * self.counts.len() >= self.entries.len();
-        let oldest = self
-            .entries
-            .iter()
-            .rev()
-            .find(|(_, (tenant, _))| has_many(tenant));
+        let now = Instant::now();
+        let may_go = |entry: &Entry<V>| {
+            now - entry.used >= self.idle_time
+                || self.counts[&entry.tenant] * self.counts.len() >= self.entries.len()
+        };
+        let oldest = self.entries.iter().rev().find(|(_, entry)| may_go(entry));
         if let Some(key) = oldest.map(|(key, _)| key.clone()) {
             self.remove(&key);
         }
@@ -90,7 +111,7 @@ mod tests {
         for seed in 0..100 {
             let mut random = StdRng::seed_from_u64(seed);
             let (capacity, floods) = (random.random_range(20..100), random.random_range(1..6));
-            let (mut cache, own) = (Cache::new(capacity), capacity / (floods + 1) - 1);
+            let (mut cache, own) = (Cache::new(capacity, Duration::MAX), capacity / (floods + 1) - 1);
             (0..own).for_each(|key| cache.insert("blue", key, ()));
             for _ in 0..500 {
                 let (tenant, key) = (random.random_range(0..floods), own + random.random_range(0..300));
@@ -111,8 +132,16 @@ mod tests {
     }
 
     #[test]
+    fn the_idle_entries_of_departed_tenants_make_room_for_a_live_one() {
+        let mut cache = Cache::new(50, Duration::ZERO);
+        (100..200).for_each(|key| cache.insert(key, key, ()));
+        (0..20).for_each(|key| cache.insert("live", key, ()));
+        assert!((0..20).all(|key| cache.get(&key).is_some()));
+    }
+
+    #[test]
     fn a_lone_tenant_loses_its_least_recently_used_entry() {
-        let mut cache = Cache::new(2);
+        let mut cache = Cache::new(2, Duration::MAX);
         cache.insert("", 1, ());
         cache.insert("", 2, ());
         cache.get(&1);

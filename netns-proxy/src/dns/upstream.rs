@@ -138,7 +138,7 @@ impl Upstream {
             own,
             servers: Mutex::default(),
             first: AtomicUsize::new(0),
-            cache: Mutex::new(Cache::new(CACHE_ENTRIES)),
+            cache: Mutex::new(Cache::new(CACHE_ENTRIES, MAX_CACHE_TTL)),
             pending: Mutex::default(),
             slots: SlotLimiter::budgeted(MAX_QUERIES, MAX_QUERIES_PER_CLIENT, Pool::Dns, 1),
             stub_slots: SlotLimiter::new(MAX_QUERIES / 2, MAX_QUERIES_PER_CLIENT / 2),

@@ -20,7 +20,7 @@ use super::{snapshot::Snapshot, summary::time};
 
 /// The shortest time between two walks over the files of a namespace's pods.
 const WALK_PERIOD: Duration = Duration::from_secs(30);
-/// With many files the period is at least this multiple of the last walk's duration, for each namespace on the node.
+/// With many files the period is at least this multiple of the last walk's duration, so a namespace costs at most 1 % of a core.
 const WALK_BACKOFF: u32 = 100;
 /// How long a request waits for a walk before it reports the previous one.
 const WALK_WAIT: Duration = Duration::from_secs(1);
@@ -71,7 +71,6 @@ impl EphemeralStorage {
                 .push(Arc::clone(pod));
         }
         self.namespaces.lock().retain(|name, _| groups.contains_key(name));
-        let backoff = WALK_BACKOFF.saturating_mul(u32::try_from(groups.len()).unwrap_or(u32::MAX));
         let mut started = Vec::new();
         for (name, pods) in groups {
             let Measurement { latest, due } = self.namespaces.lock().entry(name.clone()).or_default().clone();
@@ -85,7 +84,7 @@ impl EphemeralStorage {
                 let measure = |pod: &Arc<Pod>| (pod::uid(pod).to_owned(), (Timestamp::now(), walk(pod)));
                 let measured = pods.iter().map(measure).collect();
                 *latest.lock() = measured;
-                *due = Some(Instant::now() + WALK_PERIOD.max(began.elapsed() * backoff));
+                *due = Some(Instant::now() + WALK_PERIOD.max(began.elapsed() * WALK_BACKOFF));
             };
             started.push(tokio::spawn(async move {
                 let _turn = walks.acquire(&name).await;

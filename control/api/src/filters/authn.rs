@@ -1,6 +1,6 @@
 //! Authentication by client certificate, by bearer token or as anonymous, followed by impersonation.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
@@ -25,13 +25,15 @@ pub(crate) struct TokenCache {
 impl Default for TokenCache {
     fn default() -> Self {
         Self {
-            known: Mutex::new(Cache::new(MAX_CACHED_TOKENS)),
+            known: Mutex::new(Cache::new(MAX_CACHED_TOKENS, TOKEN_IDLE_TIME)),
         }
     }
 }
 
 /// The capacity of the token cache.
 const MAX_CACHED_TOKENS: usize = 4096;
+/// A token that is not used for this long may be evicted by any tenant.
+const TOKEN_IDLE_TIME: Duration = Duration::from_secs(600);
 
 impl TokenCache {
     /// Verifies a token's signature and validity period, and that its bound objects still exist.

@@ -153,10 +153,10 @@ impl<K: QueueKey> Queue<K> {
     pub(super) fn attach(&self, workers: usize, metrics: &QueueMetrics) {
         let mut state = self.state.lock();
         state.ready.limits.total = workers;
-        metrics
-            .depth
-            .set(i64::try_from(state.ready.waiting()).unwrap_or(i64::MAX));
-        state.metrics = Some(metrics.clone());
+        // The queues of one controller count into the same gauge.
+        if state.metrics.replace(metrics.clone()).is_none() {
+            metrics.depth.inc_by(state.depth());
+        }
         for (key, tenant) in std::mem::take(&mut state.active) {
             state.ready.finish(&tenant);
             state.add(key);
@@ -234,11 +234,17 @@ impl<K: QueueKey> Queue<K> {
     }
 }
 
+impl<K> State<K> {
+    fn depth(&self) -> i64 {
+        i64::try_from(self.ready.waiting()).unwrap_or(i64::MAX)
+    }
+}
+
 impl<K> Drop for State<K> {
     /// A server that no longer leads has nothing queued.
     fn drop(&mut self) {
         if let Some(metrics) = &self.metrics {
-            metrics.depth.set(0);
+            metrics.depth.dec_by(self.depth());
         }
     }
 }

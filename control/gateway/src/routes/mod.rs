@@ -12,7 +12,10 @@ use bytes::Bytes;
 use skiff_gateway_config::{Attachment, Item, Route, Rule};
 use skiff_ingress_rules::claims::{self, RouteRecord};
 
-pub use self::{matches::Patterns, rules::Findings};
+pub use self::{
+    matches::{Patterns, cost_of_patterns},
+    rules::Findings,
+};
 use crate::{
     Fault, Kind,
     feed::encode,
@@ -87,7 +90,7 @@ pub fn bind(
         return binding;
     }
     // Invalid expressions count too, so that the limit also bounds the time that a namespace takes to resolve.
-    binding.pattern_cost = matches::cost_of_patterns(&route.spec);
+    binding.pattern_cost = cost_of_patterns(&route.spec);
     binding.cost = binding.pattern_cost;
     if binding.cost > room {
         return binding;

@@ -2,7 +2,7 @@
 //!
 //! Events may outnumber all other objects, so they have no cache: a periodic sweep reads the store's bytes in batches.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
@@ -22,14 +22,14 @@ const PERIOD: Duration = Duration::from_secs(5 * 60);
 const PARALLEL: usize = 32;
 
 /// An Event to delete, unless it has been written since.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, Hash)]
 struct Expired {
     key: Key,
     uid: Option<String>,
     resource_version: Option<String>,
 }
 
-impl QueueKey for Expired {
+impl QueueKey for Arc<Expired> {
     fn tenant(&self) -> &str {
         &self.key.namespace
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Expired {
 /// The controller.
 pub struct Controller {
     client: Client,
-    queue: Queue<Expired>,
+    queue: Queue<Arc<Expired>>,
 }
 
 impl machinery::Controller for Controller {
@@ -80,14 +80,14 @@ impl Controller {
                 _ => None,
             });
             for event in listed.filter(|event| last_write(event) <= Some(before)) {
-                self.queue.add(Expired {
+                self.queue.add(Arc::new(Expired {
                     key: Key::new(
                         event.namespace.unwrap_or_default(),
                         event.name.unwrap_or_default(),
                     ),
                     uid: event.uid,
                     resource_version: event.resource_version,
-                });
+                }));
             }
             if batch.iter().any(|event| matches!(event, WatchEvent::Synced)) {
                 return;
@@ -98,15 +98,15 @@ impl Controller {
     }
 
     /// Leaves an Event whose deletion fails to the next sweep.
-    async fn delete(&self, event: Expired) -> Outcome {
+    async fn delete(&self, event: Arc<Expired>) -> Outcome {
         let options = DeleteOptions {
-            uid: event.uid,
-            resource_version: event.resource_version,
+            uid: event.uid.clone(),
+            resource_version: event.resource_version.clone(),
             ..DeleteOptions::default()
         };
-        let (api, Key { namespace, name }) = (&self.client.api, event.key);
+        let (api, Key { namespace, name }) = (&self.client.api, &event.key);
         if let Err(error) = api
-            .delete(resource_of::<Event>(), &namespace, &name, &options)
+            .delete(resource_of::<Event>(), namespace, name, &options)
             .await
         {
             tracing::debug!(%error, "expired event not deleted");
