@@ -10,18 +10,15 @@ use skiff_ingress_rules::{
 use skiff_resources::{
     Resource,
     kinds::ingress::{BUILT_IN_CONTROLLER, Class, class_name, is_built_in, is_default_class},
-    value::{has, set, text},
+    value::{has, set},
 };
-use skiff_store::Range;
 
-use super::{attributes::Attributes, default_class, ingress_claims::route_warnings};
+use super::{default_class, ingress_claims::route_warnings};
 use crate::{status::Status, storage::Storage};
 
 pub(super) const GROUP: &str = "networking.k8s.io";
 /// With names of usual length, this many fit the limit on the warnings of a response.
 const MAX_WARNINGS: usize = 40;
-/// Every node holds every Ingress, also one that it does not serve. This is over 10,000 usual ones.
-const MAX_NAMESPACE_BYTES: usize = 32 << 20;
 
 /// Gives a new Ingress that names no class the default class. A third-party default comes first, whatever its age.
 pub(super) fn assign_class(storage: &Storage, resource: &Resource, object: &mut Value) -> Result<(), Status> {
@@ -36,40 +33,6 @@ pub(super) fn assign_class(storage: &Storage, resource: &Resource, object: &mut 
         set(object, "spec.ingressClassName", class);
     }
     Ok(())
-}
-
-/// Refuses a write that makes the Ingresses of a namespace grow beyond their limit.
-pub(super) fn check_namespace_size(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    let size = |ingress: &Value| {
-        ingress["spec"].to_string().len() + ingress["metadata"]["annotations"].to_string().len()
-    };
-    let growth = size(object).saturating_sub(attributes.old.map_or(0, size));
-    if growth == 0 {
-        return Ok(());
-    }
-    let stored = attributes.storage.store().range(&Range {
-        prefix: skiff_store::key::prefix(GROUP, "ingresses", Some(attributes.namespace)),
-        ..Range::default()
-    })?;
-    if growth
-        + stored
-            .entries
-            .iter()
-            .map(|entry| entry.value.len())
-            .sum::<usize>()
-        <= MAX_NAMESPACE_BYTES
-    {
-        return Ok(());
-    }
-    let why = format!(
-        "the Ingresses of a namespace may total {} MiB, because every node holds them; delete some, or use another namespace",
-        MAX_NAMESPACE_BYTES >> 20
-    );
-    Err(Status::forbidden(
-        attributes.resource,
-        text(object, "metadata.name"),
-        &why,
-    ))
 }
 
 /// Whether the nodes serve an Ingress that names this class.

@@ -36,6 +36,17 @@ pub(super) fn is_served(named: Option<&str>, classes: &Classes) -> bool {
     )
 }
 
+/// Returns [`is_served`] for a pass over many Ingresses, of which most name the same class as the one before.
+pub(super) fn served_filter<'a>(classes: &'a Classes) -> impl FnMut(Option<&'a str>) -> bool {
+    let mut last = (None, is_served(None, classes));
+    move |named| {
+        if last.0 != named {
+            last = (named, is_served(named, classes));
+        }
+        last.1
+    }
+}
+
 /// Returns whether an Ingress that names this class gets the defaults of ingress-nginx.
 pub(super) fn has_nginx_defaults(named: Option<&str>, classes: &Classes) -> bool {
     classes.iter().any(|(name, class)| {

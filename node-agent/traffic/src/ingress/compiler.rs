@@ -20,6 +20,8 @@ pub(super) struct Compiler {
     ready: Vec<Arc<Source>>,
     /// By namespace. A version takes no further change, so it is finished in bounded time, however often its Ingresses are written.
     pending: HashMap<String, Version>,
+    /// The unused budget of each namespace that has no expressions, and room for all its Ingresses.
+    room: HashMap<String, usize>,
     is_busy: bool,
     /// The first Ingresses are compiled at once, because no earlier ones serve meanwhile.
     has_started: bool,
@@ -41,6 +43,9 @@ impl Compiler {
     /// Charges `wanted` to the budgets of their namespaces, compiles a slice for each namespace, and returns the Ingresses to translate.
     /// Both lists are sorted by namespace and name.
     pub fn advance(&mut self, wanted: &[&Arc<Source>]) -> &[Arc<Source>] {
+        if self.apply_plain_edits(wanted) {
+            return &self.ready;
+        }
         let slice = if std::mem::replace(&mut self.has_started, true) {
             Pattern::SLICE
         } else {
@@ -48,6 +53,7 @@ impl Compiler {
         };
         let (previous, mut begun) = (std::mem::take(&mut self.ready), std::mem::take(&mut self.pending));
         self.is_busy = false;
+        self.room.clear();
         let mut fitting = wanted.to_vec();
         budget::enforce(&mut fitting);
         for ingresses in fitting.chunk_by(|one, other| one.namespace == other.namespace) {
@@ -63,6 +69,11 @@ impl Compiler {
                 }
                 None => {
                     self.ready.extend(ingresses.iter().copied().cloned());
+                    if ingresses.iter().all(|ingress| ingress.exceeded.is_none()) {
+                        let used: usize = ingresses.iter().map(|ingress| ingress.cost.plain).sum();
+                        self.room
+                            .insert(namespace.clone(), budget::NAMESPACE_BYTES - used);
+                    }
                     continue;
                 }
             };
@@ -83,6 +94,28 @@ impl Compiler {
                 .collect(),
         );
         &self.ready
+    }
+
+    /// Takes over edits that need neither compiling nor a new division of a budget, without reading the Ingresses that are unchanged.
+    /// Returns whether there was no other change.
+    fn apply_plain_edits(&mut self, wanted: &[&Arc<Source>]) -> bool {
+        if self.is_busy || !self.has_started || self.ready.len() != wanted.len() {
+            return false;
+        }
+        let pairs = self.ready.iter_mut().zip(wanted);
+        for (old, new) in pairs.filter(|(old, new)| !Arc::ptr_eq(old, new)) {
+            let is_plain = old.namespace == new.namespace && !new.settings.has_patterns();
+            match self.room.get_mut(&new.namespace) {
+                Some(room)
+                    if is_plain && old.name == new.name && new.cost.plain <= *room + old.cost.plain =>
+                {
+                    *room = *room + old.cost.plain - new.cost.plain;
+                    *old = Arc::clone(new);
+                }
+                _ => return false,
+            }
+        }
+        true
     }
 
     /// Frees the expressions of Ingresses that have no room, unless a version that is served or being compiled still has them.

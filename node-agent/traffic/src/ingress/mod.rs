@@ -236,9 +236,10 @@ impl Controller {
             &self.context.config.cluster_domain,
         );
         if changes.ingresses || changes.classes || self.compiler.is_busy() {
+            let mut is_served = class::served_filter(classes);
             let served = ingresses
                 .values()
-                .filter(|ingress| class::is_served(ingress.class.as_deref(), classes));
+                .filter(|ingress| is_served(ingress.class.as_deref()));
             let ready = block_in_place(|| self.compiler.advance(&Vec::from_iter(served)));
             if self.shards.assign(&Vec::from_iter(ready), cluster_domain) {
                 self.secrets.request(self.shards.secrets().cloned().collect());

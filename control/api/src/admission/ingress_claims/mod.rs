@@ -4,6 +4,7 @@
 //! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
 
 mod routes;
+mod size;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -27,7 +28,7 @@ use skiff_store::{Range, Revision};
 pub(super) use self::routes::warnings as route_warnings;
 use super::{
     attributes::{Attributes, Operation},
-    ingress::{GROUP, check_namespace_size, is_served},
+    ingress::{GROUP, is_served},
 };
 use crate::{
     status::Status,
@@ -39,6 +40,7 @@ use crate::{
 pub(super) struct IngressClaims {
     /// The stored Ingresses by key, as of the last write that claimed something.
     holders: Mutex<HashMap<Bytes, (Revision, Arc<Holder>)>>,
+    size_limit: size::SizeLimit,
 }
 
 impl IngressClaims {
@@ -54,7 +56,7 @@ impl IngressClaims {
         if !attributes.resource.is(GROUP, "ingresses") {
             return Ok(());
         }
-        check_namespace_size(attributes, object)?;
+        self.size_limit.check(attributes, object)?;
         // A write of the status keeps the spec, but can change the class annotation.
         let spec = match (attributes.operation, old) {
             (Operation::Update(Part::Status), Some(old)) => &old["spec"],

@@ -112,3 +112,25 @@ fn an_ingress_that_loses_its_room_frees_its_expressions() {
     }
     assert_eq!([newer, older].map(|ingress| ingress.patterns.count()), [0, 1]);
 }
+
+#[test]
+fn edits_divide_the_budget_as_a_first_list_does() {
+    let random = &mut StdRng::seed_from_u64(1);
+    let (mut compiler, mut all, mut refusals) = (Compiler::default(), BTreeMap::new(), 0);
+    for _ in 0..300 {
+        let key = format!(
+            "{}/i{}",
+            ["a", "b"].choose(random).unwrap(),
+            random.random_range(0..4)
+        );
+        let mut ingress = annotated(&key, 2020, json!({}), site("a.test", "/"));
+        ingress.cost.plain = random.random_range(1..28 << 20);
+        all.insert(key, Arc::new(ingress));
+        let wanted = Vec::from_iter(all.values());
+        let served = |ready: &[Arc<Source>]| Vec::from_iter(ready.iter().map(Arc::as_ptr));
+        let expected = served(Compiler::default().advance(&wanted));
+        assert_eq!(served(compiler.advance(&wanted)), expected);
+        refusals += usize::from(!wanted.iter().map(|one| Arc::as_ptr(one)).eq(expected));
+    }
+    assert!((30..270).contains(&refusals), "{refusals}");
+}
