@@ -27,6 +27,7 @@ enum Pod {
     Running,
 }
 
+#[derive(Clone)]
 struct Offer {
     from: usize,
     to: String,
@@ -36,7 +37,7 @@ struct Offer {
     rows: Rows,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Node {
     disk: Disk,
     rows: Rows,
@@ -64,7 +65,11 @@ struct World {
     expected: Option<Rows>,
     moves: u32,
     failovers: u32,
+    /// An operator destroys rows, so [`operator`] checks them instead.
+    has_operator: bool,
 }
+
+mod operator;
 
 fn index(name: &str) -> usize {
     NAMES.iter().position(|known| *known == name).unwrap()
@@ -88,6 +93,7 @@ impl World {
             expected: Some(Rows::new()),
             moves: 0,
             failovers: 0,
+            has_operator: false,
         }
     }
 
@@ -208,7 +214,7 @@ impl World {
                 Job::Precopy(id, to) => (id, to, now, false),
                 Job::FinalCopy(id, to, seal) => (id, to, seal, true),
                 Job::Standby(id, to) => (id, to, now, true),
-                Job::Fill(..) | Job::Backup(_) => unreachable!("none is ordered"),
+                Job::Fill(..) | Job::Backup(_) => continue,
             };
             if node.disk.has_volume {
                 self.offers.push(Offer {
@@ -242,7 +248,7 @@ impl World {
                 .iter()
                 .flat_map(|node| node.rows.iter().chain(&node.aside));
             assert!(
-                kept.copied().collect::<Rows>() == self.written,
+                self.has_operator || kept.copied().collect::<Rows>() == self.written,
                 "seed {}: {change:?} lost rows",
                 self.seed
             );
@@ -305,7 +311,7 @@ impl Node {
                 if matches!(self.pod, Pod::Holding | Pod::Running) => {}
             Change::Close(id) => disk.closed = Some((id, now)),
             Change::Reopen => disk.closed = None,
-            Change::Keep(_) => unreachable!("nothing is filled"),
+            Change::Keep(id) => disk.installed = Some(Installed { id, seal: now }),
             Change::Install { copy, handover: id } => match disk.copies.get(&copy).copied().flatten() {
                 None => self.failed = Some(id),
                 Some(seal) => {
