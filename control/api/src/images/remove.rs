@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::Method;
 use skiff_image_protocol::{Prune, Pruned, repository};
@@ -17,9 +18,10 @@ use crate::{app::App, status::Status};
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(240);
 const PARALLEL_NODES: usize = 16;
-/// The kinds whose objects keep an image by naming its digest. Old revisions count, for rollbacks.
-const USERS: [(&str, &str); 9] = [
+/// The built-in kinds whose objects keep an image by naming its digest. Old revisions count, for rollbacks.
+const USERS: [(&str, &str); 10] = [
     ("", "pods"),
+    ("", "podtemplates"),
     ("", "replicationcontrollers"),
     ("apps", "deployments"),
     ("apps", "replicasets"),
@@ -117,6 +119,24 @@ async fn expire_tombstones(store: &Store) -> Result<(), Status> {
     Ok(())
 }
 
+/// Returns the key prefixes of [`USERS`] and of all custom resources, from any of which an operator may create pods later.
+fn user_prefixes(store: &Store) -> Result<Vec<Bytes>, Status> {
+    let definitions = key::prefix("apiextensions.k8s.io", "customresourcedefinitions", Some(""));
+    let stored = catalog::entries(store, definitions.clone())?;
+    // The name of a definition is `PLURAL.GROUP`.
+    let names = stored.iter().filter_map(|entry| {
+        str::from_utf8(&entry.key[definitions.len()..])
+            .ok()?
+            .split_once('.')
+    });
+    let kinds = USERS
+        .into_iter()
+        .chain(names.map(|(plural, group)| (group, plural)));
+    Ok(kinds
+        .map(|(group, plural)| key::prefix(group, plural, None))
+        .collect())
+}
+
 /// Deletes the selected images that no tag, index or workload refers to, and returns their IDs.
 async fn delete_unused(
     store: &Store,
@@ -129,8 +149,8 @@ async fn delete_unused(
         .map(|image| image.digest.as_str())
         .collect();
     let prefix = memchr::memmem::Finder::new("sha256:");
-    for (group, plural) in USERS {
-        for entry in catalog::entries(store, key::prefix(group, plural, None))? {
+    for kind in user_prefixes(store)? {
+        for entry in catalog::entries(store, kind)? {
             for start in prefix.find_iter(&entry.value) {
                 let digest = entry
                     .value

@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::Result;
 use rustix::process::Signal;
-use serde_json::json;
-use skiff_tests::{Lan, User, eventually, run, shell_pod};
+use serde_json::{Value, json};
+use skiff_tests::{Lan, Namespace, User, eventually, run, shell_pod};
 
 use super::{build, corrupt, fails_to_pull, join, runs, start, stored};
 use crate::{has, same};
@@ -78,10 +78,40 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
         &from_laptop(&format!("image remove {APP}"))?.fails(1)?,
         &["--kubeconfig"],
     )?;
+    let users = name_digests(&ns, &fs::read_to_string(server.home().join("two/index.json"))?)?;
     delete(&format!("remove {APP}"))?.ok()?;
     fails_to_pull(&ns, &nodes[0], APP, "example.test")?;
+    // Each of them keeps the image alone.
+    for (user, next) in [(&users[0], Some(&users[1])), (&users[1], None)] {
+        delete("prune")?.ok()?;
+        same(stored(&nodes[1], "blobs/pushed")?.len(), 4)?;
+        next.into_iter().try_for_each(|next| {
+            ns.kubectl_with_input("create -f -", next.to_string())
+                .ok()
+                .map(drop)
+        })?;
+        ns.kubectl_with_input("delete -f -", user.to_string()).ok()?;
+    }
     delete("prune")?.ok()?;
     same((layers()?, stored(&nodes[1], "blobs/pushed")?.len()), (0, 0))
+}
+
+/// Returns a custom resource and a PodTemplate that have this text in them, and creates the first.
+fn name_digests(ns: &Namespace<'_>, text: &str) -> Result<[Value; 2]> {
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "apps.example.test"},
+        "spec": {"group": "example.test", "scope": "Namespaced", "names": {"kind": "App", "plural": "apps"}, "versions": [version]}});
+    let metadata = json!({"name": "user", "annotations": {"images": text}});
+    let custom = json!({"apiVersion": "example.test/v1", "kind": "App", "metadata": metadata});
+    let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": metadata,
+        "template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}});
+    ns.kubectl_with_input("create -f -", definition.to_string())
+        .ok()?;
+    eventually("the kind", || {
+        ns.kubectl_with_input("create -f -", custom.to_string()).ok()
+    })?;
+    Ok([custom, template])
 }
 
 fn an_image_outlives_its_holders(user: User) -> Result<()> {
