@@ -33,12 +33,12 @@ impl QuiesceError {
 /// It has no sources, because the watchdog sends it to the agent.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Cause {
-    #[error(
-        "the pod has no cgroup freezer, which a rootless node has only with a delegated cgroup v2; annotate the claim with \
-         `{QUIESCE}: stop` to use SIGSTOP, or with `{QUIESCE}: hook` to run the pod's own commands"
-    )]
+    #[error("the pod has no cgroup freezer")]
     NoFreezer,
-    #[error("`{QUIESCE}: stop` needs a kernel with CONFIG_PROC_CHILDREN; use freeze or hook")]
+    #[error(
+        "SIGSTOP needs a kernel with CONFIG_PROC_CHILDREN; give the node a delegated cgroup v2 for the freezer, or annotate the claim \
+         with `{QUIESCE}: hook` to run the pod's own commands"
+    )]
     NoChildLists,
     #[error("with `{QUIESCE}: hook`, the pod's annotation {key} must be {expected}")]
     Annotation { key: String, expected: String },

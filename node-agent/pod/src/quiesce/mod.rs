@@ -54,7 +54,7 @@ impl Pods {
             let is_running = view.containers.values().any(|one| one.state.is_alive());
             drop(view);
             let checked = match method {
-                Quiesce::Freeze if is_running => Freezer::of(&target.dirs.run).map(drop),
+                Quiesce::Freeze if is_running => freezer(&target.dirs.run).map(drop),
                 Quiesce::Hook if is_running => Hooks::of(&target.state.pod()).map(drop),
                 _ => Ok(()),
             };
@@ -181,7 +181,9 @@ impl Target {
         containers.retain(|container| container.exit.is_none());
         turn.calls = Some(calls);
         turn.method = match method {
-            Quiesce::Freeze if !containers.is_empty() => Method::Freeze(Freezer::of(&self.dirs.run)?),
+            Quiesce::Freeze if !containers.is_empty() => {
+                freezer(&self.dirs.run)?.map_or(Method::Stop(handle.pid()), Method::Freeze)
+            }
             Quiesce::Hook if !containers.is_empty() => {
                 let hooks = Hooks::of(&self.state.pod())?;
                 Method::Hook(hooks.resolve(&self.dirs, &containers).await?)
@@ -229,6 +231,15 @@ impl Target {
             drop(turn.rest);
         });
         result
+    }
+}
+
+/// Returns the pod's freezer. Without one, `SIGSTOP` pauses it: both stop every thread between two system calls, and the copy is
+/// discarded if one has run.
+fn freezer(pod_dir: &Path) -> Result<Option<Freezer>, Cause> {
+    match Freezer::of(pod_dir) {
+        Err(Cause::NoFreezer) => Ok(None),
+        found => found.map(Some),
     }
 }
 

@@ -164,17 +164,6 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
     let orphan = format!("({WRITER}) >/dev/null 2>&1 &");
     db.ns.kubectl(["exec", "db", "--", "sh", "-c", &orphan]).ok()?;
     db.expect_writes()?;
-    if user == User::Ordinary {
-        let state: Value = serde_json::from_slice(&fs::read(db.journal.with_file_name("state.json"))?)?;
-        if state["cgroup"].is_null() {
-            db.expect_refusal(
-                "refused",
-                "",
-                &["no cgroup freezer", "quiesce: stop", "quiesce: hook"],
-            )?;
-        }
-        db.ns.kubectl("annotate pvc a b skiff.dev/quiesce=stop").ok()?;
-    }
 
     // A hung agent: the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
     let name = db.catch_pause("hung", "--max-pause 1s")?;
