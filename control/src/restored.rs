@@ -8,8 +8,10 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Value, json};
 use skiff_controllers::{RETAINED_BY_RESTORE, withdraw_volume_orders};
 use skiff_store::{Entry, Error, Op, Range, Store, Txn, key};
+use skiff_volume_protocol::{INVENTORY, INVENTORY_PENDING};
 
-/// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. Safe to repeat.
+/// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. No pod mounts a volume
+/// until the nodes have said which copies they have now. Safe to repeat.
 pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
@@ -29,16 +31,34 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
             );
             retain(&mut volume);
         }
-        if volume == old {
-            continue;
+        if volume != old {
+            put(store, entry, "PersistentVolume", volume).await?;
         }
-        let txn = Txn {
-            compare: Vec::new(),
-            ops: vec![Op::Put(entry.key.clone(), stored(volume))],
-        };
-        store.commit(txn).await?;
+    }
+    // A claim may have got its volume since.
+    let claims = key::prefix("", "persistentvolumeclaims", None);
+    let is_surveying = entries
+        .iter()
+        .any(|entry| entry.key.starts_with(&volumes) || entry.key.starts_with(&claims));
+    let nodes = key::prefix("", "nodes", None);
+    for entry in entries
+        .iter()
+        .filter(|entry| is_surveying && entry.key.starts_with(&nodes))
+    {
+        if let Some(mut node) = parse(entry) {
+            node["metadata"]["annotations"][INVENTORY] = INVENTORY_PENDING.into();
+            put(store, entry, "Node", node).await?;
+        }
     }
     Ok(())
+}
+
+async fn put(store: &Store, entry: &Entry, kind: &str, object: Value) -> Result<(), Error> {
+    let txn = Txn {
+        compare: Vec::new(),
+        ops: vec![Op::Put(entry.key.clone(), stored(kind, object))],
+    };
+    store.commit(txn).await.map(drop)
 }
 
 /// The stored objects by name, whatever their kind and namespace.
@@ -172,9 +192,9 @@ fn retain(volume: &mut Value) {
     skiff_json_path::remove(volume, "metadata.deletionGracePeriodSeconds");
 }
 
-/// Returns the volume in the API's stored layout, which begins with the type and the `resourceVersion`.
-fn stored(mut volume: Value) -> skiff_store::Value {
-    const HEAD: &str = r#"{"apiVersion":"v1","kind":"PersistentVolume","metadata":{"resourceVersion":""#;
+/// Returns an object of the core group in the API's stored layout, which begins with the type and the `resourceVersion`.
+fn stored(kind: &str, mut object: Value) -> skiff_store::Value {
+    let head = format!(r#"{{"apiVersion":"v1","kind":"{kind}","metadata":{{"resourceVersion":""#);
     // Returns the remaining fields, of which there is at least one, and the closing brace.
     let without = |mut object: Value, fields: &[&str]| {
         if let Some(object) = object.as_object_mut() {
@@ -182,11 +202,11 @@ fn stored(mut volume: Value) -> skiff_store::Value {
         }
         object.to_string().split_off(1)
     };
-    let metadata = without(volume["metadata"].take(), &["resourceVersion"]);
-    let rest = without(volume, &["apiVersion", "kind", "metadata"]);
+    let metadata = without(object["metadata"].take(), &["resourceVersion"]);
+    let rest = without(object, &["apiVersion", "kind", "metadata"]);
     skiff_store::Value {
-        bytes: format!("{HEAD}\",{metadata},{rest}").into(),
-        revision_at: Some(HEAD.len() as u32),
+        bytes: format!("{head}\",{metadata},{rest}").into(),
+        revision_at: Some(head.len() as u32),
     }
 }
 
@@ -284,7 +304,7 @@ mod tests {
         let mut volume = healthy().remove(VOLUME).unwrap();
         set(&mut volume, "metadata.deletionTimestamp", json!("now"));
         retain(&mut volume);
-        let stored = stored(volume);
+        let stored = stored("PersistentVolume", volume);
         let (head, tail) = stored.bytes.split_at(stored.revision_at.unwrap() as usize);
         let volume: Value = serde_json::from_slice(&[head, b"7", tail].concat()).unwrap();
         let expected =

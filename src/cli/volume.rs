@@ -114,11 +114,13 @@ pub enum ClaimCommand {
     Repository(RepositoryArgs),
     /// Back a claim up now
     Backup(ClaimArgs),
+    /// Restore a claim's latest backup to scratch space on its node, and check it
+    Verify(ClaimArgs),
     /// List the backups in the repositories
     Backups(ListBackupsArgs),
     /// Create a new claim from a backup
     Restore(RestoreVolumeArgs),
-    /// Refill claims whose node or data is lost from their latest backups
+    /// Give claims whose node or data is lost their newest copy or backup, or the one that you choose
     Recover(RecoverVolumeArgs),
 }
 
@@ -149,7 +151,7 @@ pub struct CopyArgs {
     pub source: ClaimArgs,
     /// Name of the new claim, in the same namespace
     pub name: String,
-    /// How to pause the pods that write to the source [default: the source's setting, or else freeze]
+    /// How to pause the pods that write to the source [default: the source's setting, or else freeze, or stop without a freezer]
     #[arg(long, value_name = "METHOD", value_parser = ["freeze", "stop", "hook"])]
     pub quiesce: Option<String>,
     /// Longest pause of one attempt [default: the source's setting, or else 10s]

@@ -91,7 +91,7 @@ pub struct RestoreVolumeArgs {
     /// Look only in this repository
     #[arg(long, value_name = "NAME", value_parser = dns_label)]
     pub repository: Option<String>,
-    /// Class of the new claim [default: that of the original if it exists, or else the cluster's]
+    /// Class of the new claim [default: that of the original, or else the cluster's]
     #[arg(long, value_name = "NAME")]
     pub storage_class: Option<String>,
     /// Node of the new volume [default: the original's, the only one, or else that of its first pod]
@@ -107,6 +107,9 @@ pub struct RecoverVolumeArgs {
     /// Recover the claims of all namespaces, or of --namespace
     #[arg(long, conflicts_with = "claim")]
     pub all: bool,
+    /// Copy to use, as `skiff volume status` names it: NODE, NODE/ID, or @ID for a backup [default: the newest]
+    #[arg(long, value_name = "COPY", conflicts_with = "all")]
+    pub from: Option<String>,
     /// Node for volumes whose own is not ready [default: the cluster chooses]
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClaimKey, Location, MARKER, Marker};
+use crate::{ClaimKey, Location, MARKER, Marker, catalog::Shape};
 
 /// A node posts an [`AccessRequest`] here. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty string
 /// for a directory.
@@ -16,10 +16,12 @@ pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 pub struct AccessRequest {
     /// The name of the PersistentVolume.
     pub volume: String,
-    /// For the volume's backup order; otherwise for its fill.
+    /// For the volume's backup order. Otherwise it only reads: the source of the volume's fill, or else the claim's own backups.
     pub is_backup: bool,
     /// [`Grant::scope`], and the operation to permit.
     pub operation: Option<(String, Operation)>,
+    /// The `Content-MD5` of an upload.
+    pub checksum: Option<String>,
 }
 
 /// Access to the restic repository of one claim.
@@ -42,6 +44,9 @@ pub struct Grant {
     pub claim_uid: String,
     /// The volume's capacity.
     pub capacity: String,
+    /// The settings of the claim and the volume that a backup records.
+    #[serde(default)]
+    pub shape: Shape,
     /// The fill replaces lost data, so only a backup of this very volume will do.
     pub is_recovery: bool,
 }

@@ -1,9 +1,14 @@
 //! Lists the backups in a repository, and chooses the one to restore.
 
-use std::time::{Duration, Instant};
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skiff_volume_protocol::{Ancestry, Candidate, Generation, Lineage};
 
 use crate::{ClaimKey, Definition, Error, MAX_RECORD_BYTES, Store, is_name};
 
@@ -19,8 +24,6 @@ const MAX_LISTED: usize = 20_000;
 const MAX_PROBLEMS: usize = 20;
 /// A listing starts on no further claim after this time.
 const LIST_TIME: Duration = Duration::from_secs(40);
-/// restic refreshes its locks, and calls an older one stale.
-const LOCK_LIFETIME: SignedDuration = SignedDuration::from_mins(30);
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 
 /// A restic snapshot.
@@ -40,6 +43,79 @@ pub struct Backup {
     pub capacity: String,
     /// The size of its files without their holes.
     pub bytes: u64,
+    /// The settings of its claim. Release 0.3.0 recorded none.
+    #[serde(flatten)]
+    pub shape: Shape,
+    /// The history of its files. A [`Listing`] of several claims leaves it out for a backup that is superseded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
+    /// Another backup of the same volume continues this one.
+    #[serde(default)]
+    pub superseded: bool,
+    /// See [`Description::earlier`].
+    #[serde(skip)]
+    pub earlier: Vec<Generation>,
+}
+
+/// The settings that a claim which is restored from a backup should have again.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Shape {
+    /// The name of the StorageClass.
+    pub storage_class: String,
+    /// The access modes of the claim.
+    pub access_modes: Vec<String>,
+    /// The reclaim policy of the volume.
+    pub reclaim_policy: String,
+}
+
+/// The JSON in a snapshot's field `description`, which restic does not show.
+#[derive(Serialize, Deserialize)]
+pub struct Description {
+    /// See [`Backup::lineage`].
+    pub lineage: Lineage,
+    /// The generations of earlier backups that this one continues, and that are further back than its lineage reaches.
+    pub earlier: Vec<Generation>,
+    /// See [`Backup::shape`].
+    pub shape: Shape,
+}
+
+impl Backup {
+    /// Returns it for a comparison with other copies.
+    pub fn candidate(&self) -> Candidate {
+        Candidate::of_backup(&self.id, self.lineage.clone(), self.time)
+    }
+
+    fn add_to(&self, ancestry: &mut Ancestry) {
+        ancestry.add_lineage(&self.candidate().lineage);
+        ancestry.add(self.earlier.iter().copied());
+    }
+}
+
+/// Returns those of one volume's backups that content with this lineage provably continues, the latest first.
+pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineage) -> Vec<&'a Backup> {
+    let (mut backups, mut ancestry) = (Vec::from_iter(backups), Ancestry::default());
+    backups.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    ancestry.add_lineage(lineage);
+    backups.retain(|backup| {
+        let is_ancestor = ancestry.covers(&backup.candidate().lineage);
+        if is_ancestor {
+            backup.add_to(&mut ancestry);
+        }
+        is_ancestor
+    });
+    backups
+}
+
+fn mark_superseded(backups: &mut [Backup]) {
+    let mut latest_first = Vec::from_iter(backups.iter_mut().rev());
+    latest_first.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    let mut by_volume = HashMap::<String, Ancestry>::new();
+    for backup in latest_first {
+        let ancestry = by_volume.entry(backup.volume.clone()).or_default();
+        backup.superseded = ancestry.covers(&backup.candidate().lineage);
+        backup.add_to(ancestry);
+    }
 }
 
 /// The backups that could be read.
@@ -75,6 +151,7 @@ impl Listing {
     ) -> Result<(), Error> {
         let (root, store, start) = (definition.root_key()?, definition.store()?, Instant::now());
         store.check_marker(&root.marker())?;
+        let is_one_claim = !claim.is_empty();
         let names = |dir: &str, only: &str| {
             let mut found = if only.is_empty() {
                 store.list(dir, false)?
@@ -99,6 +176,8 @@ impl Listing {
                 let (backups, corrupt) = backups(&store, &dir, &root.claim_key(&dir))?;
                 self.backups.extend(backups.into_iter().map(|backup| Backup {
                     repository: repository.into(),
+                    lineage: backup.lineage.filter(|_| is_one_claim || !backup.superseded),
+                    earlier: Vec::new(),
                     ..backup
                 }));
                 corrupt.inspect(|error| self.note(repository, error));
@@ -118,13 +197,28 @@ pub fn backups(
     struct Snapshot {
         time: Timestamp,
         tags: Option<Vec<String>>,
+        description: Option<String>,
     }
     let mut backups = Vec::new();
     let corrupt = read_records(
         store,
         &format!("{claim_dir}/snapshots"),
         key,
-        |id, Snapshot { time, tags }| {
+        |id,
+         Snapshot {
+             time,
+             tags,
+             description,
+         }| {
+            let (lineage, earlier, shape) =
+                match description.and_then(|text| serde_json::from_str(&text).ok()) {
+                    Some(Description {
+                        lineage,
+                        earlier,
+                        shape,
+                    }) => (Some(lineage), earlier, shape),
+                    None => Default::default(),
+                };
             // Nodes write the tags, and terminals show them.
             let tags = tags
                 .iter()
@@ -143,29 +237,20 @@ pub fn backups(
                 volume: tag(VOLUME_TAG).into(),
                 capacity: tag(CAPACITY_TAG).into(),
                 bytes: tag(BYTES_TAG).parse().unwrap_or(0),
+                shape,
+                lineage,
+                superseded: false,
+                earlier,
             });
         },
     )?;
     backups.sort_by_key(|backup| backup.time);
+    mark_superseded(&mut backups);
     Ok((backups, corrupt))
 }
 
-/// Whether restic has a claim's repository to itself, as during `restic prune`.
-pub fn is_locked(store: &Store, claim_dir: &str, key: &ClaimKey) -> Result<bool, Error> {
-    #[derive(Deserialize)]
-    struct Lock {
-        time: Timestamp,
-        exclusive: bool,
-    }
-    let mut is_locked = false;
-    read_records(store, &format!("{claim_dir}/locks"), key, |_, lock: Lock| {
-        is_locked |= lock.exclusive && Timestamp::now().duration_since(lock.time) < LOCK_LIFETIME;
-    })?;
-    Ok(is_locked)
-}
-
 /// Passes each file of a directory to `found`, and returns the error of a corrupt one.
-fn read_records<T: DeserializeOwned>(
+pub(crate) fn read_records<T: DeserializeOwned>(
     store: &Store,
     dir: &str,
     key: &ClaimKey,
@@ -210,22 +295,24 @@ pub fn in_parallel<T: Sync, U: Send>(items: &[T], map: impl Fn(&T) -> U + Sync) 
 }
 
 /// Returns the backup whose ID starts with `id`, or else the latest. There is no latest among the backups of several volumes, because
-/// the newer claim of that name may be an empty replacement.
+/// the newer claim of that name may be an empty replacement. Times decide only between backups whose lineages do not.
 pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup, Error> {
     let mut matching = backups
         .iter()
         .filter(|backup| id.is_none_or(|id| backup.id.starts_with(id)));
     let latest = matching
         .clone()
-        .max_by_key(|backup| backup.time)
+        .max_by_key(|backup| (!backup.superseded, backup.time))
         .ok_or(Error::NoBackup)?;
+    let is_proven =
+        latest.lineage.is_some() && matching.clone().filter(|backup| !backup.superseded).count() == 1;
     match id {
         Some(_) if matching.any(|other| other.id != latest.id) => Err(Error::Ambiguous("several backups")),
         None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
             "the backups of several claims that had this name",
         )),
         // Either clock may be the wrong one, so the one before it is no safer.
-        None if latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
+        None if !is_proven && latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
             Err(Error::Future(format!("{}/snapshots/{}", latest.claim, latest.id)))
         }
         _ => Ok(latest),

@@ -1,21 +1,20 @@
 //! The Secret that defines a repository.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
+use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use base64::prelude::*;
-use reqwest::Url;
-use rusty_s3::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Error, MARKER, Operation, RootKey, Store, is_name};
+use crate::{
+    Error, MARKER, Operation, RootKey, Store, is_name,
+    s3::{Credentials, Signer, Url, is_loopback},
+};
 
 /// The namespace of the Secrets.
 pub const SECRET_NAMESPACE: &str = "kube-system";
 /// Followed by a repository's name, the name of its Secret.
 pub const SECRET_PREFIX: &str = "backup-repository-";
-/// Leaves room for a difference between the clocks of the server and S3.
-const SIGNATURE_SECONDS: u64 = 300;
 
 /// The keys of the Secret, which are restic's variables where it has one.
 #[expect(missing_docs, reason = "docs/volume-backups.md describes them")]
@@ -56,7 +55,6 @@ impl Location {
         };
         let scheme = if rest.contains("://") { "" } else { "https://" };
         let url = Url::parse(&format!("{scheme}{rest}")).ok()?;
-        // The signature does not cover the body, so an eavesdropper could use it to replace a file.
         let is_private = url.scheme() == "https" || url.scheme() == "http" && is_loopback(&url);
         let path = format!("{}/", url.path().trim_matches('/'));
         let is_plain = path
@@ -85,11 +83,6 @@ impl fmt::Display for Location {
             Self::S3 { bucket, prefix, .. } => format!("s3:{bucket}{prefix}").trim_end_matches('/').fmt(out),
         }
     }
-}
-
-pub(crate) fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// A repository with its secrets.
@@ -179,7 +172,7 @@ impl Definition {
         let definition = self.clone();
         Store::open(
             &self.location,
-            Box::new(move |operation| definition.permit(operation)),
+            Box::new(move |operation, checksum| definition.permit(operation, checksum)),
         )
     }
 
@@ -211,38 +204,20 @@ impl Definition {
     }
 
     /// Returns the signed URL of an operation, or an empty string for a directory.
-    pub fn permit(&self, operation: &Operation) -> Result<String, Error> {
+    pub fn permit(&self, operation: &Operation, checksum: Option<&str>) -> Result<String, Error> {
         let Location::S3 { bucket, prefix, .. } = &self.location else {
             return Ok(String::new());
         };
-        let mut query = BTreeMap::new();
-        let (method, object) = match operation {
-            Operation::Read(path) => (Method::Get, format!("{prefix}{path}")),
-            Operation::Write(path) => (Method::Put, format!("{prefix}{path}")),
-            Operation::Delete(path) => (Method::Delete, format!("{prefix}{path}")),
-            Operation::List { dir, deep, token } => {
-                let slash = if dir.is_empty() { "" } else { "/" };
-                query.extend([
-                    ("list-type", "2".into()),
-                    ("prefix", format!("{prefix}{dir}{slash}")),
-                ]);
-                query.extend((!deep).then(|| ("delimiter", "/".into())));
-                query.extend(token.clone().map(|token| ("continuation-token", token)));
-                (Method::Get, String::new())
-            }
+        let credentials = match &self.token {
+            Some(token) => Credentials::new_with_token(&self.access_key, &self.secret_key, token),
+            None => Credentials::new(&self.access_key, &self.secret_key),
         };
-        let signed = rusty_s3::signing::sign(
-            &jiff::Timestamp::now(),
-            method,
-            Url::parse(&format!("{bucket}{object}")).map_err(|_| Error::Denied(object))?,
-            &self.access_key,
-            &self.secret_key,
-            self.token.as_deref(),
-            &self.region,
-            SIGNATURE_SECONDS,
-            query.iter().map(|(name, value)| (*name, value.as_str())),
-            std::iter::empty(),
-        );
-        Ok(signed.into())
+        Signer {
+            bucket,
+            prefix,
+            region: &self.region,
+            credentials,
+        }
+        .sign(operation, checksum)
     }
 }

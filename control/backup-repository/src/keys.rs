@@ -126,6 +126,14 @@ impl ClaimKey {
         (hex::encode(Sha256::digest(&self.file)), &self.file)
     }
 
+    /// Encrypts a lock.
+    pub(crate) fn seal(&self, record: &impl Serialize) -> Vec<u8> {
+        let (nonce, text) = (rand::random::<[u8; NONCE_BYTES]>(), json!(record).to_string());
+        let sealed =
+            Cipher::new(self.master.as_flattened().into()).encrypt(nonce[..].into(), text.as_bytes());
+        [&nonce[..], &sealed.expect("a short text")].concat()
+    }
+
     /// Decrypts and parses a snapshot or lock.
     pub(crate) fn open<T: DeserializeOwned>(&self, file: &[u8]) -> Option<T> {
         let (nonce, sealed) = file.split_at_checked(NONCE_BYTES)?;

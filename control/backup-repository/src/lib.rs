@@ -11,13 +11,15 @@ mod access;
 pub mod catalog;
 mod definition;
 mod keys;
+mod lock;
+pub mod s3;
 mod store;
 #[cfg(test)]
 mod tests;
 
 use std::{io, path::PathBuf};
 
-pub use self::{access::*, definition::*, keys::*, store::*};
+pub use self::{access::*, definition::*, keys::*, lock::*, store::*};
 
 /// No variant quotes a secret or a signed URL.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +62,7 @@ pub enum Error {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("set up the S3 client")]
+    #[error("prepare a request to S3")]
     Client(#[source] io::Error),
     #[error("send a request to S3")]
     Send(#[source] reqwest::Error),
@@ -69,6 +71,17 @@ pub enum Error {
         status: reqwest::StatusCode,
         code: String,
     },
+    #[error(
+        "S3 refused the region {used} ({code}), and expects {expected}; set that with --s3-region, or with --backup-s3-region for \
+         backups of the control plane"
+    )]
+    WrongRegion {
+        code: String,
+        used: String,
+        expected: String,
+    },
+    #[error("restic has locked the repository; if it no longer runs, use `restic unlock`")]
+    Locked,
     #[error("the server's answer is no S3 listing")]
     InvalidListing,
     #[error("no permit for {0}")]
@@ -87,7 +100,7 @@ impl Error {
         match self {
             Self::Refused { status, .. } => !matches!(status.as_u16(), 408 | 429 | 500 | 502..=504),
             // Pruning replaces index files.
-            Self::Missing(_) | Self::Send(_) | Self::Denied(_) => false,
+            Self::Missing(_) | Self::Send(_) | Self::Denied(_) | Self::Locked => false,
             _ => true,
         }
     }

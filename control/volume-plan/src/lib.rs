@@ -8,9 +8,12 @@
 //! ```
 //!
 //! [`controller`] changes the placement, in writes that are conditional on the version it read. [`node`] decides what a node does to
-//! its disk. No pod runs from `Stop` until the handover ends, so it can be abandoned at any step without a loss.
+//! its disk. No pod runs from `Stop` until the handover ends, so it can be abandoned at any step without a loss. A failover can install any copy that a node reports, and so is also how a user
+//! chooses among copies that have diverged.
 
 pub mod controller;
 pub mod node;
 #[cfg(test)]
 mod simulation;
+#[cfg(test)]
+mod tests;

@@ -1,27 +1,44 @@
 //! A node's decisions. Each takes a [`Status`] that was read after the node's previous change to the volume had ended.
 //!
-//! A copy is deleted only on an entry of `retired` that names it, never because the placement lacks it. So a control plane that was
-//! restored to an earlier state deletes nothing that it does not know.
+//! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs an entry of `retired` that
+//! names the copy. Anything else is set aside, and stays a candidate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use skiff_volume_protocol::{Cause, Id, Installed, Origin, Phase, Report, Retired, Seal, Status, Task};
+use skiff_volume_protocol::{
+    Candidate, Cause, CopyKind, Handover, HeldCopy, Id, Installed, Lineage, Origin, Phase, Report, Retired,
+    Seal, Status, Task, VOLUME_ID,
+};
 
 /// A node's copies of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// Whether it has the directory that pods would mount.
-    pub has_volume: bool,
-    /// The handover or fill that created that directory.
+    /// All its directories, and the backups that the volume was found not to continue.
+    pub copies: Vec<HeldCopy>,
+    /// The seals of the complete incoming and standby copies.
+    pub sealed: BTreeMap<Id, Seal>,
+    /// The handover or fill that created the volume.
     pub installed: Option<Installed>,
-    /// The move for which it was closed, and the seal of its final copy. No pod has used it since.
+    /// The move for which the volume was closed, and the seal of its final copy. No pod has used it since.
     ///
     /// After a restore, a volume may be closed a second time for one move. The seal tells the two states apart.
     pub closed: Option<(Id, Seal)>,
-    /// The incoming and standby copies, with a seal if they are complete.
-    pub copies: BTreeMap<Id, Option<Seal>>,
-    /// Which of them are incoming copies.
-    pub incoming: BTreeSet<Id>,
+}
+
+impl Disk {
+    /// Returns a copy.
+    pub fn copy(&self, id: Id) -> Option<&HeldCopy> {
+        self.copies.iter().find(|copy| copy.id == id)
+    }
+
+    /// Returns the lineage of a complete copy.
+    pub fn lineage(&self, id: Id) -> Option<&Lineage> {
+        Some(&self.copy(id)?.content.as_ref()?.lineage)
+    }
+
+    fn has_volume(&self) -> bool {
+        self.copy(VOLUME_ID).is_some()
+    }
 }
 
 /// An atomic change to the [`Disk`]. `Close`, `Delete` and `SetAside` must wait until no pod holds the volume.
@@ -31,9 +48,9 @@ pub enum Change {
     Close(Id),
     /// Undoes `Close`.
     Reopen,
-    /// Makes a sealed copy the volume.
+    /// Makes a complete copy the volume, with a new tenure.
     Install {
-        /// The incoming or standby copy.
+        /// Any copy. It may have the volume's name already.
         copy: Id,
         /// The handover.
         handover: Id,
@@ -61,6 +78,10 @@ pub enum Job {
     Fill(Id, Origin),
     /// Backs a checkpoint up.
     Backup(Id),
+    /// Restores the latest backup to scratch space.
+    Verify(Id),
+    /// Looks for backups that the volume does not continue. The worker adds this job, whose failures are not reported.
+    Inspect,
     /// Sends a checkpoint to this node.
     Standby(Id, String),
 }
@@ -72,6 +93,8 @@ impl Job {
             Self::Precopy(id, _) | Self::FinalCopy(id, ..) => (Task::Handover, *id),
             Self::Fill(id, _) => (Task::Fill, *id),
             Self::Backup(id) => (Task::Backup, *id),
+            Self::Verify(id) => (Task::Verify, *id),
+            Self::Inspect => (Task::Backup, Id::default()),
             Self::Standby(id, _) => (Task::Standby, *id),
         }
     }
@@ -96,11 +119,8 @@ pub enum Refusal {
     Fenced,
     #[error("the node expects no such copy")]
     Unexpected,
-    #[error(
-        "the standby copy is from a later owner than the cluster knows, as after a restore; fail over to it, or turn the standby \
-         copy off and on to set it aside"
-    )]
-    Newer,
+    #[error("the standby copy has writes that the volume lacks; see `skiff volume status`")]
+    NotContinued,
 }
 
 /// One node's view of one volume.
@@ -112,6 +132,8 @@ pub struct View<'a> {
     pub status: &'a Status,
     /// Its copies.
     pub disk: &'a Disk,
+    /// The claim is gone, and the owner deletes the volume or has done so.
+    pub is_deleted: bool,
 }
 
 impl View<'_> {
@@ -138,67 +160,129 @@ impl View<'_> {
             .filter(|retired| retired.node == self.node)
     }
 
+    /// Returns the handover whose copy this node is to install, or has installed.
+    fn arriving(&self) -> Option<&Handover> {
+        let handover = self.status.placement.handover.as_ref();
+        handover.filter(|handover| handover.to == self.node && handover.phase == Phase::Install)
+    }
+
+    /// Returns the lineage of the owner's volume, if its report is current.
+    fn owner_lineage(&self) -> Option<Lineage> {
+        if self.is_owner() {
+            return self.disk.lineage(VOLUME_ID).cloned();
+        }
+        self.status.lineage().filter(|_| self.status.is_owner_current())
+    }
+
     /// Whether the node has a volume that is neither the current one nor the next.
     fn has_former_volume(&self) -> bool {
         let placement = &self.status.placement;
-        let is_current = if self.is_owner() {
-            let is_unfilled = placement
-                .fill
-                .as_ref()
-                .is_some_and(|fill| !self.has_installed(fill.id));
-            !(is_unfilled && self.retired().any(|retired| retired.cause != Cause::Unneeded))
-        } else {
-            placement
-                .handover
-                .as_ref()
-                .is_some_and(|handover| self.has_installed(handover.id))
+        let is_replaced = match (self.arriving(), &placement.fill) {
+            (Some(handover), _) if self.has_installed(handover.id) || handover.standby == Some(VOLUME_ID) => {
+                false
+            }
+            (Some(handover), _) => {
+                !self.is_owner() || handover.standby.and_then(|id| self.disk.lineage(id)).is_some()
+            }
+            _ if !self.is_owner() => true,
+            (None, Some(fill)) if !self.has_installed(fill.id) => {
+                fill.replaces || self.retired().any(|retired| retired.cause != Cause::Unneeded)
+            }
+            _ => false,
         };
-        self.disk.has_volume && !is_current
+        self.disk.has_volume() && is_replaced
+    }
+
+    /// Whether this node owns the volume, and knows of a copy with writes that the volume lacks.
+    pub fn is_disputed(&self) -> bool {
+        if !self.is_owner() || self.status.placement.is_replacing() {
+            return false;
+        }
+        let mut current = self.status.clone();
+        current.reports.entry(self.node.into()).or_default().copies = Some(self.disk.copies.clone());
+        !current.rivals(self.disk.lineage(VOLUME_ID)).is_empty()
     }
 
     /// Returns the next change to the disk.
     pub fn change(&self) -> Option<Change> {
-        let discard = || {
-            let is_here = |retired: &&Retired| {
-                retired.cause == Cause::Unneeded && self.disk.copies.contains_key(&retired.id)
-            };
-            let id = self.retired().find(is_here)?.id;
-            // The owner of a cancelled move may have died unnoticed, and a restored placement may not know the latest owner.
-            let may_be_last =
-                |seal: Seal| self.disk.incoming.contains(&id) || seal.epoch > self.status.placement.epoch;
-            Some(if self.disk.copies[&id].is_some_and(may_be_last) {
-                Change::SetCopyAside(id)
-            } else {
-                Change::Discard(id)
-            })
-        };
-        self.volume_change().or_else(discard)
+        self.volume_change()
+            .or_else(|| self.disk.copies.iter().find_map(|copy| self.copy_change(copy)))
     }
 
     fn volume_change(&self) -> Option<Change> {
         let (placement, disk) = (&self.status.placement, self.disk);
         if self.has_former_volume() {
-            let moved = disk.closed.filter(|(id, seal)| {
-                self.retired()
-                    .any(|retired| (retired.id, retired.cause) == (*id, Cause::Moved(*seal)))
-            });
-            return Some(moved.map_or(Change::SetAside, |(_, seal)| Change::Delete(seal)));
+            return self.former_volume_change();
         }
-        let handover = placement.handover.as_ref();
-        if !disk.has_volume {
-            let handover =
-                handover.filter(|handover| handover.to == self.node && handover.phase == Phase::Install)?;
-            return Some(Change::Install {
-                copy: handover.standby.unwrap_or(handover.id),
+        if let Some(handover) = self.arriving() {
+            let copy = handover.standby.unwrap_or(handover.id);
+            return (!self.has_installed(handover.id)).then_some(Change::Install {
+                copy,
                 handover: handover.id,
             });
         }
-        match (handover, &placement.fill) {
-            _ if !self.is_owner() => None,
+        match (&placement.handover, &placement.fill) {
+            _ if !disk.has_volume() => None,
             (_, Some(fill)) if !self.has_installed(fill.id) => Some(Change::Keep(fill.id)),
             (Some(handover), _) if self.closed_for(handover.id).is_some() => None,
             (Some(handover), _) if handover.phase == Phase::Stop => Some(Change::Close(handover.id)),
             _ => disk.closed.map(|_| Change::Reopen),
+        }
+    }
+
+    fn former_volume_change(&self) -> Option<Change> {
+        let (status, own, owner) = (self.status, self.disk.lineage(VOLUME_ID), self.owner_lineage());
+        let is_continued = own
+            .zip(owner.as_ref())
+            .is_some_and(|(own, owner)| owner.covers(own));
+        if !status.assigned_nodes().contains(self.node) {
+            // The directory is in nobody's way. It keeps its name for as long as it may be the one that a user is looking for.
+            let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.tenure));
+            return (is_continued || is_abandoned).then_some(Change::SetAside);
+        }
+        let moved = self.disk.closed.filter(|(id, seal)| {
+            !self.is_owner()
+                && self
+                    .retired()
+                    .any(|retired| (retired.id, retired.cause) == (*id, Cause::Moved(*seal)))
+        });
+        match moved {
+            Some(_) if !status.is_owner_current() => None,
+            // The seal is the only proof for a move that an earlier release made.
+            Some((_, seal))
+                if is_continued || (owner.is_some() && own.is_some_and(Lineage::is_unverified)) =>
+            {
+                Some(Change::Delete(seal))
+            }
+            _ => Some(Change::SetAside),
+        }
+    }
+
+    fn copy_change(&self, copy: &HeldCopy) -> Option<Change> {
+        let handover = self.status.placement.handover.as_ref();
+        let is_chosen = handover.is_some_and(|handover| handover.standby == Some(copy.id));
+        if is_chosen || !matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby) {
+            return None;
+        }
+        let is_retired = self
+            .retired()
+            .any(|retired| retired.id == copy.id && retired.cause == Cause::Unneeded);
+        let Some(candidate) = Candidate::of(self.node, copy) else {
+            return is_retired.then_some(Change::Discard(copy.id));
+        };
+        let (own, owner) = (&candidate.lineage, self.owner_lineage());
+        match owner {
+            // The owner of a cancelled move may have died unnoticed.
+            _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
+            Some(owner) if owner.covers(own) => is_retired.then_some(Change::Discard(copy.id)),
+            // The owner's last report may lack its latest checkpoints, and no further one follows.
+            Some(owner)
+                if self.is_deleted && owner.head().0 == own.head().0 && !self.status.is_disputed() =>
+            {
+                is_retired.then_some(Change::Discard(copy.id))
+            }
+            Some(owner) if self.status.is_given_up(&candidate, &owner) => Some(Change::SetCopyAside(copy.id)),
+            _ => (is_retired && self.is_deleted).then_some(Change::SetCopyAside(copy.id)),
         }
     }
 
@@ -209,17 +293,23 @@ impl View<'_> {
             return Vec::new();
         }
         if let Some(fill) = &placement.fill {
-            return Vec::from_iter((!disk.has_volume).then(|| Job::Fill(fill.id, fill.origin.clone())));
+            return Vec::from_iter((!disk.has_volume()).then(|| Job::Fill(fill.id, fill.origin.clone())));
+        }
+        if self.status.is_surveying || self.is_disputed() {
+            return Vec::new();
         }
         let handover = placement.handover.clone();
         if let Some(handover) = handover.clone().filter(|handover| handover.phase != Phase::Copy) {
             return match self.closed_for(handover.id) {
                 _ if handover.phase == Phase::Install => Vec::new(),
                 Some(seal) => vec![Job::FinalCopy(handover.id, handover.to, seal)],
-                None => Vec::from_iter((!disk.has_volume).then_some(Job::Precopy(handover.id, handover.to))),
+                None => {
+                    Vec::from_iter((!disk.has_volume()).then_some(Job::Precopy(handover.id, handover.to)))
+                }
             };
         }
         let done = self.status.last_backup().map(|backup| backup.order);
+        let verified = placement.verified.as_ref().map(|verified| verified.order);
         let jobs = [
             handover.map(|handover| Job::Precopy(handover.id, handover.to)),
             placement
@@ -231,24 +321,35 @@ impl View<'_> {
                 .standbys
                 .last()
                 .map(|standby| Job::Standby(standby.id, standby.node.clone())),
+            placement
+                .verify
+                .as_ref()
+                .filter(|order| Some(order.id) != verified)
+                .map(|order| Job::Verify(order.id)),
         ];
         jobs.into_iter().flatten().collect()
     }
 
-    /// Decides on data that node `from` offers for the copy `id`. With `seals`, it would complete that copy.
-    pub fn accept(&self, from: &str, epoch: u64, id: Id, seals: bool) -> Result<Acceptance, Refusal> {
+    /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that copy.
+    pub fn accept(
+        &self,
+        from: &str,
+        epoch: u64,
+        id: Id,
+        lineage: Option<&Lineage>,
+    ) -> Result<Acceptance, Refusal> {
         let placement = &self.status.placement;
         let handover = placement.handover.as_ref();
         let is_failing_over = handover.is_some_and(|handover| handover.standby.is_some());
         if from != self.status.owner || epoch != placement.epoch || is_failing_over {
             return Err(Refusal::Fenced);
         }
-        let seal = self.disk.copies.get(&id).copied().flatten();
+        let held = self.disk.lineage(id);
         if let Some(handover) = handover.filter(|handover| handover.id == id && handover.to == self.node) {
             return match handover.phase {
                 Phase::Install => Ok(Acceptance::Complete),
-                _ if seal.is_some() => Ok(Acceptance::Complete),
-                Phase::Copy if seals => Err(Refusal::Unexpected),
+                _ if held.is_some() => Ok(Acceptance::Complete),
+                Phase::Copy if lineage.is_some() => Err(Refusal::Unexpected),
                 Phase::Copy | Phase::Stop => Ok(Acceptance::Incoming),
             };
         }
@@ -256,24 +357,29 @@ impl View<'_> {
             .standbys
             .iter()
             .any(|standby| standby.id == id && standby.node == self.node);
-        match seal {
-            _ if !is_standby || !seals => Err(Refusal::Unexpected),
-            Some(seal) if seal.epoch > epoch => Err(Refusal::Newer),
+        match (lineage.filter(|_| is_standby), held) {
+            (None, _) => Err(Refusal::Unexpected),
+            (Some(offered), Some(held)) if !offered.covers(held) => Err(Refusal::NotContinued),
             _ => Ok(Acceptance::Standby),
         }
+    }
+
+    /// Whether another node waits to compare a copy with the owner's volume.
+    fn is_compared(&self) -> bool {
+        let others = self.status.reports.iter().filter(|(node, _)| *node != self.node);
+        let mut copies = others.flat_map(|(_, report)| report.copies.iter().flatten());
+        !self.status.placement.retired.is_empty() || copies.any(|copy| copy.kind == CopyKind::Volume)
     }
 
     /// Returns the part of the node's report that follows from its disk.
     pub fn report(&self) -> Report {
         let is_cleared =
-            |retired: &&Retired| !self.has_former_volume() && !self.disk.copies.contains_key(&retired.id);
-        Report {
-            sealed: self
-                .disk
-                .copies
-                .iter()
-                .filter_map(|(id, seal)| Some((*id, (*seal)?)))
-                .collect(),
+            |retired: &&Retired| !self.has_former_volume() && self.disk.copy(retired.id).is_none();
+        let mut report = Report {
+            sealed: self.disk.sealed.clone(),
+            copies: Some(self.disk.copies.clone()),
+            survey: self.status.placement.survey,
+            is_disputed: self.is_disputed(),
             installed: self.disk.installed,
             cleared: self
                 .retired()
@@ -281,6 +387,32 @@ impl View<'_> {
                 .map(|retired| retired.id)
                 .collect(),
             ..Report::default()
+        };
+        if let Some(earlier) = self.status.reports.get(self.node).filter(|_| self.is_owner()) {
+            if self.is_deleted {
+                // The other nodes compare their copies with the volume as it was.
+                (report.copies, report.is_disputed) = (earlier.copies.clone(), earlier.is_disputed);
+            } else if !report.is_disputed && !self.is_compared() {
+                keep_count(&mut report, earlier);
+            }
         }
+        report
+    }
+}
+
+/// Repeats the earlier generation of the volume if only its count has risen. Each standby update would otherwise cost two more writes.
+fn keep_count(report: &mut Report, earlier: &Report) {
+    let volume = report
+        .copies
+        .iter_mut()
+        .flatten()
+        .find(|copy| copy.id == VOLUME_ID);
+    let known = earlier.copies.iter().flatten().find(|copy| copy.id == VOLUME_ID);
+    if let Some(new) = volume.and_then(|copy| copy.content.as_mut())
+        && let Some(old) = known.and_then(|copy| copy.content.as_ref())
+        && (new.lineage.tenure, new.lineage.head().0) == (old.lineage.tenure, old.lineage.head().0)
+        && new.lineage.covers(&old.lineage)
+    {
+        *new = old.clone();
     }
 }

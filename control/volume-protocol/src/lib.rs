@@ -7,7 +7,9 @@
 //!
 //! A volume that uses none of these features has none of the annotations.
 
+mod candidate;
 mod id;
+mod lineage;
 mod placement;
 mod report;
 mod request;
@@ -18,7 +20,9 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::{id::*, placement::*, report::*, request::*, settings::*, status::*};
+pub use self::{
+    candidate::*, id::*, lineage::*, placement::*, report::*, request::*, settings::*, status::*,
+};
 
 /// Annotation of a PersistentVolume: its [`Placement`].
 pub const PLACEMENT: &str = "skiff.dev/placement";
@@ -34,6 +38,14 @@ pub const RESTORE_FROM: &str = "skiff.dev/restore-from";
 pub const NODE_VERSION: &str = "skiff.dev/volume-protocol";
 /// The value of [`NODE_VERSION`].
 pub const VERSION: &str = "1";
+/// Annotation of a Node whose agent records a [`Lineage`] and keeps an [`INVENTORY`]. Its value is `1`.
+pub const NODE_LINEAGE: &str = "skiff.dev/volume-lineage";
+/// Annotation of a Node: the volumes of which it has a directory that no placement assigns to it, separated by spaces.
+pub const INVENTORY: &str = "skiff.dev/volume-inventory";
+/// The value that a restore gives to [`INVENTORY`], until the agent has looked again.
+pub const INVENTORY_PENDING: &str = "pending";
+/// Annotation of a PersistentVolume after a restore. No pod mounts it until the ready nodes have reported their copies.
+pub const SURVEY: &str = "skiff.dev/volume-survey";
 /// Annotation of a Node: the bytes per second that it sends, and that it receives, as a quantity. `0` is unlimited.
 pub const TRANSFER_RATE: &str = "skiff.dev/volume-transfer-rate";
 /// Followed by a node's name, the annotation of a PersistentVolume with that node's [`Report`].

@@ -3,7 +3,10 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Id, Seal, Settings};
+use crate::{Answer, Id, Seal, Settings, Verification};
+
+/// The most entries of [`Placement::abandoned`].
+pub const MAX_ABANDONED: usize = 128;
 
 /// Where the copies of a volume belong. The owner is the label `skiff.dev/node`, which changes in the same write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,17 @@ pub struct Placement {
     pub standbys: Vec<Standby>,
     /// Copies that their nodes have yet to dispose of.
     pub retired: Vec<Retired>,
+    /// Other nodes that have a copy, such as one that was set aside.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<String>,
+    /// The tenures and backups whose later writes a user has given up, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<Id>,
+    /// Joins [`Self::abandoned`] when the failover or recovery in progress succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoning: Vec<Id>,
+    /// Changes when all nodes must look at their copies again, as after a restore. A report with another value is stale.
+    pub survey: Option<Id>,
     /// The data that the owner has yet to create the volume from.
     pub fill: Option<Fill>,
     /// Pods get it read-only.
@@ -27,6 +41,10 @@ pub struct Placement {
     pub backup: Option<BackupOrder>,
     /// The next scheduled backup counts as late after this time.
     pub backup_deadline: Option<Timestamp>,
+    /// The latest verification of a backup that was ordered.
+    pub verify: Option<BackupOrder>,
+    /// The latest verification that succeeded.
+    pub verified: Option<Verification>,
     /// The answer to the claim's latest request, or the outcome of the latest handover.
     pub answer: Option<Answer>,
     /// The latest request that was handled.
@@ -34,6 +52,15 @@ pub struct Placement {
 }
 
 impl Placement {
+    /// Whether a fill or the last step of a handover is about to provide the volume's content.
+    pub fn is_replacing(&self) -> bool {
+        self.fill.is_some()
+            || self
+                .handover
+                .as_ref()
+                .is_some_and(|handover| handover.phase == Phase::Install)
+    }
+
     /// Whether pods may be scheduled and started with the volume.
     pub fn admits_pods(&self) -> bool {
         self.fill.is_none()
@@ -54,7 +81,7 @@ pub struct Handover {
     pub to: String,
     /// The current step.
     pub phase: Phase,
-    /// In a failover, the standby copy that becomes the volume.
+    /// In a failover, the copy that becomes the volume. A user can choose any on a node, also on the owner.
     pub standby: Option<Id>,
     /// The request that it serves; `None` if a pod or a taint caused it.
     pub request: Option<Id>,
@@ -106,7 +133,7 @@ pub enum Cause {
     Fenced,
 }
 
-/// The order to create a volume with content. The owner never replaces a volume that it has.
+/// The order to create a volume with content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Fill {
@@ -114,6 +141,9 @@ pub struct Fill {
     pub id: Id,
     /// The source of the content.
     pub origin: Origin,
+    /// The owner sets a volume that it has aside. Otherwise that volume ends the order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
 }
 
 /// The source of a [`Fill`].
@@ -131,7 +161,7 @@ pub enum Origin {
     },
 }
 
-/// The order to take a backup. The owner retries until it reports success for this ID, or the order is replaced.
+/// The order to take or verify a backup. The owner retries until it reports success for this ID, or the order is replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupOrder {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::Id;
+use crate::{HeldCopy, Id, Lineage};
 
 /// The longest encoded [`Report`] that servers accept.
 pub const MAX_REPORT_BYTES: usize = 16 << 10;
@@ -18,6 +18,21 @@ pub struct Report {
     pub copied: Option<Id>,
     /// The complete incoming and standby copies on this node.
     pub sealed: BTreeMap<Id, Seal>,
+    /// All copies on this node, and the backups that the owner's volume does not continue. `None` from release 0.3.0.
+    pub copies: Option<Vec<HeldCopy>>,
+    /// The value of [`crate::Placement::survey`] when the node last looked at all of them.
+    pub survey: Option<Id>,
+    /// The node cannot read its disk, so [`Self::copies`] is as it was before.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreadable: bool,
+    /// The owner's verdict that its volume has [rivals](crate::Status::rivals). Only the owner knows that volume's latest generation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disputed: bool,
+    /// The UIDs of the pods that hold a volume which is disputed, is to be replaced, or is unassigned during a survey.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods_to_stop: Vec<String>,
+    /// A mount point in the volume, whose files the latest copy lacks.
+    pub left_out: Option<String>,
     /// The handover or fill that created this node's volume.
     pub installed: Option<Installed>,
     /// The entries of [`crate::Placement::retired`] that this node has carried out.
@@ -30,6 +45,8 @@ pub struct Report {
     pub pause_millis: Option<u64>,
     /// The latest backup that succeeded. A new owner carries it over.
     pub backup: Option<Backup>,
+    /// The latest verification that succeeded on this node.
+    pub verified: Option<Verification>,
 }
 
 /// Describes a complete copy.
@@ -76,6 +93,8 @@ pub enum Task {
     Backup,
     /// The disposal of a retired copy.
     Cleanup,
+    /// A trial restore of the latest backup.
+    Verify,
 }
 
 /// A failed attempt. The node retries it with a backoff.
@@ -102,4 +121,17 @@ pub struct Backup {
     pub time: Timestamp,
     /// The bytes that it added to the repository.
     pub added_bytes: u64,
+    /// The history of its files. `None` from release 0.3.0.
+    pub lineage: Option<Lineage>,
+}
+
+/// A backup that was restored to scratch space without an error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verification {
+    /// Its [`crate::BackupOrder`].
+    pub order: Id,
+    /// The ID of the restic snapshot.
+    pub snapshot: String,
+    /// When the restore ended.
+    pub time: Timestamp,
 }

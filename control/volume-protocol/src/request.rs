@@ -36,6 +36,35 @@ pub enum Action {
         /// The next owner; the controller chooses if `None`.
         node: Option<String>,
     },
+    /// Makes a copy or backup the volume. A volume that it replaces is set aside.
+    Choose {
+        /// The content.
+        choice: Choice,
+        /// The [candidates](crate::Candidate::abandonment) that the user was shown and gives up, besides the owner's volume.
+        abandons: Vec<Id>,
+    },
+    /// Orders a verification of the latest backup, with the request's ID.
+    Verify,
+}
+
+/// The content that [`Action::Choose`] names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Choice {
+    /// A copy on a node, which becomes the owner.
+    Copy {
+        /// The node.
+        node: String,
+        /// See [`crate::HeldCopy::id`].
+        id: Id,
+    },
+    /// A backup.
+    Backup {
+        /// The start of its ID.
+        id: Id,
+        /// The next owner; the controller chooses if `None`.
+        node: Option<String>,
+    },
 }
 
 /// The outcome of a request or handover.

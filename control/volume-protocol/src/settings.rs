@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 use serde::{Deserialize, Serialize};
 
 /// The keys, which are the same for parameters and annotations.
-pub const SETTING_KEYS: [&str; 8] = [
+pub const SETTING_KEYS: [&str; 9] = [
     FOLLOW_POD,
     STANDBY,
     STANDBY_NODE,
@@ -14,6 +14,7 @@ pub const SETTING_KEYS: [&str; 8] = [
     BACKUP_REPOSITORY,
     BACKUP_SCHEDULE,
     BACKUP_KEEP,
+    VERIFY_SCHEDULE,
 ];
 /// The key of [`Settings::follows_pod`].
 pub const FOLLOW_POD: &str = "skiff.dev/follow-pod";
@@ -31,6 +32,8 @@ pub const BACKUP_REPOSITORY: &str = "skiff.dev/backup-repository";
 pub const BACKUP_SCHEDULE: &str = "skiff.dev/backup-schedule";
 /// The key of [`Settings::backup_keep`].
 pub const BACKUP_KEEP: &str = "skiff.dev/backup-keep";
+/// The key of [`Settings::verify_schedule`].
+pub const VERIFY_SCHEDULE: &str = "skiff.dev/backup-verify-schedule";
 
 /// The periods that [`Settings::backup_keep`] can name, as in `restic forget`.
 pub const KEEP_PERIODS: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
@@ -58,13 +61,15 @@ pub struct Settings {
     pub backup_schedule: Option<String>,
     /// How many backups stay for each of [`KEEP_PERIODS`]. If it is empty, all do.
     pub backup_keep: BTreeMap<String, u16>,
+    /// When the latest backup is verified, in the form of [`Self::backup_schedule`].
+    pub verify_schedule: Option<String>,
 }
 
 /// A way to pause the writers of a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Quiesce {
-    /// The cgroup freezer.
+    /// The cgroup freezer, or [`Self::Stop`] for a pod without one.
     #[default]
     Freeze,
     /// `SIGSTOP` and `SIGCONT`, which need no cgroup.
@@ -106,6 +111,7 @@ impl Settings {
             backup_repository: values.get(BACKUP_REPOSITORY, "the name of a backup repository", name)?,
             backup_schedule: values.get(BACKUP_SCHEDULE, "a cron schedule", |text| Some(text.into()))?,
             backup_keep: values.get(BACKUP_KEEP, periods, keep)?.unwrap_or_default(),
+            verify_schedule: values.get(VERIFY_SCHEDULE, "a cron schedule", |text| Some(text.into()))?,
         })
     }
 

@@ -8,8 +8,11 @@ use serde_json::Value;
 use skiff_names::local_volume::PROVISIONER;
 use skiff_volume_protocol::{Failure, Phase, STATUS, Status, Task};
 
+mod copies;
 #[cfg(test)]
 mod tests;
+
+pub use self::copies::{OtherCopy, Relation, describe, dispute, left_out};
 
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -39,6 +42,7 @@ pub fn failures(status: &Status, task: Task) -> impl Iterator<Item = &Failure> {
         Task::Handover => placement.handover.as_ref().map(|handover| handover.id),
         Task::Fill => placement.fill.as_ref().map(|fill| fill.id),
         Task::Standby => placement.standbys.last().map(|standby| standby.id),
+        Task::Verify => placement.verify.as_ref().map(|order| order.id),
         Task::Backup | Task::Cleanup => None,
     };
     status.reports.iter().filter_map(move |(node, report)| {
@@ -67,6 +71,10 @@ pub struct Summary {
     pub standbys: Vec<StandbyCopy>,
     /// The latest backup that succeeded.
     pub last_backup: Option<LastBackup>,
+    /// The latest backup that was verified, and when.
+    pub last_verified: Option<LastBackup>,
+    /// The copies that the volume does not use.
+    pub other_copies: Vec<OtherCopy>,
     /// How long the latest copy paused the writers.
     pub pause_millis: Option<u64>,
     /// The outcome of the latest request, move or failover.
@@ -116,7 +124,7 @@ pub struct StandbyCopy {
 pub struct LastBackup {
     /// The ID of the restic snapshot.
     pub id: String,
-    /// It has every write before this time.
+    /// It has every write before this time, or was verified then.
     pub time: Timestamp,
 }
 
@@ -130,8 +138,8 @@ pub struct Problem {
 }
 
 impl Summary {
-    /// Summarizes a status at the time `now`.
-    pub fn of(status: &Status, now: Timestamp) -> Self {
+    /// Summarizes the status of the claim `NAMESPACE/NAME` at the time `now`.
+    pub fn of(status: &Status, claim: &str, now: Timestamp) -> Self {
         let placement = &status.placement;
         let installed = status
             .reports
@@ -153,12 +161,21 @@ impl Summary {
                 id: backup.snapshot.clone(),
                 time: backup.time,
             }),
+            last_verified: placement.verified.as_ref().map(|verified| LastBackup {
+                id: verified.snapshot.clone(),
+                time: verified.time,
+            }),
+            other_copies: copies::other_copies(status, now),
             pause_millis: status
                 .reports
                 .get(&status.owner)
                 .and_then(|report| report.pause_millis),
             last_outcome: placement.answer.as_ref().map(|answer| answer.message.clone()),
-            problems: problems(status, now),
+            problems: dispute(status, claim, now)
+                .into_iter()
+                .chain(problems(status, now))
+                .chain(left_out(status))
+                .collect(),
         }
     }
 }
@@ -219,11 +236,22 @@ fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
 fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {
     let (placement, mut problems) = (&status.placement, Vec::new());
     let mut add = |reason, message| problems.push(Problem { reason, message });
+    if status.is_surveying {
+        add(
+            "Surveying",
+            "new pods wait while the nodes look for newer copies, as they do after a restore".into(),
+        );
+    }
     for (task, reason, subject) in [
         (Task::Handover, "MoveFailed", "an attempt to move it"),
         (Task::Fill, "FillFailed", "an attempt to fill it"),
         (Task::Standby, "StandbyFailed", "the update of the standby copy"),
         (Task::Backup, "BackupFailed", "the backup"),
+        (
+            Task::Verify,
+            "VerifyFailed",
+            "the verification of the latest backup",
+        ),
         (Task::Cleanup, "CleanupFailed", "the removal of an old copy"),
     ] {
         for failure in failures(status, task) {

@@ -39,7 +39,52 @@ fn a_failed_backup_outlasts_its_order_and_a_failed_move_does_not() {
 }
 
 #[test]
+fn a_standby_copy_on_an_earlier_release_is_compared_with_a_backup_by_time() {
+    for (standby_time, newest) in [(5, "@00000000"), (20, "b/00000000")] {
+        let backup = json!({"order": "1", "snapshot": "ab", "time": at(10), "addedBytes": 0, "lineage": "7 0 0:17592186044415 7:2"});
+        let status: Status = serde_json::from_value(json!({"owner": "a", "down": ["a"],
+            "placement": {"settings": {"backupRepository": "r"}, "standbys": [{"id": "1", "node": "b"}]},
+            "reports": {"a": {"backup": backup}, "b": {"sealed": {"1": {"epoch": 0, "time": at(standby_time)}}}}}))
+        .unwrap();
+        let candidates = status.choices();
+        assert_eq!(status.newest(&candidates).unwrap().name(), newest);
+        assert_eq!(
+            status.failover(&candidates).unwrap().1.is_empty(),
+            standby_time > 10
+        );
+    }
+}
+
+#[test]
 fn an_age_is_rounded_up() {
     let ages = [-6, -5, 119, 121, 7201, 172_801].map(|now| age(at(0), at(now)));
     assert_eq!(ages, ["?", "0s", "119s", "3m", "2h1m", "2d1h"]);
+}
+
+#[test]
+fn a_dispute_names_the_copies_and_first_the_remedy_that_loses_nothing() {
+    let message = |own: &str, down: &[&str]| {
+        let copy = |kind, id, lineage| json!([{"kind": kind, "id": id, "content": {"lineage": lineage, "time": at(10)}}]);
+        let reports = json!({"a": {"isDisputed": true, "copies": copy("volume", "0", own)},
+            "b": {"copies": copy("standby", "abcdef0123456789", "7 0 7:4")}});
+        let status = serde_json::from_value(json!({"owner": "a", "reports": reports, "down": down})).unwrap();
+        Summary::of(&status, "n/c", at(70)).problems.remove(0).message
+    };
+    let behind = message("7 0 7:1", &[]);
+    assert!(
+        behind
+            .contains("b/abcdef01 (a standby copy, 60s old, later than a), a (the volume, at most 60s old)"),
+        "{behind}"
+    );
+    assert!(
+        behind.contains("`skiff volume recover n/c` takes the newest, b/abcdef01. Choose another with"),
+        "{behind}"
+    );
+    let diverged = message("7 0 7:1 8:1", &[]);
+    assert!(
+        diverged.contains("diverged from a")
+            && !diverged.contains("newest")
+            && diverged.ends_with("n/c --from COPY`")
+    );
+    assert!(message("7 0 7:1", &["b"]).contains("Start the nodes that are not ready, or"));
 }

@@ -4,7 +4,7 @@
 //! server ◄── grant, permits ──► agent ◄── lines of JSON ──► worker process (rustic_core) ◄──► directory or S3
 //! ```
 //!
-//! [`back_up`] and [`restore`] are the agent's side. Dropping their futures kills the worker.
+//! [`inspect`], [`back_up`] and [`restore`] are the agent's side. Dropping their futures kills the worker.
 
 mod engine;
 mod worker;
@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation};
 use skiff_node_client::NodeContext;
+use skiff_volume_protocol::{Content, HeldCopy, Lineage};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
@@ -39,6 +40,28 @@ pub struct Saved {
     pub snapshot: String,
     /// The bytes that it added to the repository.
     pub added_bytes: u64,
+}
+
+/// The backup to restore.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Selection {
+    /// The one whose ID starts with this.
+    Id(String),
+    /// The latest of the volume. A new claim takes the latest of the claim that it names.
+    Latest,
+    /// The latest of the volume, whatever its claim was restored from.
+    LatestOwn,
+}
+
+/// A backup that was restored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Restored {
+    /// The ID of the restic snapshot.
+    pub snapshot: String,
+    /// It has every write before this time.
+    pub time: Timestamp,
+    /// Its lineage, if it is a backup of the same volume.
+    pub lineage: Option<Lineage>,
 }
 
 /// A backup or restore failed.
@@ -70,13 +93,30 @@ impl Error {
     }
 }
 
-/// Saves `tree`, which must not change meanwhile, as the state of a PersistentVolume at `time`. Then expires that volume's backups
-/// beyond `keep`; a failure of that is only an event on the claim. `rate` is in bytes per second.
+/// Returns the latest backups of a PersistentVolume that content with the lineage `own` does not continue.
+///
+/// # Errors
+/// If the repository cannot be read. With `is_for_backup`, also if a backup would have to wait for a lock.
+pub async fn inspect(
+    node: &Arc<NodeContext>,
+    volume: &str,
+    own: Option<Lineage>,
+    is_for_backup: bool,
+) -> Result<Vec<HeldCopy>, Error> {
+    let task = Task::Inspect { own, is_for_backup };
+    Worker::start(node, volume, task, Path::new("/"), None)
+        .await?
+        .result(&|_, _| ())
+        .await
+}
+
+/// Saves `tree`, which must not change meanwhile, as a state of a PersistentVolume. Then expires the backups beyond `keep` that this
+/// one continues; a failure of that is only an event on the claim. `rate` is in bytes per second.
 pub async fn back_up(
     node: &Arc<NodeContext>,
     volume: &str,
     tree: &Path,
-    time: Timestamp,
+    content: Content,
     keep: &BTreeMap<String, u16>,
     rate: Option<u64>,
 ) -> Result<Saved, Error> {
@@ -84,15 +124,15 @@ pub async fn back_up(
         node,
         volume,
         Task::BackUp {
-            time,
+            content,
             keep: keep.clone(),
         },
         tree,
         rate,
     )
     .await?;
-    let saved = worker.result().await?;
-    if let Err(error) = worker.result::<()>().await {
+    let saved = worker.result(&|_, _| ()).await?;
+    if let Err(error) = worker.result::<()>(&|_, _| ()).await {
         let Grant {
             namespace,
             claim,
@@ -116,18 +156,19 @@ pub async fn back_up(
     Ok(saved)
 }
 
-/// Creates the directory `into` from the backup that a PersistentVolume's fill names, and returns the time of its data. The caller syncs
-/// the directory, or removes it after a failure.
+/// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same one. The caller syncs the
+/// directory, or removes its parent. `progress` gets the bytes so far, and the total.
 pub async fn restore(
     node: &Arc<NodeContext>,
     volume: &str,
-    backup: Option<&str>,
+    backup: Selection,
     into: &Path,
     rate: Option<u64>,
-) -> Result<Timestamp, Error> {
-    Worker::start(node, volume, Task::Restore(backup.map(String::from)), into, rate)
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<Restored, Error> {
+    Worker::start(node, volume, Task::Restore(backup), into, rate)
         .await?
-        .result()
+        .result(progress)
         .await
 }
 
@@ -147,7 +188,7 @@ impl<'a> Worker<'a> {
         tree: &Path,
         rate: Option<u64>,
     ) -> Result<Self, Error> {
-        let grant = ask(node, volume, &task, None).await?;
+        let grant = ask(node, volume, &task, None, None).await?;
         let job = Job {
             grant,
             volume: volume.into(),
@@ -174,19 +215,28 @@ impl<'a> Worker<'a> {
     }
 
     /// Fetches permits until the worker has finished its next step.
-    async fn result<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
+    async fn result<T: DeserializeOwned>(
+        &mut self,
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<T, Error> {
         while let Some(line) = timeout(STALL_TIMEOUT, self.output.next_line())
             .await
             .map_err(|_| Error::Stalled)??
         {
             match serde_json::from_str(&line).map_err(io::Error::from)? {
-                Message::Progress => {}
-                Message::Permit(operation) => {
+                Message::Progress(bytes, total_bytes) => progress(bytes, total_bytes),
+                Message::Permit(operation, checksum) => {
                     let Job {
                         volume, task, grant, ..
                     } = &self.job;
-                    let permit: String =
-                        ask(self.node, volume, task, Some((grant.scope.clone(), operation))).await?;
+                    let permit: String = ask(
+                        self.node,
+                        volume,
+                        task,
+                        Some((grant.scope.clone(), operation)),
+                        checksum,
+                    )
+                    .await?;
                     // If the worker has ended, its next line or its status says why.
                     self.input.write_all(&worker::line(&permit)?).await.ok();
                 }
@@ -212,11 +262,20 @@ async fn ask<T: DeserializeOwned>(
     volume: &str,
     task: &Task,
     operation: Option<(String, Operation)>,
+    checksum: Option<String>,
 ) -> Result<T, Error> {
     let body = worker::line(&AccessRequest {
         volume: volume.into(),
-        is_backup: matches!(task, Task::BackUp { .. }),
+        is_backup: matches!(
+            task,
+            Task::BackUp { .. }
+                | Task::Inspect {
+                    is_for_backup: true,
+                    ..
+                }
+        ),
         operation,
+        checksum,
     })?;
     let start = Instant::now();
     loop {

@@ -6,22 +6,25 @@ use std::{
     ffi::OsString,
     fs,
     io::{self, Write as _},
-    os::unix::{fs::DirBuilderExt as _, process::CommandExt as _},
+    os::unix::process::CommandExt as _,
     path::Path,
     process::{Command, Stdio},
     sync::mpsc,
     time::{Duration, Instant},
 };
 
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustix::{process, thread};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skiff_backup_repository::{Grant, Operation, Permits};
 use skiff_sys::process::exit;
+use skiff_volume_protocol::{Content, Lineage};
 
-use crate::engine::{At as _, Engine, Error};
+use crate::{
+    Selection,
+    engine::{At as _, Engine, Error, prepare_restore},
+};
 
 const TITLE: &str = "skiff-backup";
 const INHERITED: [&str; 6] = [
@@ -36,7 +39,7 @@ const INHERITED: [&str; 6] = [
 const MAX_CPUS: usize = 4;
 /// The index and the largest directory are held in memory.
 const MAX_MEMORY: u64 = 4 << 30;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
@@ -51,17 +54,22 @@ pub(crate) struct Job {
 pub(crate) enum Task {
     /// Has two steps: the backup, and the retention.
     BackUp {
-        time: Timestamp,
+        content: Content,
         keep: BTreeMap<String, u16>,
     },
-    Restore(Option<String>),
+    Restore(Selection),
+    Inspect {
+        own: Option<Lineage>,
+        is_for_backup: bool,
+    },
 }
 
 /// A line of the worker's output.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Message {
-    Progress,
-    Permit(Operation),
+    /// The bytes that a restore has written, and its total. Any other job sends zeros, as a sign of life.
+    Progress(u64, u64),
+    Permit(Operation, Option<String>),
     /// The result of a step.
     Done(Value),
     Failed {
@@ -105,9 +113,9 @@ pub fn serve_if_launched() {
     });
     let job = receive(&lines);
     let lines = Mutex::new(lines);
-    let permits = Box::new(move |operation: &Operation| {
+    let permits = Box::new(move |operation: &Operation, checksum: Option<&str>| {
         let lines = lines.lock();
-        send(&Message::Permit(operation.clone()));
+        send(&Message::Permit(operation.clone(), checksum.map(String::from)));
         Ok(receive(&lines))
     });
     match run(job, permits) {
@@ -118,33 +126,37 @@ pub fn serve_if_launched() {
 
 fn run(job: Job, permits: Permits) -> Result<(), Error> {
     let reported = Mutex::new(Instant::now());
-    let progress = Box::new(move || {
+    let progress = Box::new(move |bytes, total_bytes| {
         if let Some(mut last) = reported
             .try_lock()
             .filter(|last| last.elapsed() > PROGRESS_INTERVAL)
         {
             *last = Instant::now();
-            send(&Message::Progress);
+            send(&Message::Progress(bytes, total_bytes));
         }
     });
     let engine = Engine::open(job.grant, job.volume, job.rate, permits, progress)?;
     // With relative paths, a restore takes paths as long as the backup did, and a dying worker cannot write to its successor's tree.
     let (tree, here) = (Path::new(&job.tree), Path::new("."));
     match job.task {
-        Task::BackUp { time, keep } => {
+        Task::Inspect { own, is_for_backup } => {
+            if is_for_backup {
+                engine.prepare_backup()?;
+            }
+            send(&Message::Done(json!(engine.other_backups(own.as_ref())?)));
+        }
+        Task::BackUp { content, keep } => {
             env::set_current_dir(tree).at("open", tree)?;
-            let saved = engine.back_up(here, time)?;
+            let saved = engine.back_up(here, &content)?;
             send(&Message::Done(json!(saved)));
-            engine.expire(&saved.snapshot, time, &keep)?;
+            engine.expire(&saved.snapshot, &content, &keep)?;
             send(&Message::Done(Value::Null));
         }
-        Task::Restore(backup) => {
-            fs::DirBuilder::new()
-                .mode(0o700)
-                .create(tree)
-                .at("create", tree)?;
+        Task::Restore(selection) => {
+            let backup = engine.choose(&selection)?;
+            let is_resumed = prepare_restore(tree, &backup.id)?;
             env::set_current_dir(tree).at("open", tree)?;
-            send(&Message::Done(json!(engine.restore(backup.as_deref(), here)?)));
+            send(&Message::Done(json!(engine.restore(&backup, here, is_resumed)?)));
         }
     }
     Ok(())

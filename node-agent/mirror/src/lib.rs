@@ -79,6 +79,12 @@ impl Control {
         self.total_bytes.load(Relaxed)
     }
 
+    /// Sets the progress of work that is no pass, such as a restore.
+    pub fn set_progress(&self, bytes: u64, total_bytes: u64) {
+        self.total_bytes.store(total_bytes, Relaxed);
+        self.set_bytes(bytes);
+    }
+
     fn start(&self, total_bytes: u64) {
         self.set_bytes(0);
         self.total_bytes.store(total_bytes, Relaxed);
@@ -108,6 +114,8 @@ pub struct Summary {
     pub changed_entries: u64,
     /// Warnings about the first sockets and mount points, which are left out. Empty at a receiver.
     pub skipped: Vec<String>,
+    /// The path of the first mount point, as it is shown to users.
+    pub mount_point: Option<String>,
 }
 
 /// Marks a place at which tests kill the pass or cut the power.

@@ -70,6 +70,7 @@ impl Replica {
             }
             Ok(Summary {
                 skipped: listed.skipped,
+                mount_point: listed.mount_point,
                 ..summary
             })
         })?;

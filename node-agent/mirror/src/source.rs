@@ -93,6 +93,9 @@ impl<'a> Source<'a> {
             self.control.check()?;
             let name = seed.hash(&entry.path);
             seed.extend(&mut self.stamps, &[name, entry.stamp]);
+            if entry.kind == Kind::Mount && summary.mount_point.is_none() {
+                summary.mount_point = Some(format!("{:?}", shown(&entry.path)));
+            }
             if is_skipped(&entry, &mut summary.skipped)? {
                 continue;
             }

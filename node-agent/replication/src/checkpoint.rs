@@ -2,19 +2,21 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use skiff_mirror::{Control, Pass, Replica};
-use skiff_volume::local::Pinned;
+use skiff_volume::local::{Label, Pinned};
 use skiff_volume_protocol::{Placement, Seal, encode};
 use tokio::time::timeout;
 
 use crate::{
     context::{Context, unblock},
     error::Error,
+    findings::Results,
 };
 
 /// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than the last.
@@ -46,13 +48,13 @@ pub(crate) struct Source<'a> {
     pub pinned: &'a Arc<Pinned>,
     pub placement: &'a Placement,
     pub control: &'a Arc<Control>,
-    /// Receives the length of the pause, also of one that was too short.
-    pub pause: &'a OnceLock<Duration>,
+    /// Receives the length of the pause, also of one that was too short, and any mount point that was left out.
+    pub results: &'a Mutex<Results>,
 }
 
 impl Source<'_> {
-    /// Updates and seals the replica in `dir`.
-    pub async fn capture(&self, dir: PathBuf) -> Result<(Replica, Seal), Error> {
+    /// Updates and seals the replica in `dir`. A clone gets no lineage, because it is another volume.
+    pub async fn capture(&self, dir: PathBuf, is_clone: bool) -> Result<(Replica, Label), Error> {
         let (pods, settings) = (&self.context.pods, &self.placement.settings);
         pods.can_quiesce(&self.writers().await?, settings.quiesce)?;
         let mut replica = unblock(move || {
@@ -79,12 +81,12 @@ impl Source<'_> {
             let limit = settings.max_pause();
             let asked = Instant::now();
             let paused = pods.quiesce(&writers, settings.quiesce, limit).await;
-            let paused = paused.inspect_err(|_| _ = self.pause.set(asked.elapsed().min(limit)))?;
+            let paused =
+                paused.inspect_err(|_| self.results.lock().pause = Some(asked.elapsed().min(limit)))?;
             let began = Instant::now();
             let copied = timeout(limit, self.pass(replica, Pass::Still)).await;
             let resumed = paused.resume().await;
-            self.pause
-                .get_or_init(|| *resumed.as_ref().unwrap_or(&began.elapsed()));
+            self.results.lock().pause = Some(*resumed.as_ref().unwrap_or(&began.elapsed()));
             match (copied, resumed) {
                 // Such as a pod that is still locked.
                 (_, Err(error)) if error.is_permanent() => return Err(error.into()),
@@ -92,8 +94,15 @@ impl Source<'_> {
                 (Ok(copied), resumed) => resumed.map(|_| copied)??,
             }
         };
+        let (store, pinned) = (self.context.store.clone(), Arc::clone(self.pinned));
+        let lineage = if is_clone {
+            None
+        } else {
+            Some(unblock(move || store.fork(&pinned.volume)).await?)
+        };
         drop(holds);
-        Ok(unblock(move || replica.seal(&encode(&seal)).map(|()| (replica, seal))).await?)
+        let label = Label { seal, lineage };
+        Ok(unblock(move || replica.seal(&encode(&label)).map(|()| (replica, label))).await?)
     }
 
     async fn writers(&self) -> Result<Vec<String>, Error> {
@@ -106,11 +115,13 @@ impl Source<'_> {
 
     async fn pass(&self, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
         let (pinned, control) = (Arc::clone(self.pinned), Arc::clone(self.control));
-        Ok(unblock(move || {
+        let copied = unblock(move || {
             replica
                 .copy_from(&pinned.volume.path(), pass, &control)
-                .map(|_| replica)
-        })
-        .await?)
+                .map(|summary| (replica, summary))
+        });
+        let (replica, summary) = copied.await?;
+        self.results.lock().left_out = Some(summary.mount_point);
+        Ok(replica)
     }
 }

@@ -12,7 +12,7 @@ use skiff_pod::Pods;
 use skiff_tasks::offload::Lane;
 use skiff_volume::{Volumes, local::Store};
 use skiff_volume_protocol::{Id, Status, TRANSFER_RATE};
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub floor: Box<dyn Fn() -> Floor + Send + Sync>,
     /// By volume: whether this node is a member. A worker removes its own entry, so two never run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
+    /// Asks for a new inventory.
+    pub membership_changed: Notify,
     pub outgoing: Arc<Pacer>,
     pub incoming: Arc<Pacer>,
     pub slots: Slots,
@@ -63,6 +65,7 @@ impl Context {
             store: volumes.store(),
             floor,
             workers: Mutex::default(),
+            membership_changed: Notify::new(),
             outgoing: pacer(),
             incoming: pacer(),
             slots,

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use skiff_mirror::Replica;
 use skiff_sys::tree;
-use skiff_volume::local::{CopyKind, Store, StoreError, Volume};
+use skiff_volume::local::{CopyKind, Label, Store, StoreError, Volume};
 use skiff_volume_plan::node::{Change, Disk};
-use skiff_volume_protocol::{Id, Installed, Seal};
+use skiff_volume_protocol::{Content, Id, Installed, Lineage, Seal, VOLUME_ID};
 
 use crate::error::Error;
 
@@ -15,16 +15,9 @@ pub(crate) fn checkpoint_dir(volume: &Volume) -> PathBuf {
     volume.dir().join("checkpoint")
 }
 
-/// Whether the node may have a part in a volume that it does not own.
-pub(crate) fn has_traces(store: &Store) -> bool {
-    let is_plain = |volume: &Volume| {
-        volume.copy_of().is_none()
-            && matches!((volume.installed(), volume.closed()), (Ok(None), Ok(None)))
-            && !checkpoint_dir(volume).exists()
-    };
-    let is_visible = || store.unavailable().is_ok_and(|dirs| dirs.is_empty());
-    store.may_have_volumes()
-        && !(is_visible() && store.list().is_ok_and(|volumes| volumes.iter().all(is_plain)))
+/// Whether an owner may still be sending to this copy.
+fn is_updated(copy: &Volume) -> bool {
+    copy.copy_of().is_some_and(|(_, kind, _)| kind != CopyKind::Aside)
 }
 
 /// A node's directories for one volume.
@@ -36,21 +29,21 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    pub fn find(store: &Store, name: &str) -> Result<Self, Error> {
+    /// See [`Volume::held`] for `is_owner` and `epoch`.
+    pub fn find(store: &Store, name: &str, is_owner: bool, epoch: u64) -> Result<Self, Error> {
         let (volume, others) = store.copies(name)?;
-        // A copy whose state is unreadable counts as incomplete, so that it can still be discarded.
-        let seal = |copy: &Volume| serde_json::from_str(&Replica::label_of(copy.dir()).ok()??).ok();
+        let copies = volume
+            .iter()
+            .chain(others.values())
+            .map(|copy| copy.held(is_owner, epoch));
+        let updated = others.iter().filter(|(_, copy)| is_updated(copy));
         let disk = Disk {
-            has_volume: volume.is_some(),
-            incoming: others
-                .values()
-                .filter_map(Volume::copy_of)
-                .filter(|copy| copy.1 == CopyKind::Incoming)
-                .map(|copy| copy.2)
+            copies: copies.collect::<Result<_, _>>()?,
+            sealed: updated
+                .filter_map(|(id, copy)| Some((*id, copy.label()?.seal)))
                 .collect(),
             installed: volume.as_ref().map_or(Ok(None), Volume::installed)?,
             closed: volume.as_ref().map_or(Ok(None), Volume::closed)?,
-            copies: others.iter().map(|(id, copy)| (*id, seal(copy))).collect(),
         };
         Ok(Self {
             disk,
@@ -58,6 +51,20 @@ impl Copies {
             volume,
             others,
         })
+    }
+
+    /// Hides the content of copies that were set aside while the volume belonged to another namespace than that of `claim`.
+    pub fn without_strangers(mut self, claim: &str) -> Self {
+        let is_stranger = |copy: &Volume| {
+            let earlier = copy.info().unwrap_or_default().claim;
+            let namespaces = earlier.split_once('/').zip(claim.split_once('/'));
+            !is_updated(copy) && namespaces.is_some_and(|(earlier, current)| earlier.0 != current.0)
+        };
+        for copy in &mut self.disk.copies {
+            copy.content
+                .take_if(|_| self.others.get(&copy.id).is_some_and(is_stranger));
+        }
+        self
     }
 
     /// Applies a change, and returns the volume if that was set aside.
@@ -71,7 +78,15 @@ impl Copies {
             Change::Discard(id) => store.discard(other(id)?, None)?,
             Change::Delete(seal) => store.discard(volume?, Some(seal))?,
             Change::SetCopyAside(id) => {
-                let _recovered = Replica::open(other(id)?.dir())?;
+                let replica = Replica::open(other(id)?.dir())?;
+                let label = replica.label().and_then(Label::parse);
+                let content = label.and_then(|Label { seal, lineage }| {
+                    Some(Content {
+                        lineage: lineage?,
+                        time: seal.time,
+                    })
+                });
+                other(id)?.set_content(content.as_ref())?;
                 return Ok(Some(store.set_aside(other(id)?)?));
             }
             Change::SetAside => {
@@ -80,17 +95,41 @@ impl Copies {
                 tree::remove(checkpoint_dir(&aside)).ok();
                 return Ok(Some(aside));
             }
-            Change::Install { copy, handover: id } => {
-                let replica = Replica::open(other(copy)?.dir())?;
-                let seal = replica
-                    .label()
-                    .and_then(|label| serde_json::from_str(label).ok())
-                    .ok_or(Error::NoCopy)?;
-                let volume = store.install_copy(other(copy)?, &self.name, Installed { id, seal })?;
-                tree::remove(volume.dir().join("mirror")).ok();
-            }
+            Change::Install {
+                copy: VOLUME_ID,
+                handover,
+            } => self.install(store, volume?, handover, now.epoch)?,
+            Change::Install { copy, handover } => self.install(store, other(copy)?, handover, now.epoch)?,
         }
         Ok(None)
+    }
+
+    fn install(&self, store: &Store, copy: &Volume, id: Id, epoch: u64) -> Result<(), Error> {
+        // Opening a replica finishes its update, and keeps the next one out.
+        let replica = is_updated(copy).then(|| Replica::open(copy.dir())).transpose()?;
+        let mut content = match (&replica, copy.copy_of()) {
+            (None, None) => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
+            _ => copy.held(false, u64::MAX)?.content,
+        }
+        .ok_or(Error::NoCopy)?;
+        let label = replica
+            .as_ref()
+            .and_then(|replica| Label::parse(replica.label()?));
+        let is_move = copy.copy_of().is_some_and(|(.., copy)| copy == id);
+        // A move from an earlier release has brought the whole volume, whatever the clocks of its earlier owners said.
+        if is_move && label.as_ref().is_some_and(|label| label.lineage.is_none()) {
+            content.lineage = Lineage::of_old_volume();
+        }
+        let seal = label.map_or(
+            Seal {
+                epoch,
+                time: content.time,
+            },
+            |label| label.seal,
+        );
+        let volume = store.install_copy(copy, &self.name, Installed { id, seal }, content)?;
+        tree::remove(volume.dir().join("mirror")).ok();
+        Ok(())
     }
 
     /// Frees the space of the checkpoint. It is renamed first, because half of one must not pass for a whole.

@@ -36,7 +36,11 @@ pub(crate) enum Error {
     PauseExceeded(Duration),
     #[error(transparent)]
     Backup(#[from] skiff_volume_backup::Error),
-    #[error("the source volume is still being filled")]
+    #[error(
+        "{0} in the volume is a mount point, whose files would stay behind; move them into the volume and unmount it"
+    )]
+    MountPoint(String),
+    #[error("the source volume is still being filled, or waits for a choice among its copies")]
     SourceBusy,
     #[error("the source volume no longer belongs to this namespace")]
     SourceRebound,
@@ -78,6 +82,7 @@ impl Error {
             Self::Refused { is_permanent, .. } => *is_permanent,
             Self::Checkpoint(_)
             | Self::PauseExceeded(_)
+            | Self::MountPoint(_)
             | Self::SourceRebound
             | Self::Stalled(..)
             | Self::NoCopy => true,

@@ -1,16 +1,20 @@
 //! Carries out one attempt at a [`Job`]. It may be dropped at any point.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
+use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
-use skiff_volume::local::{Pinned, Staging};
+use skiff_volume::local::{Label, Pinned, Staging, StoreError};
+use skiff_volume_backup::{Restored, Selection};
 use skiff_volume_plan::node::Job;
-use skiff_volume_protocol::{Backup, Id, Installed, Origin, Placement, Quiesce, Seal};
+use skiff_volume_protocol::{
+    Backup, Candidate, Content, Id, Installed, Lineage, Origin, Placement, Quiesce, Seal, Status,
+    Verification,
+};
+use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
@@ -18,6 +22,7 @@ use crate::{
     context::{self, CancelOnDrop, Context, unblock},
     disk::checkpoint_dir,
     error::Error,
+    findings::Results,
     offer::Offer,
     send::send,
     slots::Slot,
@@ -27,21 +32,22 @@ use crate::{
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Shorter, because pods are down.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
+/// Pods may be waiting.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const SPACE_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) struct Attempt {
     pub context: Arc<Context>,
     pub object: PersistentVolume,
-    pub placement: Placement,
+    pub status: Status,
     pub job: Job,
     pub _slot: Slot,
     pub control: Arc<Control>,
-    pub pause: OnceLock<Duration>,
+    pub results: Mutex<Results>,
 }
 
 impl Attempt {
-    /// Returns the backup, if it took one.
-    pub async fn run(self: Arc<Self>) -> Result<Option<Backup>, Error> {
+    pub async fn run(self: Arc<Self>) -> Result<(), Error> {
         let (context, _cancel) = (&self.context, CancelOnDrop(Arc::clone(&self.control)));
         let node = context.node.object.borrow().clone();
         if let (Err(error), Some(node)) = (context::configured_rate(&context.node), node) {
@@ -61,12 +67,12 @@ impl Attempt {
             }
             Job::FinalCopy(_, node, seal) => self.send_volume(node, Some(*seal)).await?,
             Job::Standby(_, node) => {
-                let (pinned, replica, seal) = self.checkpoint().await?;
+                let (pinned, replica, label) = self.checkpoint().await?;
                 let tree = checkpoint_dir(&pinned.volume).join("data");
                 send(
                     context,
                     node,
-                    &self.offer(Some(seal)),
+                    &self.offer(Some(label)),
                     tree,
                     (pinned, replica),
                     &self.control,
@@ -75,18 +81,26 @@ impl Attempt {
                 .await?;
             }
             Job::Fill(id, origin) => self.fill(*id, origin).await?,
-            Job::Backup(order) => return self.back_up(*order).await.map(Some),
+            Job::Backup(order) => self.back_up(*order).await?,
+            Job::Verify(order) => self.verify(*order).await?,
+            Job::Inspect => drop(timeout(INSPECTION_TIMEOUT, self.inspect()).await??),
         }
-        Ok(None)
+        Ok(())
     }
 
-    fn offer(&self, seal: Option<Seal>) -> Offer {
+    fn offer(&self, label: Option<Label>) -> Offer {
         Offer {
             volume: self.object.name_any(),
             id: self.job.task().1,
-            epoch: self.placement.epoch,
-            time: seal.map(|seal| seal.time),
+            epoch: self.status.placement.epoch,
+            time: label.as_ref().map(|label| label.seal.time),
+            lineage: label.and_then(|label| label.lineage),
         }
+    }
+
+    async fn lineage(&self) -> Result<Option<Lineage>, Error> {
+        let (store, name) = (self.context.store.clone(), self.object.name_any());
+        Ok(unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await?)
     }
 
     async fn pin(&self, object: &PersistentVolume) -> Result<Arc<Pinned>, Error> {
@@ -101,12 +115,13 @@ impl Attempt {
             pinned,
             placement,
             control: &self.control,
-            pause: &self.pause,
+            results: &self.results,
         }
     }
 
     async fn send_volume(&self, node: &str, seal: Option<Seal>) -> Result<(), Error> {
-        let (pinned, offer) = (self.pin(&self.object).await?, self.offer(seal));
+        let (pinned, lineage) = (self.pin(&self.object).await?, self.lineage().await?);
+        let offer = self.offer(seal.map(|seal| Label { seal, lineage }));
         let stall_timeout = seal.map_or(STALL_TIMEOUT, |_| FINAL_STALL_TIMEOUT);
         let sent = send(
             &self.context,
@@ -120,77 +135,144 @@ impl Attempt {
         .await?;
         let (volume, is_final) = (offer.volume, seal.is_some());
         info!(volume, node, is_final, bytes = sent.changed_bytes, skipped = ?sent.skipped, "copied a moving volume");
-        Ok(())
+        sent.mount_point
+            .map_or(Ok(()), |path| Err(Error::MountPoint(path)))
     }
 
-    async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Seal), Error> {
+    async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Label), Error> {
         let pinned = self.pin(&self.object).await?;
         let dir = checkpoint_dir(&pinned.volume);
-        let captured = self.source(&pinned, &self.placement).capture(dir.clone()).await;
+        let captured = self
+            .source(&pinned, &self.status.placement)
+            .capture(dir.clone(), false)
+            .await;
         if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
             // Half a checkpoint would keep the disk full.
             unblock(move || Replica::open(&dir)?.discard_unlabelled())
                 .await
                 .ok();
         }
-        let (replica, seal) = captured?;
-        Ok((pinned, replica, seal))
+        let (replica, label) = captured?;
+        Ok((pinned, replica, label))
     }
 
-    async fn back_up(&self, order: Id) -> Result<Backup, Error> {
-        let (pinned, _replica, Seal { time, .. }) = self.checkpoint().await?;
-        let (node, tree) = (&self.context.node, checkpoint_dir(&pinned.volume).join("data"));
-        let keep = &self.placement.settings.backup_keep;
-        let saved = skiff_volume_backup::back_up(
-            node,
-            &pinned.volume.name,
-            &tree,
-            time,
-            keep,
-            context::rate_share(node),
+    /// Looks for backups that the volume does not continue. Returns whether one of them keeps it from being used.
+    async fn inspect(&self) -> Result<bool, Error> {
+        let (own, is_for_backup) = (self.lineage().await?, self.job != Job::Inspect);
+        let found = skiff_volume_backup::inspect(
+            &self.context.node,
+            &self.object.name_any(),
+            own.clone(),
+            is_for_backup,
         )
         .await?;
-        Ok(Backup {
+        let mut others = found.iter().filter_map(|copy| Candidate::of("", copy));
+        let is_disputed = others.any(|other| {
+            own.as_ref()
+                .is_none_or(|own| !self.status.is_given_up(&other, own))
+        });
+        self.results.lock().other_backups = Some(found);
+        Ok(is_disputed)
+    }
+
+    async fn back_up(&self, order: Id) -> Result<(), Error> {
+        // No pod is paused for a repository that is locked or out of reach.
+        if self.inspect().await? {
+            return Err(StoreError::Disputed(self.object.name_any()).into());
+        }
+        let (pinned, _replica, Label { seal, lineage }) = self.checkpoint().await?;
+        let (node, tree) = (&self.context.node, checkpoint_dir(&pinned.volume).join("data"));
+        let content = Content {
+            lineage: lineage.clone().ok_or(Error::NoCopy)?,
+            time: seal.time,
+        };
+        let (keep, rate) = (
+            &self.status.placement.settings.backup_keep,
+            context::rate_share(node),
+        );
+        let saved =
+            skiff_volume_backup::back_up(node, &pinned.volume.name, &tree, content, keep, rate).await?;
+        self.results.lock().backup = Some(Backup {
             order,
             snapshot: saved.snapshot,
-            time,
+            time: seal.time,
             added_bytes: saved.added_bytes,
+            lineage,
+        });
+        Ok(())
+    }
+
+    /// A restore checks the hash of every piece that it writes, so one that ends has verified the backup.
+    async fn verify(&self, order: Id) -> Result<(), Error> {
+        let staging = self.stage(true).await?;
+        let restored = self.restore(Selection::LatestOwn, &staging).await;
+        unblock(move || skiff_sys::tree::remove(&staging.dir).map_err(StoreError::Remove)).await?;
+        let snapshot = restored?.snapshot;
+        self.results.lock().verified = Some(Verification {
+            order,
+            snapshot,
+            time: Timestamp::now(),
+        });
+        Ok(())
+    }
+
+    async fn stage(&self, must_be_empty: bool) -> Result<Staging, Error> {
+        let (store, name) = (self.context.store.clone(), self.object.name_any());
+        unblock(move || {
+            let staging = store.stage(&name)?;
+            if must_be_empty {
+                staging.clear()?;
+            }
+            Ok(staging)
         })
+        .await
+    }
+
+    async fn restore(&self, backup: Selection, staging: &Staging) -> Result<Restored, Error> {
+        let (node, name, data) = (&self.context.node, self.object.name_any(), staging.data());
+        let progress = |bytes, total_bytes| self.control.set_progress(bytes, total_bytes);
+        tokio::select! {
+            restored = skiff_volume_backup::restore(node, &name, backup, &data, context::rate_share(node), &progress) => Ok(restored?),
+            error = self.shortage(staging) => Err(error),
+        }
     }
 
     async fn fill(&self, id: Id, origin: &Origin) -> Result<(), Error> {
+        let is_clone = matches!(origin, Origin::Volume(_));
+        let staging = self.stage(is_clone).await?;
+        let filled = match origin {
+            Origin::Volume(source) => self.clone_volume(source, &staging).await.map(|seal| (seal, None)),
+            Origin::Backup { backup, .. } => {
+                let (backup, epoch) = (
+                    backup.clone().map_or(Selection::Latest, Selection::Id),
+                    self.status.placement.epoch,
+                );
+                self.restore(backup, &staging)
+                    .await
+                    .map(|Restored { time, lineage, .. }| {
+                        (
+                            Seal { epoch, time },
+                            lineage.map(|lineage| Content { lineage, time }),
+                        )
+                    })
+            }
+        };
+        // A pass that outlasted its pause may still run.
+        self.control.cancel();
         let (store, name, info) = (
             self.context.store.clone(),
             self.object.name_any(),
             skiff_volume::info(&self.object),
         );
-        let (staging, store, name) =
-            unblock(move || store.stage(&name).map(|staging| (staging, store, name))).await?;
-        let filled = match origin {
-            Origin::Volume(source) => self.clone_volume(source, &staging).await,
-            Origin::Backup { backup, .. } => {
-                let (node, data) = (&self.context.node, staging.data());
-                let restore = skiff_volume_backup::restore(
-                    node,
-                    &name,
-                    backup.as_deref(),
-                    &data,
-                    context::rate_share(node),
-                );
-                let epoch = self.placement.epoch;
-                tokio::select! {
-                    restored = restore => restored.map(|time| Seal { epoch, time }).map_err(Error::from),
-                    error = self.shortage(&staging) => Err(error),
-                }
-            }
-        };
-        // A pass that outlasted its pause may still run.
-        self.control.cancel();
         unblock(move || {
-            let installed = filled
-                .and_then(|seal| Ok(store.install_staged(&staging, &name, &info, Installed { id, seal })?));
-            // If this fails, the next attempt or the deletion of the volume removes it.
-            skiff_sys::tree::remove(&staging.dir).ok();
+            let installed = filled.and_then(|(seal, content)| {
+                Ok(store.install_staged(&staging, &name, &info, Installed { id, seal }, content)?)
+            });
+            // The next attempt at a restore goes on with these files, unless they may be filling the disk.
+            if is_clone || installed.as_ref().err().is_none_or(Error::is_permanent) {
+                // If this fails, the next attempt or the deletion of the volume removes it.
+                skiff_sys::tree::remove(&staging.dir).ok();
+            }
             installed
         })
         .await
@@ -211,13 +293,14 @@ impl Attempt {
 
     async fn clone_volume(&self, source: &str, staging: &Staging) -> Result<Seal, Error> {
         let (object, status) = self.context.read(source).await?;
-        let (mut placement, own) = (status.placement, &self.placement.settings);
+        let is_waiting = status.is_disputed() || status.awaits_survey();
+        let (mut placement, own) = (status.placement, &self.status.placement.settings);
         let namespace =
             |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.clone();
         if namespace(&object).is_none_or(|source| Some(source) != namespace(&self.object)) {
             return Err(Error::SourceRebound);
         }
-        if placement.fill.is_some() {
+        if placement.fill.is_some() || is_waiting {
             return Err(Error::SourceBusy);
         }
         if own.quiesce != Quiesce::default() {
@@ -227,8 +310,9 @@ impl Attempt {
         let pinned = self.pin(&object).await?;
         Ok(self
             .source(&pinned, &placement)
-            .capture(staging.dir.clone())
+            .capture(staging.dir.clone(), true)
             .await?
-            .1)
+            .1
+            .seal)
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs once for each volume that this node
 //! has a part in. It changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves through
-//! `send.rs` and arrives through `receive.rs`.
+//! `send.rs` and arrives through `receive.rs`. `inventory.rs` finds the volumes that the node has a copy of without having a part.
 
 mod checkpoint;
 mod context;
 mod disk;
 mod error;
+mod findings;
+mod inventory;
 mod jobs;
 mod offer;
 mod receive;
@@ -33,7 +35,7 @@ use skiff_volume::Volumes;
 use skiff_volume_protocol::MEMBER_PREFIX;
 use tokio::sync::watch;
 
-use self::context::{Context, unblock};
+use self::context::Context;
 
 /// Serves other nodes' offers, and follows this node's volumes from the time that one of them is moved or copied. Copies leave more
 /// free space than `floor` returns.
@@ -50,11 +52,10 @@ pub fn start(
         .node
         .transfers
         .register(offer::SUBJECT, Arc::downgrade(&receiver));
+    tasks.spawn_essential("volume inventory", inventory::keep(Arc::clone(&context)));
     tasks.spawn_essential("replication", async move {
-        let (_receiver, store) = (receiver, context.store.clone());
-        if !unblock(move || disk::has_traces(&store)).await {
-            context.volumes.has_placement().cancelled().await;
-        }
+        let _receiver = receiver;
+        context.volumes.has_placement().cancelled().await;
         follow(context).await;
     });
 }
@@ -69,11 +70,18 @@ async fn follow(context: Arc<Context>) {
         let leave = |name: &String| _ = workers.get(name).map(|worker| worker.send_replace(false));
         match event {
             Event::Init => unlisted = workers.keys().cloned().collect(),
-            Event::InitDone => unlisted.iter().for_each(leave),
-            Event::Delete(volume) => leave(&volume.name_any()),
+            Event::InitDone => {
+                unlisted.iter().for_each(leave);
+                context.membership_changed.notify_one();
+            }
+            Event::Delete(volume) => {
+                leave(&volume.name_any());
+                context.membership_changed.notify_one();
+            }
             Event::InitApply(volume) | Event::Apply(volume) => {
                 unlisted.remove(&volume.name_any());
                 let worker = workers.entry(volume.name_any()).or_insert_with_key(|name| {
+                    context.membership_changed.notify_one();
                     let (sender, is_member) = watch::channel(true);
                     tokio::spawn(worker::run(Arc::clone(&context), name.clone(), is_member));
                     sender

@@ -8,7 +8,8 @@
 //! | other | refused for now |
 
 use serde::{Deserialize, Serialize};
-use skiff_volume_protocol::{Id, Seal};
+use skiff_volume::local::Label;
+use skiff_volume_protocol::{Id, Lineage, Seal};
 
 pub(crate) const SUBJECT: &str = "volumes";
 pub(crate) const PATH: &str = "/volumes/1";
@@ -24,13 +25,20 @@ pub(crate) struct Offer {
     pub epoch: u64,
     /// For a pass that completes the copy: the time of its data.
     pub time: Option<jiff::Timestamp>,
+    /// For such a pass: the lineage of its data. Release 0.3.0 sends none.
+    pub lineage: Option<Lineage>,
 }
 
 impl Offer {
-    pub fn seal(&self) -> Option<Seal> {
-        self.time.map(|time| Seal {
+    /// Returns the label of the complete copy.
+    pub fn label(&self) -> Option<Label> {
+        let seal = Seal {
             epoch: self.epoch,
-            time,
+            time: self.time?,
+        };
+        Some(Label {
+            seal,
+            lineage: self.lineage.clone(),
         })
     }
 }

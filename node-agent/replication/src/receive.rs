@@ -9,7 +9,7 @@ use skiff_mirror::Replica;
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_volume::local::{CopyKind, Info};
 use skiff_volume_plan::node::{Acceptance, View};
-use skiff_volume_protocol::encode;
+use skiff_volume_protocol::{Lineage, encode};
 use tracing::debug;
 
 use crate::{
@@ -41,13 +41,20 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
     let (object, status) = context.read(&offer.volume).await?;
     context.volumes.has_placement().cancel();
     let (store, name) = (context.store.clone(), offer.volume.clone());
-    let disk = unblock(move || Copies::find(&store, &name)).await?.disk;
+    let epoch = status.placement.epoch;
+    let disk = unblock(move || Copies::find(&store, &name, false, epoch))
+        .await?
+        .disk;
     let view = View {
         node: &context.node.name,
         status: &status,
         disk: &disk,
+        is_deleted: false,
     };
-    let kind = match view.accept(from, offer.epoch, offer.id, offer.time.is_some())? {
+    let lineage = offer
+        .label()
+        .map(|label| label.lineage.unwrap_or_else(Lineage::of_old_volume));
+    let kind = match view.accept(from, offer.epoch, offer.id, lineage.as_ref())? {
         Acceptance::Incoming => CopyKind::Incoming,
         Acceptance::Standby => CopyKind::Standby,
         Acceptance::Complete => return Ok(None),
@@ -88,7 +95,7 @@ async fn receive(
     let input = Reader::new(request.into_body(), &context.incoming, &stop);
     let (output, body) = Writer::new(&context.outgoing, &stop);
     let (context, cancel) = (Arc::clone(context), CancelOnDrop(context.control()));
-    let (label, control) = (offer.seal().as_ref().map(encode), Arc::clone(&cancel.0));
+    let (label, control) = (offer.label().as_ref().map(encode), Arc::clone(&cancel.0));
     let stop_on_drop = stop.clone().drop_guard();
     tokio::spawn(async move {
         stop.cancelled().await;

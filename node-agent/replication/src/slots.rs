@@ -13,6 +13,8 @@ pub(crate) enum Kind {
     Standby,
     /// Also restores.
     Backup,
+    /// Pods may wait for it, so it does not wait for a backup.
+    Inspect,
 }
 
 impl Kind {
@@ -22,7 +24,8 @@ impl Kind {
             Job::FinalCopy(..) => Self::FinalCopy,
             Job::Fill(_, Origin::Volume(_)) => Self::Clone,
             Job::Standby(..) => Self::Standby,
-            Job::Backup(_) | Job::Fill(_, Origin::Backup { .. }) => Self::Backup,
+            Job::Backup(_) | Job::Verify(_) | Job::Fill(_, Origin::Backup { .. }) => Self::Backup,
+            Job::Inspect => Self::Inspect,
         }
     }
 

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 const REFRESH: Duration = Duration::from_secs(5);
 /// Pods are down during the final copy, so the move is given up when that has failed for this long.
 const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
+/// A damaged backup stays damaged, and each attempt downloads it again. A new order is due at once.
+const VERIFY_RETRY: Duration = Duration::from_secs(24 * 3600);
 /// Pods run for at least this multiple of a pause before the same job pauses them again.
 const PAUSE_SPACING: u32 = 4;
 /// From this many failures in a row, one that has paused the pods counts as permanent, so that a command gives up.
@@ -78,6 +80,11 @@ impl Timetable {
         })
     }
 
+    /// Makes a job due at once if it is wanted again.
+    pub fn forget(&mut self, job: &Job) {
+        self.entries.retain(|entry| entry.job != *job);
+    }
+
     pub fn wants(&self, job: &Job) -> bool {
         self.entries.iter().any(|entry| entry.job == *job)
     }
@@ -101,7 +108,8 @@ impl Timetable {
             (Job::FinalCopy(..), _) => backoff(50, 1),
             (Job::Precopy(..), _) => backoff(100, 5),
             (Job::Standby(..), _) => backoff(1000, interval.as_secs().max(10)),
-            (Job::Fill(..) | Job::Backup(_), _) => backoff(1000, 900),
+            (Job::Verify(_), Some(failure)) if failure.is_permanent => VERIFY_RETRY,
+            (Job::Fill(..) | Job::Backup(_) | Job::Verify(_) | Job::Inspect, _) => backoff(1000, 900),
         };
         entry.due = now + wait.max(pause * PAUSE_SPACING);
         entry.has_succeeded |= failure.is_none();
@@ -117,6 +125,7 @@ impl Timetable {
     pub fn failures(&self) -> impl Iterator<Item = (Task, Failure)> {
         self.entries
             .iter()
+            .filter(|entry| entry.job != Job::Inspect)
             .filter_map(|entry| Some((entry.job.task().0, entry.failure.clone()?.0)))
     }
 

@@ -14,7 +14,9 @@ use skiff_error_chain::chain;
 use skiff_streaming::transfer;
 use skiff_volume::local::StoreError;
 use skiff_volume_plan::node::{Change, Disk, Job, View};
-use skiff_volume_protocol::{Backup, Id, Progress, REPORT_PREFIX, Report, Seal, Status, Task, encode};
+use skiff_volume_protocol::{
+    CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -26,6 +28,7 @@ use crate::{
     context::{API_TIMEOUT, Context, unblock},
     disk::Copies,
     error::Error,
+    findings::{Findings, Occasion, shorten},
     jobs::Attempt,
     offer::Offer,
     send,
@@ -35,6 +38,9 @@ use crate::{
 
 /// The time between rounds when nothing happens, which notices a copy that a user has deleted.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// How often the lineage of a disputed volume is read. An import can end the dispute, and a pod that has just started can have missed it.
+const LINEAGE_POLL: Duration = Duration::from_millis(200);
+const MAX_PODS_TO_STOP: usize = 64;
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 /// How often holds are checked while a change waits for them.
@@ -42,7 +48,8 @@ const HOLD_POLL: Duration = Duration::from_millis(25);
 
 struct Running {
     attempt: Arc<Attempt>,
-    task: AbortOnDropHandle<Result<Option<Backup>, Error>>,
+    occasion: Option<Occasion>,
+    task: AbortOnDropHandle<Result<(), Error>>,
     progress: Option<Progress>,
     progress_due: Instant,
 }
@@ -54,10 +61,11 @@ struct Worker {
     running: Option<Running>,
     /// The slots that due jobs wait for.
     wanted: Vec<(Kind, String)>,
-    backup: Option<Backup>,
-    pause: Option<Duration>,
+    findings: Findings,
     /// A change waits for pods to release the volume.
     is_blocked: bool,
+    /// The lineage of the volume, if it has one, while that is disputed.
+    disputed: Option<Option<Lineage>>,
     reminders: Vec<(Id, AbortOnDropHandle<()>)>,
 }
 
@@ -69,9 +77,9 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         timetable: Timetable::default(),
         running: None,
         wanted: Vec::new(),
-        backup: None,
-        pause: None,
+        findings: Findings::default(),
         is_blocked: false,
+        disputed: None,
         reminders: Vec::new(),
     };
     let mut slot = None;
@@ -79,7 +87,8 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         {
             let mut workers = context.workers.lock();
             if !*is_member.borrow_and_update() {
-                return drop(workers.remove(&name));
+                workers.remove(&name);
+                return;
             }
         }
         let next = worker.round(slot.take()).await.unwrap_or_else(|error| {
@@ -97,6 +106,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
             () = sleep_until(next) => {}
             taken = context.slots.take(&worker.wanted), if !worker.wanted.is_empty() => slot = Some(taken),
             () = released(&context, &name), if worker.is_blocked => {}
+            Some(()) = OptionFuture::from(worker.disputed.take().map(|known| changed(&context, &name, known))) => {}
             Some(ended) = job => match ended {
                 Ok(outcome) => worker.finish(outcome),
                 // The agent is ending.
@@ -116,6 +126,17 @@ async fn released(context: &Context, name: &str) {
     }
 }
 
+async fn changed(context: &Context, name: &str, known: Option<Lineage>) {
+    loop {
+        sleep(LINEAGE_POLL).await;
+        let (store, name) = (context.store.clone(), name.to_owned());
+        let current = unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await;
+        if current.is_ok_and(|current| current != known) {
+            return;
+        }
+    }
+}
+
 impl Worker {
     /// Returns the time of the next round.
     async fn round(&mut self, slot: Option<Slot>) -> Result<Instant, Error> {
@@ -128,35 +149,76 @@ impl Worker {
             self.running = None;
             return Ok(Instant::now() + IDLE_PERIOD);
         }
-        let (disk, failure) = self.change_disk(&object, &status).await;
+        let (is_owner, earlier) = (
+            status.owner == node,
+            status.reports.get(node).cloned().unwrap_or_default(),
+        );
+        let (mut disk, failure) = self.change_disk(&object, &status).await;
+        match &mut disk {
+            Some(disk) if is_owner => disk.copies.extend(self.findings.other_backups(&earlier)),
+            _ if !is_owner => self.findings = Findings::default(),
+            _ => {}
+        }
+        let is_deleted = skiff_volume::is_discarded(&object);
         let view = disk.as_ref().map(|disk| View {
             node,
             status: &status,
             disk,
+            is_deleted,
         });
+        let mut report = view.map_or_else(|| unreadable(&earlier, &status), |view| view.report());
+
         // A job would delay the deletion of a released volume.
         let is_released =
             object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
-        let mut jobs = view
-            .filter(|_| !is_released)
-            .map(|view| view.jobs())
-            .unwrap_or_default();
-        jobs.retain(|job| {
-            self.backup
-                .as_ref()
-                .is_none_or(|backup| *job != Job::Backup(backup.order))
-        });
-        let mut next = self.schedule(jobs, slot, &object, &status);
+        let view = view.filter(|_| is_owner && !is_released);
+        let occasion = view.and_then(|view| Occasion::of(&status, view.disk));
+        let mut jobs = view.map(|view| view.jobs()).unwrap_or_default();
+        jobs.retain(|job| !self.findings.has_done(job));
+        let has_other_backups = report
+            .copies
+            .iter()
+            .flatten()
+            .any(|copy| copy.kind == CopyKind::Backup);
+        if !self.findings.has_inspected(occasion.as_ref()) {
+            report.survey = earlier.survey;
+            jobs.retain(|job| job.task().0 == Task::Handover || !status.awaits_survey());
+            let moves = jobs.iter().filter(|job| job.task().0 == Task::Handover);
+            jobs.insert(moves.count(), Job::Inspect);
+        } else if occasion.is_some()
+            && self
+                .findings
+                .is_inspection_due(report.is_disputed && has_other_backups)
+        {
+            jobs.push(Job::Inspect);
+        }
+        let mut next = self.schedule(jobs, slot, &object, &status, occasion);
         self.remind(&status);
 
-        let mut report = self.complete(view.map(|view| view.report()).unwrap_or_default(), &status);
+        self.complete(&mut report, &earlier, &status);
+        self.disputed = disk
+            .as_ref()
+            .filter(|_| report.is_disputed)
+            .map(|disk| disk.lineage(VOLUME_ID).cloned());
+        let is_outdated = match is_owner {
+            true => report.is_disputed || (self.is_blocked && status.placement.is_replacing()),
+            false => status.is_surveying,
+        };
+        if is_outdated {
+            let (store, name) = (context.store.clone(), self.name.clone());
+            report.pods_to_stop = unblock(move || store.holders(&name)).await?;
+            report.pods_to_stop.sort_unstable();
+            report.pods_to_stop.truncate(MAX_PODS_TO_STOP);
+            self.is_blocked |= !report.pods_to_stop.is_empty();
+        }
         if let Some((task, error)) = failure {
             report
                 .failures
                 .extend(tasks(task, node, &status).map(|(task, id)| (task, error.failure(id))));
             next = next.min(Instant::now() + RETRY_PERIOD);
         }
-        if status.reports.get(node).unwrap_or(&Report::default()) != &report {
+        shorten(&mut report, &status);
+        if status.reports.get(node) != Some(&report) {
             let annotations = json!({format!("{REPORT_PREFIX}{node}"): encode(&report)});
             let patch = json!({"metadata": {"resourceVersion": object.resource_version(), "annotations": annotations}});
             timeout(
@@ -188,7 +250,16 @@ impl Worker {
         }
         loop {
             let (store, name) = (self.context.store.clone(), self.name.clone());
-            let copies = match unblock(move || Copies::find(&store, &name)).await {
+            let (is_owner, epoch, claim) = (
+                status.owner == node,
+                placement.epoch,
+                skiff_volume::info(object).claim,
+            );
+            let copies = match unblock(move || {
+                Ok(Copies::find(&store, &name, is_owner, epoch)?.without_strangers(&claim))
+            })
+            .await
+            {
                 Ok(copies) => copies,
                 Err(error) => return (None, Some((None, error))),
             };
@@ -197,14 +268,18 @@ impl Worker {
                 node,
                 status,
                 disk: &disk,
+                is_deleted: skiff_volume::is_discarded(object),
             })
             .change() else {
                 let is_idle = self.running.is_none()
                     && placement.standbys.is_empty()
                     && placement.settings.backup_repository.is_none();
+                let is_filling = is_owner && placement.fill.is_some();
                 let tidied = unblock(move || {
-                    is_idle.then(|| copies.remove_checkpoint()).transpose()?;
-                    store.sweep(&name)
+                    if is_idle {
+                        copies.remove_checkpoint()?;
+                    }
+                    store.sweep(&name, is_filling)
                 });
                 return (
                     Some(disk),
@@ -214,7 +289,7 @@ impl Worker {
                         .map(|error| (Some(Task::Cleanup), error.into())),
                 );
             };
-            if let Change::Install { copy, .. } = change {
+            if let Change::Install { copy, .. } | Change::SetCopyAside(copy) = change {
                 self.context.preempt(&self.name, copy).await;
             }
             let now = Seal {
@@ -243,7 +318,8 @@ impl Worker {
             (_, Some(name)) => (
                 "VolumeSetAside",
                 format!(
-                    "does not own the volume, and keeps its copy as {name}. Use `skiff volume export` or `skiff volume delete` there"
+                    "keeps a copy that the volume does not use as {name}. `skiff volume recover --from` returns to it; on that node, \
+                     `skiff volume export` saves it and `skiff volume delete` removes it"
                 ),
             ),
             (Change::Keep(_), _) => (
@@ -268,6 +344,7 @@ impl Worker {
         mut slot: Option<Slot>,
         object: &PersistentVolume,
         status: &Status,
+        occasion: Option<Occasion>,
     ) -> Instant {
         let now = Instant::now();
         self.timetable.set(jobs, &status.placement.settings, now);
@@ -275,7 +352,8 @@ impl Worker {
             .running
             .take_if(|running| !self.timetable.wants(&running.attempt.job))
         {
-            self.pause = ended.attempt.pause.get().copied().or(self.pause);
+            let results = std::mem::take(&mut *ended.attempt.results.lock());
+            self.findings.add(&ended.attempt.job, None, results);
         }
         let namespace = object
             .spec
@@ -297,15 +375,16 @@ impl Worker {
             let attempt = Arc::new(Attempt {
                 context: Arc::clone(&self.context),
                 object: object.clone(),
-                placement: status.placement.clone(),
+                status: status.clone(),
                 job,
                 _slot: slot,
                 control: self.context.control(),
-                pause: Default::default(),
+                results: Default::default(),
             });
             let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run()));
             self.running = Some(Running {
                 attempt,
+                occasion,
                 task,
                 progress: None,
                 progress_due: now + PROGRESS_PERIOD,
@@ -319,7 +398,7 @@ impl Worker {
                 .into_iter()
                 .fold(now + IDLE_PERIOD, Instant::min);
         };
-        let (Task::Handover | Task::Fill, id) = running.attempt.job.task() else {
+        let (Task::Handover | Task::Fill | Task::Verify, id) = running.attempt.job.task() else {
             return now + IDLE_PERIOD;
         };
         // Each report causes a round, which must not cause another report.
@@ -335,11 +414,14 @@ impl Worker {
         running.progress_due
     }
 
-    fn finish(&mut self, outcome: Result<Option<Backup>, Error>) {
-        let Some(Running { attempt, .. }) = self.running.take() else {
+    fn finish(&mut self, outcome: Result<(), Error>) {
+        let Some(Running {
+            attempt, occasion, ..
+        }) = self.running.take()
+        else {
             return;
         };
-        let (pause, (task, id)) = (attempt.pause.get().copied(), attempt.job.task());
+        let (results, (task, id)) = (std::mem::take(&mut *attempt.results.lock()), attempt.job.task());
         let failure = outcome.as_ref().err().map(|error| error.failure(id));
         if let Some(failure) = &failure {
             warn!(
@@ -349,44 +431,38 @@ impl Worker {
                 "a volume's job failed"
             );
         }
-        self.timetable
-            .finish(&attempt.job, failure, pause.unwrap_or_default(), Instant::now());
-        // Each new value costs two writes to the store.
-        let is_news = |new: &Duration| {
-            task != Task::Standby || self.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
-        };
-        self.pause = pause.filter(is_news).or(self.pause);
-        self.backup = outcome.ok().flatten().or(self.backup.take());
+        self.timetable.finish(
+            &attempt.job,
+            failure,
+            results.pause.unwrap_or_default(),
+            Instant::now(),
+        );
+        if attempt.job == Job::Inspect {
+            self.timetable.forget(&Job::Inspect);
+        }
+        self.findings.add(&attempt.job, occasion, results);
     }
 
     /// Adds the state of the jobs to a report.
-    fn complete(&mut self, mut report: Report, status: &Status) -> Report {
+    fn complete(&self, report: &mut Report, earlier: &Report, status: &Status) {
         let node = &self.context.node.name;
-        let is_next = status
-            .placement
-            .handover
-            .as_ref()
-            .is_some_and(|handover| handover.to == *node);
         if status.owner != *node {
-            (self.backup, self.pause) = (None, None);
+            let is_next = status
+                .placement
+                .handover
+                .as_ref()
+                .is_some_and(|handover| handover.to == *node);
             report.backup = status.last_backup().filter(|_| is_next).cloned();
-            return report;
+            return;
         }
-        Report {
-            copied: self
-                .timetable
-                .succeeded()
-                .find(|job| matches!(job, Job::Precopy(..)))
-                .map(|job| job.task().1),
-            progress: self.running.as_ref().and_then(|running| running.progress.clone()),
-            failures: self.timetable.failures().collect(),
-            pause_millis: self
-                .pause
-                .map(|pause| pause.as_millis() as u64)
-                .or_else(|| status.reports.get(node)?.pause_millis),
-            backup: self.backup.as_ref().or(status.last_backup()).cloned(),
-            ..report
-        }
+        let copied = self
+            .timetable
+            .succeeded()
+            .find(|job| matches!(job, Job::Precopy(..)));
+        report.copied = copied.map(|job| job.task().1);
+        report.progress = self.running.as_ref().and_then(|running| running.progress.clone());
+        report.failures = self.timetable.failures().collect();
+        self.findings.complete(report, earlier);
     }
 
     /// A node that has no trace of a volume does not watch it, and would never clear its retired entry. Any offer makes it watch.
@@ -407,6 +483,7 @@ impl Worker {
                     id: retired.id,
                     epoch: status.placement.epoch,
                     time: None,
+                    lineage: None,
                 };
                 let task = tokio::spawn(async move {
                     let mut backoff = skiff_backoff::Backoff::new(RETRY_PERIOD, IDLE_PERIOD);
@@ -418,6 +495,16 @@ impl Worker {
                 self.reminders.push((retired.id, AbortOnDropHandle::new(task)));
             }
         }
+    }
+}
+
+/// Returns the report of a node that cannot read its disk. Its copies may come back, so they still count.
+fn unreadable(earlier: &Report, status: &Status) -> Report {
+    Report {
+        copies: earlier.copies.clone(),
+        is_unreadable: true,
+        survey: status.placement.survey,
+        ..Report::default()
     }
 }
 
@@ -438,6 +525,7 @@ fn tasks(only: Option<Task>, node: &str, status: &Status) -> impl Iterator<Item 
             own(placement.standbys.last().map(|standby| standby.id)),
         ),
         (Task::Backup, own(placement.backup.as_ref().map(|order| order.id))),
+        (Task::Verify, own(placement.verify.as_ref().map(|order| order.id))),
         (Task::Cleanup, retired.map(|retired| retired.id)),
     ];
     all.into_iter()

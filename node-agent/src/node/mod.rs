@@ -281,6 +281,7 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             skiff_volume_protocol::NODE_VERSION.to_owned(),
             skiff_volume_protocol::VERSION.to_owned(),
         ),
+        (skiff_volume_protocol::NODE_LINEAGE.to_owned(), "1".to_owned()),
         (
             skiff_names::node_feature::ROOTLESS.to_owned(),
             reporter.pods.config().rootless.to_string(),

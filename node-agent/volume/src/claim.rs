@@ -69,8 +69,8 @@ impl Plugin for Claim {
             .any(|mode| mode == "ReadWriteOncePod");
         request.save_record(self, Some(&name)).await?;
         let path = if is_provisioned {
-            hold_provisioned(request, &volume, is_exclusive).await?;
-            crate::propagation::confine(request, provisioned::open(request.context, &volume).await?).await?
+            crate::propagation::confine(request, hold_provisioned(request, &volume, is_exclusive).await?)
+                .await?
         } else {
             hold(request, &name, is_exclusive).await?;
             if let Some(source) = &spec.nfs {
@@ -145,12 +145,12 @@ async fn is_reachable(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Res
     Ok(skiff_pod_spec::placement::matches(required, &node))
 }
 
-/// Like [`hold`], unless the volume is moving. A pod that has the hold already may be running, and keeps it.
+/// Like [`hold`], if [`admit`] agrees, and returns the volume's directory. A pod that has the hold already may be running, and keeps it.
 async fn hold_provisioned(
     request: &Request<'_>,
     volume: &PersistentVolume,
     is_exclusive: bool,
-) -> Result<(), Error> {
+) -> Result<PathBuf, Error> {
     let (name, run_dir) = (volume.name_any(), request.dirs.run.clone());
     let _lock = request.context.lock_holds(&name).await;
     let own = Hold::new(&run_dir, &name);
@@ -159,10 +159,10 @@ async fn hold_provisioned(
         .try_exists()
         .map_err(Error::io("inspect", own.path()))?;
     if !was_held {
-        admit::check(request.context, volume)?;
+        admit::check(request.context, volume).await?;
     }
     hold(request, &name, is_exclusive).await?;
-    let confirmed = admit::confirm(request.context, &name, was_held).await;
+    let confirmed = admit::confirm(request.context, volume, was_held).await;
     if confirmed.is_err() && !was_held {
         unblock(move || holds::release(&run_dir, &name))
             .await

@@ -83,6 +83,10 @@ pub enum Error {
     Moving(String, String),
     #[error("PersistentVolume {0:?} is still being filled from its data source")]
     Filling(String),
+    #[error(
+        "PersistentVolume {0:?} waits until the nodes have looked for newer copies, as they do after a restore"
+    )]
+    Surveying(String),
     #[error(transparent)]
     Nfs(#[from] crate::nfs::NfsError),
     #[error(transparent)]

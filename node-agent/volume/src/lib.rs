@@ -64,7 +64,7 @@ pub use self::{
     nfs::{NfsError, check_nfs_servers},
     projected::Refresher,
     propagation::HostMounts,
-    provisioned::info,
+    provisioned::{info, is_discarded},
     remove::{remove, tear_down},
     setup::SetUpFailure,
 };

@@ -1,23 +1,20 @@
-//! Uploads and deletes S3 objects. Credentials come from one file, and from nowhere else.
+//! The bucket of scheduled backups. Credentials come from one file, and from nowhere else.
 
 use std::{
     fs::File,
-    io::{self, Read as _, Seek as _},
-    net::IpAddr,
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use http_body_util::StreamBody;
-use hyper::body::{Bytes, Frame};
-use reqwest::{Body, Client, RequestBuilder, StatusCode, Url, header::CONTENT_LENGTH, redirect::Policy};
-use rusty_s3::{Bucket, Credentials, S3Action as _, UrlStyle};
+use skiff_backup_repository::{
+    Permits,
+    s3::{Client, Credentials, Signer, Upload, Url, is_loopback},
+};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
-const CHUNK_BYTES: u64 = 256 << 10;
+/// How long a request is repeated. The schedule then reports the failure, and starts again with a new backup.
+const RETRY_TIME: Duration = Duration::from_secs(120);
 const MAX_CREDENTIALS_BYTES: u64 = 64 << 10;
 
 /// No variant quotes a URL or the credentials file, which may hold secrets.
@@ -33,45 +30,41 @@ pub enum S3Error {
     ExposedCredentials(PathBuf),
     #[error("{0:?} must set aws_access_key_id and aws_secret_access_key, once each")]
     InvalidCredentials(PathBuf),
-    #[error("set up TLS")]
-    Tls(#[from] rustls::Error),
-    #[error("prepare the request to S3")]
-    Prepare(#[from] io::Error),
-    #[error("send the request to S3")]
-    Send(#[source] reqwest::Error),
-    #[error("S3 answered {status} {code}")]
-    Refused { status: StatusCode, code: String },
+    #[error(transparent)]
+    Request(#[from] skiff_backup_repository::Error),
 }
 
 /// A prefix in a bucket. Its methods block.
+#[derive(Clone)]
 pub(super) struct Remote {
-    bucket: Bucket,
+    /// Its URL, with a final slash.
+    bucket: String,
     /// Empty, or ends with a slash.
     prefix: String,
+    region: String,
     credentials_file: PathBuf,
 }
 
 impl Remote {
     pub fn new(url: &str, region: &str, credentials_file: PathBuf) -> Result<Self, S3Error> {
-        let mut endpoint = Url::parse(url).map_err(|_| S3Error::Url)?;
-        // The signature does not cover the body, so an eavesdropper could use it to replace the backup.
-        let is_private = endpoint.scheme() == "https" || is_loopback(&endpoint);
+        let endpoint = Url::parse(url).map_err(|_| S3Error::Url)?;
+        let is_private =
+            endpoint.scheme() == "https" || (endpoint.scheme() == "http" && is_loopback(&endpoint));
         let path = format!("{}/", endpoint.path().trim_matches('/'));
         let (name, prefix) = path.split_once('/').unwrap_or_default();
         if !is_private || name.is_empty() || endpoint.as_str().contains(['@', '?', '#', '%']) {
             return Err(S3Error::Url);
         }
-        endpoint.set_path("/");
-        let bucket = Bucket::new(endpoint, UrlStyle::Path, name.to_owned(), region.to_owned());
         Ok(Self {
-            bucket: bucket.map_err(|_| S3Error::Url)?,
+            bucket: format!("{}/{name}/", endpoint.origin().ascii_serialization()),
+            region: region.to_owned(),
             prefix: prefix.to_owned(),
             credentials_file,
         })
     }
 
     pub fn url(&self) -> String {
-        format!("{}{}", self.bucket.base_url(), self.prefix)
+        format!("{}{}", self.bucket, self.prefix)
     }
 
     /// Reads the file. Each request does, so that new credentials need no restart.
@@ -79,71 +72,38 @@ impl Remote {
         read_credentials(&self.credentials_file)
     }
 
-    /// Uploads a whole file in one request, so that an interruption leaves nothing in the bucket.
-    pub fn put(&self, name: &str, mut file: File) -> Result<(), S3Error> {
-        let (credentials, key) = (self.credentials()?, format!("{}{name}", self.prefix));
-        let url = self
-            .bucket
-            .put_object(Some(&credentials), &key)
-            .sign(SIGNATURE_LIFETIME);
-        let length = file.metadata()?.len();
-        file.rewind()?;
-        let chunks = (0..length.div_ceil(CHUNK_BYTES)).map(move |_| -> io::Result<Frame<Bytes>> {
-            let mut chunk = Vec::new();
-            (&file).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
-            Ok(Frame::data(chunk.into()))
-        });
-        let body = Body::wrap(StreamBody::new(futures::stream::iter(chunks)));
-        super::block_on(self.send(|client| {
-            client
-                .put(url)
-                .header(CONTENT_LENGTH, length)
-                .timeout(UPLOAD_TIMEOUT)
-                .body(body)
-        }))?
+    /// Uploads a whole file.
+    pub fn put(&self, name: &str, file: File) -> Result<(), S3Error> {
+        let (client, permits) = self.connect()?;
+        Ok(client.write(&permits, name, &Upload::File(file.into()))?)
     }
 
     /// Deletes an object, if it exists.
     pub fn delete(&self, name: &str) -> Result<(), S3Error> {
-        let (credentials, key) = (self.credentials()?, format!("{}{name}", self.prefix));
-        let url = self
-            .bucket
-            .delete_object(Some(&credentials), &key)
-            .sign(SIGNATURE_LIFETIME);
-        match super::block_on(self.send(|client| client.delete(url).timeout(REQUEST_TIMEOUT)))? {
-            Err(S3Error::Refused {
-                status: StatusCode::NOT_FOUND,
-                ..
-            }) => Ok(()),
-            deleted => deleted,
-        }
+        let (client, permits) = self.connect()?;
+        Ok(client.delete(&permits, name)?)
     }
 
-    async fn send(&self, request: impl FnOnce(&Client) -> RequestBuilder) -> Result<(), S3Error> {
-        // The URL contains the signature.
-        let failed = |error: reqwest::Error| S3Error::Send(error.without_url());
-        let mut builder = crate::https::client()?
-            .redirect(Policy::none())
-            .connect_timeout(REQUEST_TIMEOUT);
-        if is_loopback(self.bucket.base_url()) {
-            builder = builder.no_proxy();
-        }
-        let client = builder.build().map_err(failed)?;
-        let mut response = request(&client).send().await.map_err(failed)?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        // Only the code: the rest may quote the request.
-        let start = response.chunk().await.ok().flatten().unwrap_or_default();
-        let start = String::from_utf8_lossy(&start);
-        let (_, rest) = start.split_once("<Code>").unwrap_or_default();
-        let code = rest
-            .chars()
-            .take_while(char::is_ascii_alphanumeric)
-            .take(64)
-            .collect();
-        Err(S3Error::Refused { status, code })
+    fn connect(&self) -> Result<(Client, Permits), S3Error> {
+        let (remote, credentials) = (self.clone(), self.credentials()?);
+        let mut client = Client::open(&self.bucket, None)?;
+        client.retry_for(RETRY_TIME);
+        let permits: Permits = Box::new(move |operation, checksum| {
+            let Self {
+                bucket,
+                prefix,
+                region,
+                ..
+            } = &remote;
+            Signer {
+                bucket,
+                prefix,
+                region,
+                credentials: credentials.clone(),
+            }
+            .sign(operation, checksum)
+        });
+        Ok((client, permits))
     }
 }
 
@@ -190,19 +150,9 @@ fn ini_value(text: &str) -> &str {
         .map_or(text, |(at, _)| &text[..at])
 }
 
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{
-        fs,
-        io::{BufRead as _, BufReader, Write as _},
-        net::TcpListener,
-        os::unix::fs::PermissionsExt as _,
-    };
+    use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use super::*;
 
@@ -266,31 +216,5 @@ mod tests {
             let found = remote.credentials().ok();
             assert_eq!(found.as_ref().map(Credentials::secret), expected, "{written}");
         }
-    }
-
-    #[test]
-    fn a_redirect_is_a_failure_and_no_error_has_the_signature() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, PROFILE).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}/b", listener.local_addr().unwrap());
-        let server = std::thread::spawn(move || {
-            for answer in [
-                "HTTP/1.1 307 x\r\nlocation: /c\r\ncontent-length: 18\r\n\r\n<Code>Moved</Code>",
-                "",
-            ] {
-                let (mut stream, _) = listener.accept().unwrap();
-                assert!(
-                    BufReader::new(&stream)
-                        .lines()
-                        .any(|line| line.unwrap().is_empty())
-                );
-                stream.write_all(answer.as_bytes()).unwrap();
-            }
-        });
-        let remote = Remote::new(&url, "here", file.path().into()).unwrap();
-        assert!(matches!(remote.delete("a"), Err(S3Error::Refused { code, .. }) if code == "Moved"));
-        assert!(!format!("{:?}", remote.delete("a").unwrap_err()).contains("X-Amz"));
-        server.join().unwrap();
     }
 }

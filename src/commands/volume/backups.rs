@@ -1,11 +1,16 @@
-//! `skiff volume backup` and `backups`.
+//! `skiff volume backup`, `verify` and `backups`.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skiff_backup_repository::{Definition, LIST_PATH, Location, catalog::Listing};
+use jiff::Timestamp;
+use skiff_backup_repository::{
+    Definition, LIST_PATH, Location,
+    catalog::{Backup, Listing},
+    is_name,
+};
 use skiff_volume_protocol::{Action, Task};
-use skiff_volume_summary::failures;
+use skiff_volume_summary::{dispute, failures, left_out};
 
 use super::{
     claim::{Claim, split},
@@ -43,12 +48,11 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
                         printable(&backup.snapshot),
                         amount(backup.added_bytes)
                     );
+                    left_out(status)
+                        .inspect(|problem| eprintln!("skiff: warning: {}", printable(&problem.message)));
                     return Ok(());
                 }
-                ensure!(
-                    placement.settings.backup_repository.is_some(),
-                    "backups of {claim} were turned off"
-                );
+                check_repository(&claim)?;
                 match failures(status, Task::Backup).find(|failure| orders.contains(&failure.id)) {
                     Some(failure) if failure.is_permanent => {
                         bail!("back up {claim} on {}: {}", status.owner, failure.message)
@@ -61,6 +65,83 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
         },
     )
     .await
+}
+
+/// Orders a trial restore of the latest backup and waits for it.
+pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
+    let mut claim = Claim::find_bound(api, &args.claim).await?;
+    let mut orders = BTreeSet::from([claim.request(api, Action::Verify).await?]);
+    if args.no_wait {
+        say!("ordered the verification of {claim}");
+        return Ok(());
+    }
+    interruptible(
+        &format!("the verification goes on: see `skiff volume status {claim}`"),
+        async {
+            let mut steps = Steps::default();
+            loop {
+                let (status, placement) = (&claim.status, &claim.status.placement);
+                orders.extend(placement.verify.as_ref().map(|order| order.id));
+                if let Some(verified) = placement
+                    .verified
+                    .as_ref()
+                    .filter(|verified| orders.contains(&verified.order))
+                {
+                    say!("verified {claim}@{:.8}", printable(&verified.snapshot));
+                    return Ok(());
+                }
+                check_repository(&claim)?;
+                match failures(status, Task::Verify).next() {
+                    Some(failure) if failure.is_permanent => {
+                        bail!("verify {claim} on {}: {}", status.owner, failure.message)
+                    }
+                    Some(failure) => steps.warn(&failure.message),
+                    None => {}
+                }
+                let progress = status
+                    .reports
+                    .get(&status.owner)
+                    .and_then(|report| report.progress.as_ref());
+                let progress = progress.filter(|progress| orders.contains(&progress.id));
+                let bytes = progress.map_or((0, 0), |progress| (progress.bytes, progress.total_bytes));
+                steps.show(&format!("verifying on {}", printable(&status.owner)), bytes);
+                claim.advance(api).await?;
+            }
+        },
+    )
+    .await
+}
+
+/// Fails if the owner no longer works on the claim's backups.
+fn check_repository(claim: &Claim) -> Result<()> {
+    ensure!(
+        claim.status.placement.settings.backup_repository.is_some(),
+        "backups of {claim} were turned off"
+    );
+    match dispute(&claim.status, &claim.to_string(), Timestamp::now()) {
+        Some(problem) => bail!("{claim}: {}", problem.message),
+        None => Ok(()),
+    }
+}
+
+/// Returns all backups of a claim's volume, and none if it has no repository.
+pub async fn of_volume(api: &Connection, claim: &Claim) -> Result<Vec<Backup>> {
+    let Some(repository) = claim
+        .status
+        .placement
+        .settings
+        .backup_repository
+        .as_deref()
+        .filter(|name| is_name(name))
+    else {
+        return Ok(Vec::new());
+    };
+    let mut listing = find(api, repository, claim.namespace(), claim.name()).await?;
+    ensure_complete(&listing)?;
+    listing
+        .backups
+        .retain(|backup| backup.volume == claim.text("/spec/volumeName"));
+    Ok(listing.backups)
 }
 
 /// Asks a server for backups; an empty argument means all. An administrator reads a directory that the server lacks from this machine.

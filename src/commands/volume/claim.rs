@@ -13,9 +13,11 @@ use skiff_names::local_volume::PROVISIONER;
 use skiff_volume_protocol::{Action, Answer, Id, REQUEST, Request, Status, encode};
 
 use super::connection::{Connection, code};
+use crate::progress::Steps;
 
 /// How long the controller may take to react, which covers an election. A leader of an earlier release never does.
 pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(180);
 /// A longer wait for the claim's next version was an outage, in which the controller could not react either.
 const MAX_COUNTED_WAIT: Duration = Duration::from_secs(3);
 
@@ -153,6 +155,22 @@ impl Claim {
             None => self.reload(api).await?,
         }
         Ok(started.elapsed().min(MAX_COUNTED_WAIT))
+    }
+
+    /// Waits until the nodes have reported their copies after a restore. The controller limits that to two minutes.
+    pub async fn await_survey(&mut self, api: &Connection) -> Result<()> {
+        let (mut steps, mut waited) = (Steps::default(), Duration::ZERO);
+        // With many claims, this one was read long before its turn.
+        self.reload(api).await?;
+        while self.status.is_surveying {
+            ensure!(
+                waited < SURVEY_TIMEOUT,
+                "the nodes have not reported their copies; see `skiff status`"
+            );
+            steps.show("waiting for the nodes to report their copies", (0, 0));
+            waited += self.advance(api).await?;
+        }
+        Ok(())
     }
 
     /// Returns the message of the latest event with this reason, if the user may read events.

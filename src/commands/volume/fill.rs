@@ -7,14 +7,17 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_volume_protocol::{Id, STATUS, Task};
-use skiff_volume_summary::{Activity, failures};
+use skiff_volume_summary::{Activity, failures, left_out};
 
 use super::{
     claim::{CONTROLLER_TIMEOUT, Claim, collection},
     connection::{Connection, code},
     interruptible,
 };
-use crate::{output::error_chain, progress::Steps};
+use crate::{
+    output::{error_chain, printable},
+    progress::Steps,
+};
 
 /// Annotation by which a command recognizes its claim after a lost response.
 const CREATION_ID: &str = "skiff.dev/creation-id";
@@ -74,6 +77,8 @@ pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
                 _ => bail!("cannot fill {claim}, so it was removed: {reason}"),
             }
         }
+        left_out(&claim.status)
+            .inspect(|problem| eprintln!("skiff: warning: {}", printable(&problem.message)));
         Ok(())
     })
     .await

@@ -4,15 +4,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
-use skiff_volume_protocol::{Action, Phase, STANDBY, Task};
-use skiff_volume_summary::{Activity, Summary, age, failures};
+use skiff_volume_protocol::{Action, CopyKind, Phase, STANDBY, Task};
+use skiff_volume_summary::{Activity, Summary, age, describe, failures};
 
-use super::{claim::Claim, connection::Connection, interruptible};
+use super::{backups, claim::Claim, connection::Connection, interruptible};
 use crate::{
     cli::ClaimArgs,
-    output::{confirm, printable, say},
+    output::{confirm, error_chain, printable, say},
     progress::Steps,
 };
+
+/// How long a failover waits for the list of backups, which may have been on the machine that is lost.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Moves a volume, or follows the move to that node that has already begun.
 pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()> {
@@ -65,6 +68,7 @@ pub async fn cancel(api: &Connection, args: &ClaimArgs) -> Result<()> {
 /// Makes the standby copy the volume, or follows the failover that has already begun.
 pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<()> {
     let mut claim = Claim::find_bound(api, &args.claim).await?;
+    claim.await_survey(api).await?;
     let (status, epoch) = (&claim.status, claim.status.placement.epoch);
     let is_new = status
         .placement
@@ -86,7 +90,8 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
             printable(&standby.node),
             data_of(seal.time)
         );
-        for problem in Summary::of(status, Timestamp::now()).problems {
+        check_standby_is_newest(api, &claim).await?;
+        for problem in Summary::of(status, &claim.to_string(), Timestamp::now()).problems {
             eprintln!("skiff: warning: {}", printable(&problem.message));
         }
         let question = format!(
@@ -106,10 +111,9 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
                 say!("{claim} is failing over");
                 return Ok(());
             }
-            follow(api, &mut claim).await?;
-            let Some(time) = data_time(&claim).filter(|_| claim.status.placement.epoch > epoch) else {
-                bail!("{claim}: {}", outcome(&claim));
-            };
+            let time = finish_failover(api, &mut claim, epoch)
+                .await
+                .with_context(|| claim.to_string())?;
             say!(
                 "{claim} failed over to {}, with {}",
                 printable(&claim.status.owner),
@@ -119,6 +123,48 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
         },
     )
     .await
+}
+
+/// Fails if a backup or another copy has writes that the standby copy lacks.
+async fn check_standby_is_newest(api: &Connection, claim: &Claim) -> Result<()> {
+    let (status, now) = (&claim.status, Timestamp::now());
+    let mut candidates = status.choices();
+    let listed = tokio::time::timeout(LISTING_TIMEOUT, backups::of_volume(api, claim)).await;
+    match listed.context("the repository does not answer").flatten() {
+        Ok(backups) => {
+            candidates.retain(|candidate| candidate.kind != CopyKind::Backup);
+            candidates.extend(
+                backups
+                    .iter()
+                    .filter(|backup| !backup.superseded)
+                    .map(|backup| backup.candidate()),
+            );
+        }
+        Err(error) => eprintln!(
+            "skiff: warning: the backups were not compared: {}",
+            printable(&error_chain(&error))
+        ),
+    }
+    let Some((standby, lost)) = status.failover(&candidates).filter(|(_, lost)| !lost.is_empty()) else {
+        return Ok(());
+    };
+    let lost = Vec::from_iter(
+        lost.iter()
+            .map(|other| describe(status, other, Some(standby), now)),
+    );
+    bail!(
+        "a failover would lose the writes of {}. `skiff volume recover {claim}` uses the newest copy once the owner is down, and with \
+         `--from {}` the standby copy",
+        lost.join(" and "),
+        standby.name()
+    )
+}
+
+/// Follows a failover that began in `epoch` to its end. Returns the time of the volume's data.
+pub async fn finish_failover(api: &Connection, claim: &mut Claim, epoch: u64) -> Result<Timestamp> {
+    follow(api, claim).await?;
+    let time = data_time(claim).filter(|_| claim.status.placement.epoch > epoch);
+    time.with_context(|| outcome(claim).to_owned())
 }
 
 /// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.

@@ -212,7 +212,7 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
         _ => None,
     };
     let write = |out: &mut dyn Write| -> Result<()> {
-        let warnings = volume.export(BufWriter::with_capacity(BUFFER, out))?;
+        let warnings = store.export(&volume, BufWriter::with_capacity(BUFFER, out))?;
         warnings
             .iter()
             .for_each(|warning| eprintln!("skiff: warning: {warning}"));

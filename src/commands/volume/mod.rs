@@ -7,6 +7,7 @@ mod copy;
 mod fill;
 mod handover;
 mod local;
+mod recover;
 mod repository;
 mod restore;
 mod status;
@@ -77,9 +78,10 @@ async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool)
             repository::run(&connect(&access).await?, &args.command).await
         }
         ClaimCommand::Backup(args) => backups::take(&connect(&args.access).await?, args).await,
+        ClaimCommand::Verify(args) => backups::verify(&connect(&args.access).await?, args).await,
         ClaimCommand::Backups(args) => backups::list(&connect(&args.access).await?, args).await,
         ClaimCommand::Restore(args) => restore::restore(&connect(&args.source.access).await?, args).await,
-        ClaimCommand::Recover(args) => restore::recover(&connect(&args.access).await?, args).await,
+        ClaimCommand::Recover(args) => recover::run(&connect(&args.access).await?, args).await,
     }
 }
 

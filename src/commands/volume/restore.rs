@@ -1,21 +1,25 @@
-//! `skiff volume restore` makes a new claim from a backup, and `recover` refills the volumes of existing claims.
+//! `skiff volume restore` makes a new claim from a backup.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_backup_repository::{catalog::choose, is_name};
-use skiff_volume_protocol::{Action, BACKUP_REPOSITORY, RESTORE_FROM};
+use skiff_backup_repository::{
+    catalog::{Shape, choose},
+    is_name,
+};
+use skiff_volume_protocol::{BACKUP_REPOSITORY, RESTORE_FROM};
 use skiff_volume_summary::{SELECTED_NODE, age};
 
 use super::{
     backups,
-    claim::{Claim, collection, split},
+    claim::{Claim, split},
     connection::{Connection, code},
-    fill, interruptible,
+    fill,
 };
 use crate::{
-    cli::{RecoverVolumeArgs, RestoreVolumeArgs},
-    output::{confirm, error_chain, printable, say},
+    cli::RestoreVolumeArgs,
+    output::{printable, say},
 };
 
 pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
@@ -44,9 +48,10 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
         Err(error) if code(&error) == Some(404) => None,
         found => Some(found?),
     };
-    let mut spec = original
-        .as_ref()
-        .map_or(json!({"accessModes": ["ReadWriteOnce"]}), fill::spec_like);
+    let mut spec = match &original {
+        Some(original) => fill::spec_like(original),
+        None => spec_of(api, &backup.shape, args.storage_class.is_some()).await?,
+    };
     spec["resources"]["requests"]["storage"] = json!(backup.capacity);
     if let Some(class) = &args.storage_class {
         spec["storageClassName"] = json!(class);
@@ -67,7 +72,58 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
             say!("restored {claim} on {}, with {data}", printable(&node));
         }
     }
+    if backup.shape.reclaim_policy == "Retain" && !retain(api, &claim).await {
+        eprintln!(
+            "skiff: warning: the volume of the backup had the reclaim policy Retain, and {claim} may not; unless its class says so, set \
+             that in its PersistentVolume"
+        );
+    }
     Ok(())
+}
+
+/// Returns the spec of a claim that no longer exists, as far as its backup and the cluster still know it.
+async fn spec_of(api: &Connection, shape: &Shape, has_class: bool) -> Result<Value> {
+    let mut spec = json!({"accessModes": ["ReadWriteOnce"]});
+    if !shape.access_modes.is_empty() {
+        spec["accessModes"] = json!(shape.access_modes);
+    }
+    let name = &shape.storage_class;
+    let why = match class(api, name).await {
+        _ if has_class => return Ok(spec),
+        _ if !is_name(name) => "the backup does not record its class".into(),
+        Err(error) if code(&error) == Some(404) => format!("the class {name} of the backup no longer exists"),
+        Err(error) if code(&error) != Some(403) => return Err(error),
+        _ => {
+            spec["storageClassName"] = json!(name);
+            return Ok(spec);
+        }
+    };
+    eprintln!(
+        "skiff: warning: {why}, so the claim gets the default class and its reclaim policy; --storage-class sets another"
+    );
+    Ok(spec)
+}
+
+async fn class(api: &Connection, name: &str) -> Result<Value> {
+    ensure!(is_name(name), "there is no class of that name");
+    api.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{name}"))
+        .await
+}
+
+/// Gives the volume of a new claim the policy `Retain`, if its class does not. Returns whether it is known to have that.
+async fn retain(api: &Connection, claim: &Claim) -> bool {
+    let class = class(api, claim.text("/spec/storageClassName")).await;
+    if class.is_ok_and(|class| class["reclaimPolicy"] == "Retain") {
+        return true;
+    }
+    let path = format!("/api/v1/persistentvolumes/pvc-{}", claim.uid());
+    api.send(
+        Method::PATCH,
+        &path,
+        &json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}),
+    )
+    .await
+    .is_ok()
 }
 
 /// Returns the node of a restored volume, or `None` to leave that to the scheduler.
@@ -97,137 +153,10 @@ async fn choose_node(
     })
 }
 
-/// Recovers each volume that it can, and then fails if there were others.
-pub async fn recover(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
-    let claims = match &args.claim {
-        Some(claim) => vec![Claim::find_bound(api, claim).await?],
-        None => claims_with_backups(api).await?,
-    };
-    let (total, mut failed) = (claims.len(), 0);
-    let mut fail = |claim: &Claim, error: anyhow::Error| {
-        eprintln!("skiff: {claim}: {}", printable(&error_chain(&error)));
-        failed += 1;
-    };
-    let (mut planned, mut ordered) = (Vec::new(), Vec::new());
-    for claim in claims {
-        match show_latest(api, &claim).await {
-            Ok(latest) => planned.push((claim, latest)),
-            Err(error) => fail(&claim, error),
-        }
-    }
-    let question = "A volume that a ready node still has stays as it is. Return the others to their backups?";
-    ensure!(
-        planned.is_empty() || args.yes || confirm(question)?,
-        "nothing was changed"
-    );
-    for (mut claim, latest) in planned {
-        match claim
-            .request(
-                api,
-                Action::Recover {
-                    node: args.on.clone(),
-                },
-            )
-            .await
-        {
-            Ok(_) if args.no_wait => say!("ordered the recovery of {claim}"),
-            Ok(_) => ordered.push((claim, latest)),
-            Err(error) => fail(&claim, error),
-        }
-    }
-    interruptible("the recovery goes on: see `skiff volume status -A`", async {
-        for (mut claim, latest) in ordered {
-            follow(api, &mut claim, latest)
-                .await
-                .unwrap_or_else(|error| fail(&claim, error));
-        }
-        Ok(())
-    })
-    .await?;
-    ensure!(failed == 0, "{failed} of {total} volumes were not recovered");
-    Ok(())
-}
-
-async fn claims_with_backups(api: &Connection) -> Result<Vec<Claim>> {
-    let path = api
-        .given_namespace
-        .as_deref()
-        .map_or("/api/v1/persistentvolumeclaims".into(), collection);
-    let listed = api.get(&path).await.context("list the claims")?;
-    let claims = items(&listed["items"]).cloned().map(Claim::new);
-    let claims =
-        claims.filter(|claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty());
-    let (with, without): (Vec<_>, _) =
-        claims.partition(|claim| claim.status.placement.settings.backup_repository.is_some());
-    for claim in without {
-        eprintln!("skiff: warning: {claim} has no backup repository, and is left out");
-    }
-    ensure!(!with.is_empty(), "no claim has a backup repository");
-    Ok(with)
-}
-
-/// Prints the backup that a recovery would use. Without one it would only fence the owner, which may have the last copy.
-async fn show_latest(api: &Connection, claim: &Claim) -> Result<Option<Timestamp>> {
-    let (placement, owner) = (&claim.status.placement, printable(&claim.status.owner));
-    if placement.fill.is_some() {
-        say!("{claim} on {owner}: its unfinished restore starts again");
-        return Ok(None);
-    }
-    let repository = placement
-        .settings
-        .backup_repository
-        .as_deref()
-        .filter(|name| is_name(name));
-    let listing = backups::find(
-        api,
-        repository.context("it has no backup repository")?,
-        claim.namespace(),
-        claim.name(),
-    )
-    .await?;
-    backups::ensure_complete(&listing)?;
-    let mut own = listing.backups;
-    own.retain(|backup| backup.volume == claim.text("/spec/volumeName"));
-    ensure!(
-        !own.is_empty(),
-        "its volume has no backup; see `skiff volume backups`"
-    );
-    let latest = choose(&own, None)?;
-    say!(
-        "{claim} on {owner}: backup {:.8} has {}",
-        latest.id,
-        data_of(latest.time)
-    );
-    Ok(Some(latest.time))
-}
-
-async fn follow(api: &Connection, claim: &mut Claim, latest: Option<Timestamp>) -> Result<()> {
-    let order = claim.status.placement.fill.as_ref().map(|fill| fill.id);
-    claim.reload(api).await?;
-    if let Some(reason) = fill::wait(api, claim).await? {
-        bail!("{reason}; the node keeps trying until `skiff volume move {claim} --cancel`");
-    }
-    let node = &claim.status.owner;
-    let installed = claim.status.reports.get(node).and_then(|report| report.installed);
-    let installed = installed.filter(|installed| order.is_none_or(|id| id == installed.id));
-    match installed.map(|installed| installed.seal.time) {
-        None => bail!("the recovery was cancelled or replaced; see `skiff volume status {claim}`"),
-        // A volume that the node had already is dated now.
-        Some(time) if latest.is_none_or(|latest| time <= latest) => {
-            say!("recovered {claim} on {}, with {}", printable(node), data_of(time))
-        }
-        _ => say!(
-            "{claim} is on {}, with newer data than that backup",
-            printable(node)
-        ),
-    }
-    Ok(())
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn data_of(time: Timestamp) -> String {
+pub fn data_of(time: Timestamp) -> String {
     format!("the data of {time:.0} ({} old)", age(time, Timestamp::now()))
 }

@@ -34,7 +34,7 @@ impl Described {
             claim: claim.to_string(),
             volume: claim.text("/spec/volumeName").into(),
             phase: claim.text("/status/phase").into(),
-            summary: Summary::of(&claim.status, Timestamp::now()),
+            summary: Summary::of(&claim.status, &claim.to_string(), Timestamp::now()),
         }
     }
 
@@ -46,10 +46,11 @@ impl Described {
             reason: "InvalidRecord",
             message: error.to_string(),
         });
-        let mut summary = Summary::of(&status.unwrap_or_default(), Timestamp::now());
+        let claim = format!("{}/{}", claim["namespace"].as_str()?, claim["name"].as_str()?);
+        let mut summary = Summary::of(&status.unwrap_or_default(), &claim, Timestamp::now());
         summary.problems.extend(invalid);
         Some(Self {
-            claim: format!("{}/{}", claim["namespace"].as_str()?, claim["name"].as_str()?),
+            claim,
             volume: metadata["name"].as_str()?.into(),
             phase: volume["status"]["phase"].as_str()?.into(),
             summary,
@@ -74,6 +75,17 @@ impl Described {
         activity
             .chain(problems)
             .map(|note| format!("{}: {note}", self.claim))
+    }
+
+    /// Returns a line for each copy that the volume does not use, unless a problem has named them.
+    fn other_copies(&self) -> impl Iterator<Item = String> {
+        let is_named = self
+            .summary
+            .problems
+            .iter()
+            .any(|problem| matches!(problem.reason, "VolumeDisputed" | "VolumeMissing"));
+        let copies = self.summary.other_copies.iter().filter(move |_| !is_named);
+        copies.map(|copy| format!("{}: keeps {}", self.claim, copy.description))
     }
 
     fn row(&self) -> [String; 6] {
@@ -135,9 +147,17 @@ pub async fn run(
     aligned(&rows).iter().for_each(|line| say!("{line}"));
     let outcome = single.and_then(|claim| claim.summary.last_outcome.as_ref());
     let taken = single.and_then(|claim| claim.summary.snapshot_time);
+    let verified = single.and_then(|claim| claim.summary.last_verified.as_ref());
     let notes = claims
         .iter()
-        .flat_map(Described::notes)
+        .flat_map(|claim| claim.notes().chain(claim.other_copies()))
+        .chain(verified.map(|backup| {
+            format!(
+                "backup {:.8} was verified {} ago",
+                backup.id,
+                age(backup.time, Timestamp::now())
+            )
+        }))
         .chain(taken.map(|time| format!("taken at {time:.3}")))
         .chain(outcome.map(|text| format!("last outcome: {text}")));
     for (index, note) in notes.enumerate() {

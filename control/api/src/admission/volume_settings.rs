@@ -10,8 +10,8 @@ use skiff_resources::{
     validate::{Errors, Path, names},
 };
 use skiff_volume_protocol::{
-    Action, BACKUP_KEEP, BACKUP_REPOSITORY, BACKUP_SCHEDULE, REQUEST, RESTORE_FROM, Request, SETTING_KEYS,
-    SNAPSHOT, STANDBY, STANDBY_NODE, Settings,
+    Action, BACKUP_KEEP, BACKUP_REPOSITORY, BACKUP_SCHEDULE, Choice, MAX_ABANDONED, REQUEST, RESTORE_FROM,
+    Request, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, Settings, VERIFY_SCHEDULE,
 };
 
 use super::attributes::Attributes;
@@ -22,7 +22,8 @@ use crate::{
 
 const ANNOTATIONS: &str = "metadata.annotations";
 /// Keys, each with the setting that it needs.
-const NEEDS: [(&str, &str); 4] = [
+const NEEDS: [(&str, &str); 5] = [
+    (VERIFY_SCHEDULE, BACKUP_REPOSITORY),
     (BACKUP_SCHEDULE, BACKUP_REPOSITORY),
     (BACKUP_KEEP, BACKUP_REPOSITORY),
     (RESTORE_FROM, BACKUP_REPOSITORY),
@@ -89,9 +90,17 @@ fn is_on(value: &str) -> bool {
 fn problem(object: &Value, key: &str, value: &str) -> Option<String> {
     match key {
         REQUEST => match serde_json::from_str(value).map(|request: Request| request.action) {
-            Ok(Action::Move(node) | Action::Recover { node: Some(node) }) => {
-                (!names::dns1123_subdomain(&node).is_empty()).then(|| "must have a valid node name".into())
+            Ok(Action::Choose { abandons, .. }) if abandons.len() > MAX_ABANDONED => {
+                Some(format!("must give up at most {MAX_ABANDONED} copies"))
             }
+            Ok(
+                Action::Move(node)
+                | Action::Recover { node: Some(node) }
+                | Action::Choose {
+                    choice: Choice::Copy { node, .. } | Choice::Backup { node: Some(node), .. },
+                    ..
+                },
+            ) => (!names::dns1123_subdomain(&node).is_empty()).then(|| "must have a valid node name".into()),
             Ok(_) => None,
             Err(error) => Some(format!("must be a request of `skiff volume`: {error}")),
         },
@@ -107,7 +116,11 @@ fn problem(object: &Value, key: &str, value: &str) -> Option<String> {
             .then(|| "must be CLAIM or CLAIM@ID, for a claim of this namespace".into()),
         _ => match Settings::parse(&|asked| (asked == key).then_some(value)) {
             Err(error) => Some(format!("must be {}", error.expected)),
-            Ok(settings) => match Schedule::new(&settings.backup_schedule?, None, Timestamp::now()) {
+            Ok(settings) => match Schedule::new(
+                &settings.backup_schedule.or(settings.verify_schedule)?,
+                None,
+                Timestamp::now(),
+            ) {
                 Err(error) => Some(error.to_string()),
                 Ok(schedule) => schedule
                     .next_after(Timestamp::now())

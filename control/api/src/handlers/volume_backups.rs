@@ -8,7 +8,8 @@ use serde_json::Value;
 use skiff_auth::{Attributes, Decision};
 use skiff_backup_repository::{
     ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, SECRET_NAMESPACE, SECRET_PREFIX,
-    catalog::Listing, is_name,
+    catalog::{Listing, Shape},
+    is_name,
 };
 use skiff_json_path::text;
 use skiff_names::local_volume::NODE_LABEL;
@@ -97,7 +98,11 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
                 "the operation is outside the node's access to {dir}"
             )));
         }
-        return response::json(&definition.permit(&operation).map_err(Status::internal)?);
+        return response::json(
+            &definition
+                .permit(&operation, request.checksum.as_deref())
+                .map_err(Status::internal)?,
+        );
     }
     let location = definition.location.clone();
     let root = spawn_blocking(move || definition.root_key())
@@ -117,6 +122,12 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
         claim,
         claim_uid: text(&own_claim, "metadata.uid").into(),
         capacity: text(&volume, "spec.capacity.storage").into(),
+        shape: Shape {
+            storage_class: text(&volume, "spec.storageClassName").into(),
+            access_modes: serde_json::from_value(own_claim["spec"]["accessModes"].clone())
+                .unwrap_or_default(),
+            reclaim_policy: text(&volume, "spec.persistentVolumeReclaimPolicy").into(),
+        },
     })
 }
 
@@ -125,7 +136,10 @@ fn assignment(volume: &Value, claim: &Value, node: &str, is_backup: bool) -> Opt
     let placement: Placement =
         serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()?;
     let name = match placement.fill.as_ref().map(|fill| &fill.origin) {
-        None if is_backup && placement.backup.is_some() => text(claim, "metadata.name").to_owned(),
+        // A backup that ended during a failover would be newer than the copy that takes over.
+        None if !is_backup || (placement.backup.is_some() && !placement.is_replacing()) => {
+            text(claim, "metadata.name").to_owned()
+        }
         Some(Origin::Backup { claim, .. }) if !is_backup => claim.clone(),
         _ => return None,
     };
@@ -264,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_owner_of_a_claimed_volume_gets_access_and_only_for_its_order() {
+    fn only_the_owner_of_a_claimed_volume_gets_access_and_writes_only_for_its_order() {
         let granted = |placement: &Value, uid: &str, node, is_backup| {
             let metadata =
                 json!({"labels": {NODE_LABEL: "a"}, "annotations": {PLACEMENT: placement.to_string()}});
@@ -278,7 +292,8 @@ mod tests {
         assert_eq!(granted(&fill("old"), "1", "a", false).unwrap(), "old");
         assert_eq!(granted(&backup, "1", "b", true), None);
         assert_eq!(granted(&backup, "2", "a", true), None);
-        assert_eq!(granted(&backup, "1", "a", false), None);
+        assert_eq!(granted(&backup, "1", "a", false).unwrap(), "own");
+        assert_eq!(granted(&backup, "1", "b", false), None);
         assert_eq!(granted(&json!({}), "1", "a", true), None);
         assert_eq!(granted(&fill("old"), "1", "a", true), None);
         assert_eq!(granted(&fill("../other/old"), "1", "a", false), None);

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use rustix::{
-    fs::{Mode, OFlags},
+    fs::{AtFlags, Mode, OFlags},
     io::Errno,
 };
 use skiff_atomic_file::AtomicFile;
@@ -48,29 +48,50 @@ impl Directory {
     fn resolve(&self, path: &str, creates_dirs: bool) -> io::Result<File> {
         let mut at = self.base.try_clone()?;
         for name in path.split_terminator('/') {
-            let created = creates_dirs.then(|| rustix::fs::mkdirat(&at, name, Mode::from(0o777)));
-            match created {
-                Some(Ok(()) | Err(Errno::EXIST)) => at.sync_all()?,
-                Some(Err(error)) => return Err(error.into()),
-                None => {}
-            }
-            at = rustix::fs::openat(
-                &at,
-                name,
-                OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
-                Mode::empty(),
-            )?
-            .into();
-            if created == Some(Ok(())) {
-                // The volume's next owner may run as another user. Some shares have no modes.
-                rustix::fs::fchmod(
-                    &at,
-                    (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),
-                )
-                .ok();
+            let parent = at;
+            at = if creates_dirs {
+                self.create_dir(&parent, name)?
+            } else {
+                open(&parent, name)?
+            };
+            if creates_dirs {
+                parent.sync_all()?;
             }
         }
         Ok(at)
+    }
+
+    fn create_dir(&self, parent: &File, name: &str) -> io::Result<File> {
+        match rustix::fs::mkdirat(parent, name, Mode::from(0o777)) {
+            Err(Errno::EXIST) => return open(parent, name),
+            created => created?,
+        }
+        let dir = open(parent, name)?;
+        // The volume's next owner may run as another user. Some shares have no modes.
+        rustix::fs::fchmod(
+            &dir,
+            (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),
+        )
+        .ok();
+        Ok(dir)
+    }
+
+    /// Creates the directories that are missing, and replaces an empty one that another user has left.
+    pub fn create_dirs(&self, parent: &str, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        let create = |at: &File, name: &str| match self.create_dir(at, name) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                rustix::fs::unlinkat(at, name, AtFlags::REMOVEDIR).map_err(|_| error)?;
+                self.create_dir(at, name)
+            }
+            dir => dir,
+        };
+        let at = self
+            .resolve(parent, true)
+            .map_err(|error| self.failed("write to", parent, error))?;
+        for name in names {
+            create(&at, &name).map_err(|error| self.failed("create", &format!("{parent}/{name}"), error))?;
+        }
+        Ok(())
     }
 
     pub fn read(&self, path: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
@@ -127,6 +148,11 @@ impl Directory {
         }
         Ok(found)
     }
+}
+
+fn open(parent: &File, name: &str) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
 }
 
 fn path_of(dir: &File) -> PathBuf {

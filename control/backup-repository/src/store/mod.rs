@@ -1,17 +1,19 @@
 //! The files below the base of a repository.
 
 mod directory;
-mod s3;
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
 
-use self::{directory::Directory, s3::Bucket};
-use crate::{Error, Location, MARKER, MARKER_VERSION, MAX_RECORD_BYTES, Marker, Operation};
+use self::directory::Directory;
+use crate::{
+    Error, Location, MARKER, MARKER_VERSION, MAX_RECORD_BYTES, Marker, Operation,
+    s3::{Client, Upload},
+};
 
-/// Returns the permit for an operation.
-pub type Permits = Box<dyn Fn(&Operation) -> Result<String, Error> + Send + Sync>;
+/// Returns the permit for an operation. An upload to a bucket also names its checksum.
+pub type Permits = Box<dyn Fn(&Operation, Option<&str>) -> Result<String, Error> + Send + Sync>;
 
 /// A directory or bucket. It must not be used or dropped in an async task.
 pub struct Store {
@@ -22,11 +24,11 @@ pub struct Store {
 
 enum Medium {
     Directory(Directory),
-    Bucket(Bucket),
+    Bucket(Client),
 }
 
 /// Returns the most entries of a list. The deep one is that of a claim's packs.
-fn max_entries(deep: bool) -> usize {
+pub(crate) fn max_entries(deep: bool) -> usize {
     if deep { 4 << 20 } else { 100_000 }
 }
 
@@ -35,13 +37,40 @@ impl Store {
     pub fn open(location: &Location, permits: Permits) -> Result<Self, Error> {
         let medium = match location {
             Location::Directory(path) => Medium::Directory(Directory::open(path)?),
-            Location::S3 { bucket, ca, .. } => Medium::Bucket(Bucket::open(bucket, ca.as_deref())?),
+            Location::S3 { bucket, ca, .. } => Medium::Bucket(Client::open(bucket, ca.as_deref())?),
         };
         Ok(Self {
             name: location.to_string(),
             medium,
             permits,
         })
+    }
+
+    /// See [`Client::retry_for`].
+    pub fn retry_for(&mut self, time: Duration) {
+        if let Medium::Bucket(bucket) = &mut self.medium {
+            bucket.retry_for(time);
+        }
+    }
+
+    pub(crate) fn is_bucket(&self) -> bool {
+        matches!(self.medium, Medium::Bucket(_))
+    }
+
+    /// Creates the directories that `restic init` does. restic would otherwise create a missing one for its own user, such as root.
+    pub fn create_layout(&self, claim_dir: &str) -> Result<(), Error> {
+        let Medium::Directory(directory) = &self.medium else {
+            return Ok(());
+        };
+        (self.permits)(&Operation::Write(format!("{claim_dir}/config")), None)?;
+        directory.create_dirs(
+            claim_dir,
+            ["data", "index", "keys", "locks", "snapshots"].map(String::from),
+        )?;
+        directory.create_dirs(
+            &format!("{claim_dir}/data"),
+            (0..=u8::MAX).map(|byte| format!("{byte:02x}")),
+        )
     }
 
     pub(crate) fn marker(&self) -> Result<Marker, Error> {
@@ -86,9 +115,9 @@ impl Store {
         let operation = Operation::Write(path.into());
         match &self.medium {
             Medium::Directory(directory) => {
-                (self.permits)(&operation).and_then(|_| directory.write(path, &bytes))
+                (self.permits)(&operation, None).and_then(|_| directory.write(path, &bytes))
             }
-            Medium::Bucket(bucket) => bucket.write(&self.permits, &operation, &bytes),
+            Medium::Bucket(bucket) => bucket.write(&self.permits, path, &Upload::Bytes(bytes)),
         }
     }
 
@@ -96,8 +125,10 @@ impl Store {
     pub fn delete(&self, path: &str) -> Result<(), Error> {
         let operation = Operation::Delete(path.into());
         match &self.medium {
-            Medium::Directory(directory) => (self.permits)(&operation).and_then(|_| directory.delete(path)),
-            Medium::Bucket(bucket) => bucket.delete(&self.permits, &operation),
+            Medium::Directory(directory) => {
+                (self.permits)(&operation, None).and_then(|_| directory.delete(path))
+            }
+            Medium::Bucket(bucket) => bucket.delete(&self.permits, path),
         }
     }
 

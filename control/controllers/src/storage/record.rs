@@ -10,9 +10,10 @@ use k8s_openapi::api::core::v1::{
 use serde::{Deserialize, Serialize};
 use skiff_names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_resources::local_volume::DRAIN;
+use skiff_volume_plan::controller;
 use skiff_volume_protocol::{
-    Answer, BackupOrder, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin, PLACEMENT, Phase, Placement,
-    QUIESCE, REPORT_PREFIX, REQUEST, Request, Settings, Status, decode, encode,
+    Answer, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin, PLACEMENT,
+    Placement, QUIESCE, REPORT_PREFIX, REQUEST, Request, SURVEY, Settings, Status, decode, encode,
 };
 
 use super::volume::matching::{self, PROVISIONED_BY};
@@ -43,8 +44,27 @@ pub struct Notes {
     pub scheduled: Option<Timestamp>,
     /// The latest order that succeeded, with the time of its data.
     pub backed_up: Option<BackupOrder>,
+    /// When the schedule of verifications was set.
+    pub verify_scheduled: Option<Timestamp>,
     /// The owner's `out-of-service` taint stems from a restored state.
     pub is_taint_stale: bool,
+}
+
+impl Notes {
+    /// Brings the times that a clock has put in the future back to `now`, so that no wait outlasts its length.
+    pub fn limit_times(&mut self, now: Timestamp) {
+        let setback = self.setback.as_mut().map(|setback| &mut setback.time);
+        let times = [
+            self.switched.as_mut(),
+            self.scheduled.as_mut(),
+            self.verify_scheduled.as_mut(),
+            setback,
+        ];
+        times
+            .into_iter()
+            .flatten()
+            .for_each(|time| *time = now.min(*time));
+    }
 }
 
 /// The latest of a series of handovers that failed.
@@ -123,6 +143,14 @@ pub fn settings(
     })
 }
 
+/// Returns the names of the volumes in a node's inventory.
+pub fn inventory(node: &Node) -> impl Iterator<Item = &str> {
+    node.annotations()
+        .get(INVENTORY)
+        .into_iter()
+        .flat_map(|names| names.split(' '))
+}
+
 /// Returns an ID that no volume has had.
 pub fn new_id() -> Id {
     Id(rand::random())
@@ -171,24 +199,23 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
     let annotations = volume.metadata.annotations.get_or_insert_default();
     annotations.retain(|key, _| {
         key.strip_prefix(REPORT_PREFIX)
-            .is_none_or(|node| nodes.contains(node))
+            .is_none_or(|node| nodes.contains(node) && status.reports.contains_key(node))
     });
     annotations.insert(PLACEMENT.into(), encode(&status.placement));
     annotations.insert(NOTES.into(), encode(notes));
 }
 
 /// Withdraws the orders that were pending for a volume in a restored state, given its and its claim's annotations. They may have been
-/// carried out or revoked since. No copy is retired, so no node deletes one.
+/// carried out or revoked since. It also begins a survey of the volume's copies.
 pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
-    let mut placement = match decode(volume, PLACEMENT) {
-        Ok(Some(placement)) => placement,
-        Ok(None)
-            if request.is_some() && volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER) =>
-        {
-            Placement::default()
-        }
-        _ => return,
+    let is_ours = volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER);
+    if is_ours {
+        volume.insert(SURVEY.into(), String::new());
+    }
+    let has_orders = volume.contains_key(PLACEMENT) || (request.is_some() && is_ours);
+    let Some(mut status) = Status::of_volume("", volume).ok().filter(|_| has_orders) else {
+        return;
     };
     let withdrawn = |request| Answer {
         request,
@@ -196,16 +223,14 @@ pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
         message: "Withdrawn, because the control plane was restored".into(),
         data_time: None,
     };
-    if let Some(handover) = placement
-        .handover
-        .take_if(|handover| handover.phase < Phase::Install)
-    {
-        placement.answer = Some(withdrawn(handover.request));
+    if let Some(handover) = controller::restore(&mut status, new_id()) {
+        status.placement.answer = Some(withdrawn(handover.request));
     }
-    // This one has most likely been completed. It goes on if its target confirms that again.
-    if let Some(handover) = &placement.handover {
-        volume.remove(&format!("{REPORT_PREFIX}{}", handover.to));
-    }
+    volume.retain(|key, _| {
+        key.strip_prefix(REPORT_PREFIX)
+            .is_none_or(|node| status.reports.contains_key(node))
+    });
+    let mut placement = status.placement;
     if let Some(request) = request.filter(|request| placement.handled != Some(request.id)) {
         placement.handled = Some(request.id);
         placement.answer = Some(withdrawn(placement.handled));

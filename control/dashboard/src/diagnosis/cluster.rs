@@ -43,7 +43,13 @@ pub fn claims(case: &Case, report: &mut Report) {
         } else if phase == "Lost" {
             report.add(claim, Tone::Bad, phase, "Its volume is gone.");
         }
-        for problem in Summary::of(&claim_status(&claim.object), Timestamp::now()).problems {
+        for problem in Summary::of(
+            &claim_status(&claim.object),
+            &claim.object.key(),
+            Timestamp::now(),
+        )
+        .problems
+        {
             report.add(claim, Tone::Warn, problem.reason, problem.message);
         }
     }

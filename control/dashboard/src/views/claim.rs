@@ -31,7 +31,7 @@ impl<'a> Claim<'a> {
         let now = Timestamp::now();
         Self {
             object,
-            summary: Summary::of(&claim_status(object), now),
+            summary: Summary::of(&claim_status(object), &object.key(), now),
             now,
         }
     }
@@ -111,6 +111,7 @@ impl<'a> Claim<'a> {
             (fact("Usage", self.usage(cx)))
             (fact("Copies", self.copies(cx)))
             (fact("Last backup", self.last_backup()))
+            @if let Some(verified) = &summary.last_verified { (fact("Last verified", format!("{} ago", age(verified.time, self.now)))) }
             @if let Some(time) = summary.snapshot_time { (fact("Taken at", format!("{time:.0}"))) }
             @if let Some(millis) = summary.pause_millis { (fact("Last pause", format!("{millis} ms"))) }
             @if let Some(outcome) = &summary.last_outcome { (fact("Last outcome", outcome)) }

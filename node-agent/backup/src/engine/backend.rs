@@ -18,13 +18,15 @@ const MAX_READ_BYTES: u64 = 512 << 20;
 const WINDOW_BYTES: u64 = 1 << 20;
 const CACHED_WINDOWS: usize = 24;
 
-/// Called whenever the job advances.
-pub(crate) type Progress = Box<dyn Fn() + Send + Sync>;
+/// Called whenever the job advances, with the bytes that a restore has written and its total.
+pub(crate) type Progress = Box<dyn Fn(u64, u64) + Send + Sync>;
 
 pub(super) struct Backend {
     pub store: Store,
     pub dir: String,
-    pub progress: Progress,
+    progress: Progress,
+    /// The arguments of `progress`.
+    pub restored: Mutex<(u64, u64)>,
     /// The path and content of the snapshot that rustic believes it has written.
     pub withheld: Mutex<Option<(String, Bytes)>>,
     rate: Option<u64>,
@@ -45,6 +47,7 @@ impl Backend {
             store,
             dir,
             progress,
+            restored: Mutex::default(),
             withheld: Mutex::default(),
             rate: rate.filter(|&rate| rate > 0),
             paced_until: Mutex::new(Instant::now()),
@@ -53,6 +56,17 @@ impl Backend {
             failure: Mutex::default(),
             unindexed: Mutex::default(),
         }
+    }
+
+    pub fn report_progress(&self) {
+        let (bytes, total_bytes) = *self.restored.lock();
+        (self.progress)(bytes, total_bytes);
+    }
+
+    /// Fails all further work of rustic.
+    pub fn close(&self, cause: StoreError) {
+        self.failure.lock().get_or_insert(cause);
+        self.is_closed.store(true, Ordering::SeqCst);
     }
 
     pub fn is_closed(&self) -> bool {
@@ -85,10 +99,9 @@ impl Backend {
         if self.is_closed() {
             return Err(closed());
         }
-        (self.progress)();
+        self.report_progress();
         operation().map_err(|error| {
-            self.failure.lock().get_or_insert(error);
-            self.is_closed.store(true, Ordering::SeqCst);
+            self.close(error);
             closed()
         })
     }
@@ -99,7 +112,7 @@ impl Backend {
         let mut until = self.paced_until.lock();
         while let Some(left) = until.checked_duration_since(Instant::now()) {
             std::thread::sleep(left.min(Duration::from_secs(1)));
-            (self.progress)();
+            self.report_progress();
         }
         *until = Instant::now() + Duration::from_secs_f64(bytes.len() as f64 / rate as f64);
     }

@@ -2,32 +2,56 @@
 
 use std::path::Path;
 
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::tz::TimeZone;
 use rustic_core::{BackupOptions, ConfigOptions, KeyOptions, ParentOptions, repofile::SnapshotFile};
-use skiff_backup_repository::catalog::{BYTES_TAG, CAPACITY_TAG, VOLUME_TAG};
+use skiff_backup_repository::catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, VOLUME_TAG};
+use skiff_volume_protocol::{Content, Generation};
 
 use super::{Engine, Error, ROOT, source::Source};
 use crate::Saved;
 
 /// Several packs are in memory at once, and rustic's default grows with the repository.
 const PACK_SIZE: &str = "8 MiB";
+/// Keeps a snapshot's record below the size that is read.
+const MAX_EARLIER: usize = 1000;
 
 impl Engine {
-    pub fn back_up(&self, tree: &Path, time: Timestamp) -> Result<Saved, Error> {
+    pub fn back_up(&self, tree: &Path, content: &Content) -> Result<Saved, Error> {
         let saved = self.initialize().and_then(|()| {
-            let parent = self
-                .backups()?
-                .0
-                .into_iter()
-                .rfind(|backup| backup.volume == self.volume);
-            match self.archive(tree, time, parent.map(|parent| parent.id)) {
+            let backups = self.backups()?.0;
+            let ancestors = self.ancestors(&backups, &content.lineage);
+            let description = self.describe(content, &ancestors);
+            let archive = |parent| self.archive(tree, content, &description, parent);
+            match archive(ancestors.first().map(|parent| parent.id.clone())) {
                 // rustic reuses a parent's directory that the index has lost. It also stores only one of a file and a directory
                 // with the same bytes in a run. A second run adds what is missing.
-                Err(Error::Incomplete) => self.archive(tree, time, None),
+                Err(Error::Incomplete) => archive(None),
                 saved => saved,
             }
         });
         saved.map_err(|error| self.backend.abort(error))
+    }
+
+    fn describe(&self, content: &Content, ancestors: &[&Backup]) -> String {
+        let lineages = ancestors.iter().map(|backup| backup.candidate().lineage);
+        let mut earlier: Vec<Generation> = lineages
+            .filter(|other| !content.lineage.covers(other))
+            .map(|other| other.head())
+            .collect();
+        earlier.dedup_by_key(|generation| generation.0);
+        earlier.truncate(MAX_EARLIER);
+        let description = Description {
+            lineage: content.lineage.clone(),
+            earlier,
+            shape: self.grant.shape.clone(),
+        };
+        serde_json::json!(description).to_string()
+    }
+
+    /// Checks that a backup could begin now.
+    pub fn prepare_backup(&self) -> Result<(), Error> {
+        self.backend.store.create_layout(&self.backend.dir)?;
+        Ok(self.locks().check()?)
     }
 
     pub(super) fn initialize(&self) -> Result<(), Error> {
@@ -49,8 +73,14 @@ impl Engine {
         Ok(())
     }
 
-    fn archive(&self, tree: &Path, time: Timestamp, parent: Option<String>) -> Result<Saved, Error> {
-        self.check_unlocked()?;
+    pub(super) fn archive(
+        &self,
+        tree: &Path,
+        content: &Content,
+        description: &str,
+        parent: Option<String>,
+    ) -> Result<Saved, Error> {
+        self.locks().check()?;
         let source = Source {
             root: tree.into(),
             backend: self.backend.clone(),
@@ -59,7 +89,8 @@ impl Engine {
         let (entries, bytes) = source.measure()?;
         // `restic forget` groups by the host, and so keeps the claims of one name apart too.
         let mut snapshot = SnapshotFile {
-            time: time.to_zoned(TimeZone::UTC),
+            time: content.time.to_zoned(TimeZone::UTC),
+            description: Some(description.into()),
             hostname: self.volume.clone(),
             ..Default::default()
         };
@@ -86,11 +117,11 @@ impl Engine {
             return Err(error);
         }
         // `restic prune` would remove the new packs. One that has ended by now fails the verification.
-        self.check_unlocked()?;
+        self.locks().check()?;
         if self.verify(&self.repository()?.to_indexed()?, snapshot.tree)? != entries {
             return Err(Error::Incomplete);
         }
-        self.check_unlocked()?;
+        self.locks().check()?;
         let (path, content) = self.backend.withheld.lock().take().ok_or(Error::Incomplete)?;
         self.backend.store.write(&path, content)?;
         Ok(Saved {

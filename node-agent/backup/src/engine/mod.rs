@@ -17,18 +17,24 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use rustic_core::{
     Credentials, IndexedFullStatus, OpenStatus, Repository, RepositoryBackends, RepositoryOptions,
     RusticError,
 };
-use skiff_backup_repository::{Error as StoreError, Grant, Permits, Store, catalog};
+use skiff_backup_repository::{Error as StoreError, Grant, Locks, Permits, Store, catalog};
+use skiff_volume_protocol::{Content, CopyKind, HeldCopy, Lineage};
 
 use self::backend::{Backend, Progress};
+pub(crate) use self::restore::prepare_restore;
 
 /// The volume's directory in a snapshot. The root of a snapshot has no owner or mode.
 const ROOT: &str = "data";
+/// How long a request to S3 is repeated once a job has reached the repository. restic does the same.
+const RETRY_TIME: Duration = Duration::from_secs(15 * 60);
+const MAX_OTHER_BACKUPS: usize = 64;
 
 type Indexed = Repository<IndexedFullStatus>;
 
@@ -44,8 +50,6 @@ pub(crate) enum Error {
     },
     #[error("{}", .0.display_log())]
     Rustic(Box<RusticError>),
-    #[error("restic has locked the repository; if it no longer runs, use `restic unlock`")]
-    Locked,
     #[error("the backup lacks files or their content: run `restic check`")]
     Incomplete,
     #[error("the repository has lost data in pack {0}: run `restic check` and `restic rebuild-index`")]
@@ -76,7 +80,7 @@ impl Error {
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Store(error) => error.is_permanent(),
-            other => !matches!(other, Self::Locked),
+            _ => true,
         }
     }
 }
@@ -110,8 +114,9 @@ impl Engine {
         permits: Permits,
         progress: Progress,
     ) -> Result<Self, Error> {
-        let store = Store::open(&grant.location, permits)?;
+        let mut store = Store::open(&grant.location, permits)?;
         store.check_marker(&grant.marker)?;
+        store.retry_for(RETRY_TIME);
         let backend = Arc::new(Backend::new(
             store,
             format!("{}/{}", grant.namespace, grant.claim),
@@ -147,10 +152,43 @@ impl Engine {
         catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)
     }
 
-    fn check_unlocked(&self) -> Result<(), Error> {
-        match catalog::is_locked(&self.backend.store, &self.backend.dir, &self.grant.key)? {
-            true => Err(Error::Locked),
-            false => Ok(()),
+    fn locks(&self) -> Locks<'_> {
+        Locks {
+            store: &self.backend.store,
+            claim_dir: &self.backend.dir,
+            key: &self.grant.key,
+            volume: &self.volume,
         }
+    }
+
+    /// Returns the backups of this volume that content with this lineage continues, the latest first.
+    fn ancestors<'a>(&self, backups: &'a [catalog::Backup], lineage: &Lineage) -> Vec<&'a catalog::Backup> {
+        catalog::ancestors(
+            backups.iter().filter(|backup| backup.volume == self.volume),
+            lineage,
+        )
+    }
+
+    /// Returns the backups of this volume that neither `own` nor another backup continues.
+    pub fn other_backups(&self, own: Option<&Lineage>) -> Result<Vec<HeldCopy>, Error> {
+        let backups = self.backups()?.0;
+        let ancestors = own.map(|own| self.ancestors(&backups, own)).unwrap_or_default();
+        let latest = backups
+            .iter()
+            .rev()
+            .filter(|backup| backup.volume == self.volume && !backup.superseded);
+        let others = latest.filter(|backup| ancestors.iter().all(|ancestor| ancestor.id != backup.id));
+        let held = |backup: &catalog::Backup| {
+            let candidate = backup.candidate();
+            HeldCopy {
+                kind: CopyKind::Backup,
+                id: candidate.id,
+                content: Some(Content {
+                    lineage: candidate.lineage,
+                    time: backup.time,
+                }),
+            }
+        };
+        Ok(others.take(MAX_OTHER_BACKUPS).map(held).collect())
     }
 }

@@ -1,18 +1,18 @@
-//! Restores a backup into an empty, private directory.
+//! Restores a backup into a private directory, which is empty or has the files of an earlier attempt at the same backup.
 //!
-//! Each entry is created exclusively, in a directory that this restore has made. So no path leads through a symlink, whatever the
-//! repository says. The root gets its owner and mode last, so that nobody else can enter before.
+//! Each entry is created exclusively, in a directory that this restore has made or checked. So no path leads through a symlink, whatever
+//! the repository says. The root gets its owner and mode last, so that nobody else can enter before.
 
 use std::{
     collections::HashMap,
     fs::{self, File},
-    os::unix::fs::{FileExt as _, symlink},
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, symlink},
     path::Path,
 };
 
-use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
 use rustix::fs::{CWD, FileType, Mode};
+use sha2::{Digest as _, Sha256};
 use skiff_backup_repository::catalog::{self, Backup};
 use skiff_mirror::Floor;
 
@@ -20,53 +20,98 @@ use super::{
     At as _, Engine, Error, Indexed, attributes,
     tree::{Step, blob},
 };
+use crate::{Restored, Selection};
 
 const BLOCK_BYTES: usize = 4096;
 const PARALLEL_BLOBS: usize = 6;
 
+/// Makes `tree` the place for a restore of the backup `id`. Returns whether it has files of that backup already.
+pub fn prepare_restore(tree: &Path, id: &str) -> Result<bool, Error> {
+    let marker = tree.with_file_name("restoring");
+    if fs::read_link(&marker).is_ok_and(|begun| begun == Path::new(id)) && tree.is_dir() {
+        return Ok(true);
+    }
+    // In this order, and durably, so that the marker never stands beside the files of another backup.
+    let parent = File::open(tree.with_file_name("")).at("open", tree)?;
+    for path in [&*marker, tree] {
+        skiff_sys::tree::remove(path)
+            .and_then(|()| parent.sync_all())
+            .at("remove", path)?;
+    }
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .create(tree)
+        .at("create", tree)?;
+    symlink(id, &marker).at("create", &marker).map(|()| false)
+}
+
 impl Engine {
-    pub fn restore(&self, id: Option<&str>, into: &Path) -> Result<Timestamp, Error> {
-        let backup = self.choose(id)?;
-        self.extract(&backup, into)
+    pub fn restore(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<Restored, Error> {
+        self.extract(backup, into, is_resumed)
             .map_err(|error| self.backend.abort(error))?;
-        Ok(backup.time)
+        let lineage = (backup.volume == self.volume).then(|| backup.candidate().lineage);
+        Ok(Restored {
+            snapshot: backup.id.clone(),
+            time: backup.time,
+            lineage,
+        })
     }
 
-    fn choose(&self, id: Option<&str>) -> Result<Backup, Error> {
+    pub fn choose(&self, selection: &Selection) -> Result<Backup, Error> {
+        let id = match selection {
+            Selection::Id(id) => Some(id.as_str()),
+            Selection::Latest | Selection::LatestOwn => None,
+        };
         let (mut backups, corrupt) = self.backups()?;
         let is_own = |backup: &Backup| backup.volume == self.volume;
         match (id, corrupt) {
             // It may be the latest.
             (None, Some(error)) => return Err(error.into()),
             (None, _) if backups.iter().any(is_own) => backups.retain(is_own),
-            (None, _) if self.grant.is_recovery => return Err(Error::NoOwnBackup),
+            (None, _) if self.grant.is_recovery || matches!(selection, Selection::LatestOwn) => {
+                return Err(Error::NoOwnBackup);
+            }
             _ => {}
         }
         Ok(catalog::choose(&backups, id)?.clone())
     }
 
-    fn extract(&self, backup: &Backup, into: &Path) -> Result<(), Error> {
+    fn extract(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<(), Error> {
         let repository = self.repository()?.to_indexed()?;
         let snapshot: SnapshotFile = repository.get_file(&backup.id.parse()?)?;
         let disk = File::open(into).at("open", into)?;
-        Floor::default().check_space(&disk, backup.bytes, self.verify(&repository, snapshot.tree)?)?;
+        let entries = self.verify(&repository, snapshot.tree)?;
+        if !is_resumed {
+            Floor::default().check_space(&disk, backup.bytes, entries)?;
+        }
+        *self.backend.restored.lock() = (0, backup.bytes);
         let mut linked = HashMap::new();
         self.walk(&repository, snapshot.tree, into, &mut |step, path, node| {
             // Others write too, and the recorded size may be false.
             Floor::default().check_space(&disk, 1, 1)?;
-            if node.meta.links > 1 && !node.is_dir() {
-                let first = linked
+            let is_linked = node.meta.links > 1 && !node.is_dir();
+            let first = is_linked.then(|| {
+                linked
                     .entry((node.meta.device_id, node.meta.inode))
-                    .or_insert_with(|| path.to_owned());
-                if first != path {
-                    return fs::hard_link(first, path).at("link", path);
-                }
+                    .or_insert_with(|| path.to_owned())
+            });
+            let first = first.filter(|first| *first != path);
+            // Directories and the content of files are kept, and all else is made again.
+            let earlier = fs::symlink_metadata(path).ok().filter(|_| is_resumed);
+            let is_kept = earlier.as_ref().is_some_and(|found| {
+                first.is_none() && (found.is_dir() && node.is_dir() || found.is_file() && node.is_file())
+            });
+            if earlier.is_some() && !is_kept {
+                fs::remove_file(path).at("replace", path)?;
+            }
+            if let Some(first) = first {
+                return fs::hard_link(first, path).at("link", path);
             }
             match (step, &node.node_type) {
-                (Step::Enter, _) if path == into => return attributes::clear_acls(path),
+                (Step::Enter, _) if path == into || is_kept => return attributes::clear_acls(path),
                 (Step::Enter, _) => return fs::create_dir(path).at("create", path),
                 (_, NodeType::Dir) => {}
-                (_, NodeType::File) => self.write_file(&repository, path, node)?,
+                (_, NodeType::File) => self.write_file(&repository, path, node, is_kept)?,
                 (_, NodeType::Symlink { .. }) => {
                     symlink(node.node_type.to_link(), path).at("create", path)?
                 }
@@ -81,20 +126,47 @@ impl Engine {
         })
     }
 
-    fn write_file(&self, repository: &Indexed, path: &Path, node: &Node) -> Result<(), Error> {
-        let file = File::create_new(path).at("create", path)?;
-        file.set_len(node.meta.size).at("write", path)?;
-        let mut offset = 0;
-        for ids in node.content.as_deref().unwrap_or_default().chunks(PARALLEL_BLOBS) {
-            (self.backend.progress)();
+    fn write_file(&self, repository: &Indexed, path: &Path, node: &Node, exists: bool) -> Result<(), Error> {
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(!exists)
+            .open(path)
+            .at("create", path)?;
+        let (mut content, mut offset) = (node.content.as_deref().unwrap_or_default(), 0);
+        // A power cut can lose any part of what an earlier attempt wrote, so only its hash shows that a piece is there.
+        while exists && let Some((id, rest)) = content.split_first() {
+            let mut piece = vec![0; repository.get_index_entry(id)?.data_length() as usize];
+            if file.read_exact_at(&mut piece, offset).is_err()
+                || rustic_core::Id::new(Sha256::digest(&piece).into()) != **id
+            {
+                break;
+            }
+            (content, offset) = (rest, offset + piece.len() as u64);
+            self.count_restored(&piece);
+        }
+        file.set_len(offset)
+            .and_then(|()| file.set_len(node.meta.size))
+            .at("write", path)?;
+        for ids in content.chunks(PARALLEL_BLOBS) {
             for bytes in catalog::in_parallel(ids, |id| blob(repository, BlobType::Data, **id)) {
                 let bytes = bytes?;
                 write_sparse(&file, offset, &bytes).at("write", path)?;
                 offset += bytes.len() as u64;
+                self.count_restored(&bytes);
             }
             Floor::default().check_space(&file, 1, 0)?;
         }
         Ok(())
+    }
+
+    fn count_restored(&self, piece: &[u8]) {
+        // The total has no holes.
+        let data = piece
+            .chunks(BLOCK_BYTES)
+            .filter(|block| ![0; BLOCK_BYTES].starts_with(block));
+        self.backend.restored.lock().0 += data.map(|block| block.len() as u64).sum::<u64>();
+        self.backend.report_progress();
     }
 }
 

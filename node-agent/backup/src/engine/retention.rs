@@ -3,13 +3,18 @@
 //! A restore that has read the index therefore keeps its packs. New index files are written before old ones are deleted, and those
 //! before any pack, so that a kill at any point leaves every backup whole.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::mpsc::{self, RecvTimeoutError},
+    time::Duration,
+};
 
-use jiff::{Span, Timestamp, tz::TimeZone};
+use jiff::{Span, tz::TimeZone};
 use rustic_core::{
     KeepOptions, LimitOption, PruneOptions,
-    repofile::{BlobType, IndexFile, SnapshotFile},
+    repofile::{BlobType, IndexFile, SnapshotFile, SnapshotId},
 };
+use skiff_volume_protocol::Content;
 
 use super::{Engine, Error};
 
@@ -18,29 +23,53 @@ const GRACE_HOURS: i64 = 23;
 const MAX_UNUSED_PERCENT: u64 = 15;
 /// Repacked data takes twice its space for a day.
 const MAX_REPACK_PERCENT: u64 = 30;
+/// How often the age of the lock is looked at. A machine's sleep shows only on the wall clock.
+const LOCK_POLL: Duration = Duration::from_secs(1);
 
 impl Engine {
-    /// Applies `keep` to this volume's backups up to `newest`, which has just been taken and always stays.
-    pub fn expire(&self, newest: &str, time: Timestamp, keep: &BTreeMap<String, u16>) -> Result<(), Error> {
-        let pruned = self.forget(newest, time, keep).and_then(|is_due| {
-            if is_due {
-                self.prune(Span::new().hours(GRACE_HOURS))
-            } else {
-                Ok(())
-            }
-        });
+    /// Applies `keep` to the backups that `newest` continues. That one has just been taken, and always stays.
+    pub fn expire(&self, newest: &str, content: &Content, keep: &BTreeMap<String, u16>) -> Result<(), Error> {
+        let pruned = self
+            .expired(newest, content, keep)
+            .and_then(|expired| match expired {
+                Some(expired) => self.with_lock(|| {
+                    self.repository()?.delete_snapshots(&expired)?;
+                    self.prune(Span::new().hours(GRACE_HOURS))
+                }),
+                None => Ok(()),
+            });
         pruned.map_err(|error| self.backend.abort(error))
     }
 
-    /// Returns whether to prune: if a backup has expired, and once a day for the remains of killed attempts.
-    fn forget(&self, newest: &str, time: Timestamp, keep: &BTreeMap<String, u16>) -> Result<bool, Error> {
-        let mut own = Vec::new();
+    /// Runs `work` under restic's exclusive lock. If the lock cannot be kept, the work fails at its next request.
+    fn with_lock(&self, work: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        let mut lock = self.locks().take()?;
+        std::thread::scope(|scope| {
+            let (_is_working, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(LOCK_POLL) == Err(RecvTimeoutError::Timeout) {
+                    if let Err(error) = lock.refresh() {
+                        self.backend.close(error);
+                    }
+                }
+            });
+            work()
+        })
+    }
+
+    /// Returns the backups to delete. `None` if there is no need to prune, which is done once a day for the remains of killed attempts.
+    fn expired(
+        &self,
+        newest: &str,
+        content: &Content,
+        keep: &BTreeMap<String, u16>,
+    ) -> Result<Option<Vec<SnapshotId>>, Error> {
+        let (mut own, time) = (Vec::new(), content.time);
         // A backup from a clock that was ahead must not push out the real ones.
         for backup in self
-            .backups()?
-            .0
+            .ancestors(&self.backups()?.0, &content.lineage)
             .iter()
-            .filter(|backup| backup.volume == self.volume && backup.time <= time)
+            .filter(|backup| backup.time <= time)
         {
             own.push(SnapshotFile {
                 id: backup.id.parse()?,
@@ -55,7 +84,7 @@ impl Engine {
             .count()
             == 1;
         if keep.is_empty() {
-            return Ok(is_first_today);
+            return Ok(is_first_today.then(Vec::new));
         }
         let count = |period| keep.get(period).copied().map(i32::from);
         let rules = KeepOptions::default()
@@ -71,12 +100,10 @@ impl Engine {
             .into_iter()
             .filter(|verdict| !verdict.keep);
         let expired: Vec<_> = expired.map(|verdict| verdict.snapshot.id).collect();
-        self.repository()?.delete_snapshots(&expired)?;
-        Ok(is_first_today || !expired.is_empty())
+        Ok((is_first_today || !expired.is_empty()).then_some(expired))
     }
 
     pub(super) fn prune(&self, grace: Span) -> Result<(), Error> {
-        self.check_unlocked()?;
         let (store, packs) = (&self.backend.store, format!("{}/data", self.backend.dir));
         for (name, _) in store.list(&packs, true)? {
             if name

@@ -46,7 +46,7 @@ impl Source {
     /// Returns the next entry, depth first and by name, as restic requires.
     fn advance(&self, pending: &mut Vec<PathBuf>) -> Result<Option<(PathBuf, Node, fs::Metadata)>, Error> {
         while let Some(path) = pending.pop() {
-            (self.backend.progress)();
+            self.backend.report_progress();
             let stat = fs::symlink_metadata(&path).at("read", &path)?;
             if stat.is_dir() {
                 let first = pending.len();
@@ -119,7 +119,7 @@ pub(super) struct Opened(Unopened, File);
 impl Read for Opened {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self(Unopened { source, path }, file) = self;
-        (source.backend.progress)();
+        source.backend.report_progress();
         source
             .check(file.read(buffer).at("read", path))
             .ok_or(io::ErrorKind::Other.into())

@@ -16,18 +16,35 @@ use rustic_core::{
     repofile::{Metadata, Node, NodeType},
 };
 use skiff_backup_repository::{Definition, MARKER, Operation, key};
+use skiff_volume_protocol::{Id, MAX_TIMELINES};
 use tempfile::TempDir;
 
 use super::*;
+use crate::Selection;
 
 struct Fixture {
     base: TempDir,
     tree: TempDir,
     grant: Grant,
+    lineage: parking_lot::Mutex<Lineage>,
 }
 
 fn hour(hour: i64) -> Timestamp {
     Timestamp::from_second(hour * 3600).unwrap()
+}
+
+impl Engine {
+    fn restore_into(&self, id: Option<&str>, into: &Path) -> Result<Timestamp, Error> {
+        let backup = self.choose(&id.map_or(Selection::Latest, |id| Selection::Id(id.into())))?;
+        Ok(self.restore(&backup, into, false)?.time)
+    }
+
+    /// Takes a backup as release 0.3.0 did.
+    fn back_up_without_lineage(&self, f: &Fixture, at: i64) {
+        fs::write(f.path("time"), hour(at).to_string()).unwrap();
+        self.initialize().unwrap();
+        self.archive(f.tree.path(), &f.content(at), "", None).unwrap();
+    }
 }
 
 impl Fixture {
@@ -54,13 +71,19 @@ impl Fixture {
             key: root.claim_key("n/c"),
             claim_uid: String::new(),
             capacity: "1Gi".into(),
+            shape: Default::default(),
             is_recovery: false,
         };
-        Self { base, tree, grant }
+        Self {
+            base,
+            tree,
+            grant,
+            lineage: Lineage::new(Id(10)).into(),
+        }
     }
 
     fn limited(&self, volume: &str, allows: impl Fn(&Operation) -> bool + Send + Sync + 'static) -> Engine {
-        let permits = move |operation: &Operation| {
+        let permits = move |operation: &Operation, _: Option<&str>| {
             assert!(operation.is_within("n/c", true));
             allows(operation)
                 .then(String::new)
@@ -71,7 +94,7 @@ impl Fixture {
             volume.into(),
             None,
             Box::new(permits),
-            Box::new(|| ()),
+            Box::new(|_, _| ()),
         )
         .unwrap()
     }
@@ -84,6 +107,16 @@ impl Fixture {
         self.tree.path().join(name)
     }
 
+    /// Returns the volume's next generation.
+    fn content(&self, at: i64) -> Content {
+        let mut lineage = self.lineage.lock();
+        *lineage = lineage.clone().next(Some(lineage.head()), Id::default());
+        Content {
+            lineage: lineage.clone(),
+            time: hour(at),
+        }
+    }
+
     /// Backs up a tree whose file `time` has the time of the backup, and keeps two.
     fn save(&self, engine: &Engine, at: i64) -> Result<(), Error> {
         fs::write(self.path("time"), hour(at).to_string()).unwrap();
@@ -91,14 +124,15 @@ impl Fixture {
             .unwrap()
             .set_modified(UNIX_EPOCH)
             .unwrap();
-        let saved = engine.back_up(self.tree.path(), hour(at))?;
-        engine.expire(&saved.snapshot, hour(at), &[("last".into(), 2)].into())
+        let content = self.content(at);
+        let saved = engine.back_up(self.tree.path(), &content)?;
+        engine.expire(&saved.snapshot, &content, &[("last".into(), 2)].into())
     }
 
     fn restore(&self, volume: &str, id: Option<&str>) -> Result<TempDir, Error> {
         let into = TempDir::new().unwrap();
         self.limited(volume, |_| false)
-            .restore(id, into.path())
+            .restore_into(id, into.path())
             .map(|_| into)
     }
 
@@ -192,9 +226,18 @@ fn a_restore_has_every_attribute_and_an_unchanged_tree_adds_nothing() {
         rustix::fs::setxattr(f.path(name), "user.a", b"\0\xff", rustix::fs::XattrFlags::empty()).ok();
         rustix::fs::chmod(f.path(name), mode.into()).unwrap();
     }
-    assert!(f.engine("v").back_up(f.tree.path(), hour(1)).unwrap().added_bytes > 0);
+    assert!(
+        f.engine("v")
+            .back_up(f.tree.path(), &f.content(1))
+            .unwrap()
+            .added_bytes
+            > 0
+    );
     assert_eq!(
-        f.engine("v").back_up(f.tree.path(), hour(2)).unwrap().added_bytes,
+        f.engine("v")
+            .back_up(f.tree.path(), &f.content(2))
+            .unwrap()
+            .added_bytes,
         0
     );
     let restored = f.restore("new", None).unwrap();
@@ -224,7 +267,7 @@ fn a_new_claim_of_the_same_name_neither_expires_nor_shadows_the_earlier_backups(
     assert!(matches!(f.restore("new", None), Err(Error::NoOwnBackup)));
     assert_eq!(
         f.engine("old")
-            .restore(None, TempDir::new().unwrap().path())
+            .restore_into(None, TempDir::new().unwrap().path())
             .unwrap(),
         hour(1)
     );
@@ -283,9 +326,9 @@ fn a_failed_write_leaves_no_packs() {
 #[test]
 fn the_latest_is_not_guessed_beside_a_backup_that_is_from_the_future_or_unreadable() {
     let f = Fixture::new();
-    [9_000_000, 1]
-        .into_iter()
-        .for_each(|at| f.save(&f.engine("v"), at).unwrap());
+    for at in [9_000_000, 1] {
+        f.engine("v").back_up_without_lineage(&f, at);
+    }
     let Err(Error::Store(StoreError::Future(file))) = f.restore("v", None) else {
         panic!("not refused")
     };
@@ -297,6 +340,141 @@ fn the_latest_is_not_guessed_beside_a_backup_that_is_from_the_future_or_unreadab
     assert_eq!(f.restorable(), [1]);
     fs::remove_file(f.base.path().join(file)).unwrap();
     f.restore("v", None).unwrap();
+}
+
+#[test]
+fn the_latest_backup_is_the_one_that_continues_the_others_whatever_the_clocks_said() {
+    let f = Fixture::new();
+    for at in [5, 9_000_000, 1] {
+        f.save(&f.engine("v"), at).unwrap();
+    }
+    let into = TempDir::new().unwrap();
+    assert_eq!(f.engine("v").restore_into(None, into.path()).unwrap(), hour(1));
+}
+
+#[test]
+fn a_backup_is_expired_only_by_one_that_continues_it() {
+    let f = Fixture::new();
+    let others = || {
+        f.engine("v")
+            .other_backups(Some(&f.lineage.lock()))
+            .unwrap()
+            .len()
+    };
+    f.engine("v").back_up_without_lineage(&f, 1);
+    let upgraded = Lineage::of_old_volume().next(None, Id(11));
+    *f.lineage.lock() = upgraded.clone();
+    f.save(&f.engine("v"), 2).unwrap();
+    assert_eq!((f.restorable(), others()), (vec![1, 2], 0));
+
+    // The volume is returned to its earlier state, and written to.
+    *f.lineage.lock() = upgraded.next(None, Id(12));
+    assert_eq!(others(), 1);
+    (3..=5).for_each(|at| f.save(&f.engine("v"), at).unwrap());
+    assert_eq!((f.restorable(), others()), (vec![2, 4, 5], 1));
+}
+
+#[test]
+fn backups_vouch_for_those_that_the_volume_has_forgotten() {
+    let (f, mut ids) = (Fixture::new(), 100..);
+    let engine = f.engine("v");
+    let mut save = |keep: &[(String, u16)]| {
+        let restarted = ids
+            .by_ref()
+            .take(MAX_TIMELINES * 2 / 3)
+            .fold(f.lineage.lock().clone(), |last, id| last.next(None, Id(id)));
+        *f.lineage.lock() = restarted;
+        let content = f.content(ids.start as i64);
+        let saved = engine.back_up(f.tree.path(), &content).unwrap();
+        engine
+            .expire(&saved.snapshot, &content, &keep.iter().cloned().collect())
+            .unwrap();
+        engine.backups().unwrap().0
+    };
+    save(&[]);
+    // Only the oldest and the latest stay, as under a yearly rule.
+    for _ in 0..3 {
+        let backups = save(&[]);
+        for between in &backups[1..backups.len() - 1] {
+            engine
+                .backend
+                .store
+                .delete(&format!("n/c/snapshots/{}", between.id))
+                .unwrap();
+        }
+    }
+    assert_eq!(save(&[("last".into(), 1)]).len(), 1);
+}
+
+#[test]
+fn pruning_holds_a_lock_and_leaves_none_and_waits_for_any_other() {
+    let f = Fixture::new();
+    let (locks, engine) = (f.base.path().join("n/c/locks"), f.engine("v"));
+    engine.prepare_backup().unwrap();
+    assert!(f.base.path().join("n/c/data/ff").is_dir());
+    let count = move || fs::read_dir(&locks).unwrap().count();
+    let checked = f.limited("v", {
+        let count = count.clone();
+        move |operation| !matches!(operation, Operation::Delete(_)) || count() == 1
+    });
+    (1..=3).for_each(|at| f.save(&checked, at).unwrap());
+    assert_eq!((f.restorable(), count()), (vec![2, 3], 0));
+
+    let other = f.engine("other");
+    let lock = other.locks().take().unwrap();
+    assert!(matches!(
+        engine.prepare_backup(),
+        Err(Error::Store(StoreError::Locked))
+    ));
+    assert!(matches!(engine.locks().take(), Err(StoreError::Locked)));
+    // Its job is killed, and the next job of the same volume cleans up.
+    std::mem::forget(lock);
+    other.prepare_backup().unwrap();
+    assert_eq!(count(), 0);
+}
+
+#[test]
+fn a_restore_goes_on_with_the_files_that_are_intact() {
+    let f = Fixture::new();
+    let noise = |seed: u32| {
+        Vec::from_iter((0..2000).flat_map(|n| <sha2::Sha256 as sha2::Digest>::digest(format!("{seed} {n}"))))
+    };
+    fs::create_dir(f.path("d")).unwrap();
+    for (name, seed) in [("intact", 1), ("d/torn", 2), ("missing", 3)] {
+        fs::write(f.path(name), noise(seed)).unwrap();
+    }
+    fs::hard_link(f.path("intact"), f.path("link")).unwrap();
+    symlink("intact", f.path("symlink")).unwrap();
+    f.save(&f.engine("v"), 1).unwrap();
+    let (staging, backup) = (
+        TempDir::new().unwrap(),
+        f.engine("v").choose(&Selection::Latest).unwrap(),
+    );
+    let tree = staging.path().join("data");
+    let attempt = || {
+        let engine = f.engine("v");
+        engine
+            .restore(&backup, &tree, prepare_restore(&tree, &backup.id)?)
+            .map(|_| *engine.backend.restored.lock())
+    };
+    attempt().unwrap();
+    File::options()
+        .write(true)
+        .open(tree.join("d/torn"))
+        .unwrap()
+        .write_all_at(b"torn", 9)
+        .unwrap();
+    fs::remove_file(tree.join("missing")).unwrap();
+    let (bytes, total_bytes) = attempt().unwrap();
+    assert_eq!(describe(&tree), describe(f.tree.path()));
+    assert!(bytes >= total_bytes && total_bytes >= 3 * 64_000);
+
+    // Files that are there need no download.
+    let data = f.packs().pop().unwrap();
+    fs::write(&data, vec![0; data.metadata().unwrap().len() as usize]).unwrap();
+    attempt().unwrap();
+    assert!(!prepare_restore(&tree, "another").unwrap());
+    assert!(attempt().is_err());
 }
 
 #[test]
@@ -335,7 +513,7 @@ fn a_damaged_pack_fails_the_restore_and_a_lost_one_the_next_backup() {
     assert!(f.restore("new", None).unwrap_err().is_permanent());
     fs::remove_file(&f.packs()[0]).unwrap();
     assert!(matches!(
-        f.engine("v").back_up(f.tree.path(), hour(2)),
+        f.engine("v").back_up(f.tree.path(), &f.content(2)),
         Err(Error::Damaged(_))
     ));
 }
@@ -415,7 +593,7 @@ fn a_crafted_backup_writes_nothing_outside_its_directory() {
         engine.backend.store.write(&path, content).unwrap();
         let result = f
             .engine("new")
-            .restore(None, TempDir::new_in(&f.tree).unwrap().path());
+            .restore_into(None, TempDir::new_in(&f.tree).unwrap().path());
         assert!(
             matches!(
                 result,

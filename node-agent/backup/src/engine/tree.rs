@@ -54,7 +54,7 @@ impl Engine {
             _ => return Err(Error::InvalidEntry(root.into())),
         };
         while let Some((step, dir, node)) = pending.pop() {
-            (self.backend.progress)();
+            self.backend.report_progress();
             if matches!(step, Step::Enter) {
                 pending.push((Step::Complete, dir.clone(), node.clone()));
                 for child in children(node.subtree, &dir)?.into_iter().rev() {

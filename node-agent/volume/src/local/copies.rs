@@ -9,7 +9,7 @@
 //! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each step is one rename.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::ErrorKind,
     os::unix::fs::{DirBuilderExt as _, symlink},
@@ -18,11 +18,12 @@ use std::{
 
 use jiff::Timestamp;
 use skiff_sys::tree;
-use skiff_volume_protocol::{Id, Installed, Seal};
+use skiff_volume_protocol::{Content, Id, Installed, Seal};
 
 use super::{
     Info, Store, StoreError, Volume,
     files::sync_dir,
+    lineage,
     store::{DATA, DELETED, IMPORTED, check_name, retire},
 };
 use crate::fs::entries;
@@ -78,6 +79,14 @@ impl Staging {
     /// Returns the place of the files.
     pub fn data(&self) -> PathBuf {
         self.dir.join(DATA)
+    }
+
+    /// Removes all that an earlier attempt has left.
+    pub fn clear(&self) -> Result<(), StoreError> {
+        entries(&self.dir)
+            .iter()
+            .try_for_each(tree::remove)
+            .map_err(StoreError::Remove)
     }
 }
 
@@ -149,6 +158,7 @@ impl Volume {
 
     fn rename(&self, name: String) -> Result<Self, StoreError> {
         check_name(&name)?;
+        self.forget_generation();
         let dir = self.dir.with_file_name(&name);
         fs::rename(&self.dir, &dir).map_err(StoreError::io("rename", &self.dir))?;
         sync_dir(&dir.with_file_name(""))?;
@@ -157,16 +167,15 @@ impl Volume {
 }
 
 impl Store {
-    /// Returns a volume, if this node has it, and its incoming and standby copies.
+    /// Returns a volume, if this node has it, and its other copies.
     ///
     /// # Errors
     /// If one of them is another node's, or none is found while a disk is not mounted.
     pub fn copies(&self, name: &str) -> Result<(Option<Volume>, BTreeMap<Id, Volume>), StoreError> {
         let (volume, mut copies) = (self.find_assigned(name)?, BTreeMap::new());
         for found in self.list()? {
-            if let Some((_, _, id)) = found
-                .copy_of()
-                .filter(|(of, kind, _)| *of == name && *kind != CopyKind::Aside)
+            if let Some((_, kind, id)) = found.copy_of().filter(|(of, ..)| *of == name)
+                && (kind != CopyKind::Aside || self.check_own(&found).is_ok())
             {
                 copies.insert(id, found);
             }
@@ -180,6 +189,23 @@ impl Store {
             Some(error) if volume.is_none() && copies.is_empty() => Err(error),
             _ => Ok((volume, copies)),
         }
+    }
+
+    /// Returns the names of the volumes of which this node has any directory of its own.
+    pub fn own_names(&self) -> Result<BTreeSet<String>, StoreError> {
+        let mut found = if self.may_have_volumes() {
+            self.list()?
+        } else {
+            Vec::new()
+        };
+        found.retain(|volume| self.check_own(volume).is_ok());
+        let name = |volume: &Volume| {
+            volume
+                .copy_of()
+                .map_or(volume.name.as_str(), |(name, ..)| name)
+                .to_owned()
+        };
+        Ok(found.iter().map(name).collect())
     }
 
     /// Pins a volume.
@@ -204,19 +230,27 @@ impl Store {
     pub fn close(&self, volume: &Volume, id: Id, seal: Seal) -> Result<(), StoreError> {
         let lock = self.lock()?;
         self.check_unused(&volume.name)?;
+        volume.advance()?;
         write_record(&volume.dir.join(CLOSED), id, seal)?;
         drop(lock);
         sync_dir(&volume.dir)
     }
 
-    /// Makes a complete copy the volume `name`, unless that exists.
+    /// Makes a complete copy the volume `name`, unless another directory has that name. It begins a new tenure.
     pub fn install_copy(
         &self,
         copy: &Volume,
         name: &str,
         installed: Installed,
+        content: Content,
     ) -> Result<Volume, StoreError> {
+        let lineage = content.lineage.with_tenure(Id(rand::random()));
+        copy.set_content(Some(&Content { lineage, ..content }))?;
+        copy.reopen()?;
         copy.set_installed(installed)?;
+        if copy.name == name {
+            return Ok(copy.clone());
+        }
         let _lock = self.lock()?;
         if self.find(name)?.is_some() {
             return Err(StoreError::Exists(name.into()));
@@ -247,15 +281,16 @@ impl Store {
         sync_dir(&volume.dir.with_file_name(""))
     }
 
-    /// Removes the files of a volume and its copies that were discarded, and those of a fill that was abandoned.
-    pub fn sweep(&self, name: &str) -> Result<(), StoreError> {
+    /// Removes the files of a volume and its copies that were discarded. Unless it `is_filling`, also those of an abandoned fill.
+    pub fn sweep(&self, name: &str, is_filling: bool) -> Result<(), StoreError> {
         for staging in self
             .dirs()?
             .iter()
             .map(|dir| dir.join(format!("{IMPORTED}{name}")))
         {
             // A fill or import locks the directory before it puts anything there.
-            if let Ok(lock) = File::open(&staging)
+            if !is_filling
+                && let Ok(lock) = File::open(&staging)
                 && !entries(&staging).is_empty()
                 && lock.try_lock().is_ok()
             {
@@ -274,7 +309,7 @@ impl Store {
         Ok(())
     }
 
-    /// Returns an empty directory in which to fill the volume `name`.
+    /// Returns the directory in which to fill the volume `name`, with whatever an earlier attempt has left there.
     pub fn stage(&self, name: &str) -> Result<Staging, StoreError> {
         check_name(name)?;
         let parent = self.current_dir()?;
@@ -285,26 +320,28 @@ impl Store {
             .and_then(|()| File::open(&dir))
             .map_err(StoreError::io("create", &dir))?;
         lock.try_lock().map_err(|_| StoreError::Importing(name.into()))?;
-        entries(&dir)
-            .iter()
-            .try_for_each(tree::remove)
-            .map_err(StoreError::Remove)?;
         Ok(Staging { dir, lock })
     }
 
-    /// Syncs staged files and makes them the volume `name`. A volume that exists stays as it is.
+    /// Syncs staged files and makes them the volume `name`. A volume that exists stays as it is. Without `content`, the files
+    /// continue no other copy.
     pub fn install_staged(
         &self,
         staging: &Staging,
         name: &str,
         info: &Info,
         installed: Installed,
+        content: Option<Content>,
     ) -> Result<(), StoreError> {
         write_record(&staging.dir.join(INSTALLED), installed.id, installed.seal)?;
         rustix::fs::syncfs(&staging.lock)
             .map_err(|errno| StoreError::io("sync", &staging.dir)(errno.into()))?;
         let _lock = self.lock()?;
         let take = |data: &Path| {
+            if let Some(Content { lineage, time }) = content {
+                let lineage = lineage.with_tenure(Id(rand::random()));
+                lineage::write(&data.with_file_name(""), Some(&Content { lineage, time }))?;
+            }
             [DATA, INSTALLED]
                 .iter()
                 .try_for_each(|file| fs::rename(staging.dir.join(file), data.with_file_name(file)))
@@ -354,7 +391,7 @@ mod tests {
         let survives = |seal| {
             store
                 .discard(&volume, seal)
-                .and_then(|()| store.sweep(NAME))
+                .and_then(|()| store.sweep(NAME, false))
                 .unwrap();
             volume.path().join("file").exists()
         };
@@ -399,21 +436,26 @@ mod tests {
             id: Id(2),
             seal: seal(),
         };
+        let content = volume.held(true, 0).unwrap().content.unwrap();
         let copy = store
             .pin_copy(NAME, CopyKind::Standby, Id(1), &Info::default())
             .unwrap()
             .volume;
         assert!(matches!(
-            store.install_copy(&copy, NAME, installed),
+            store.install_copy(&copy, NAME, installed, content.clone()),
             Err(StoreError::Exists(_))
         ));
         let aside = store.set_aside(&volume).unwrap();
-        store.install_copy(&copy, NAME, installed).unwrap();
+        store
+            .install_copy(&copy, NAME, installed, content.clone())
+            .unwrap();
         assert_eq!(volume.installed().unwrap(), Some(installed));
-        assert!(store.copies(NAME).unwrap().1.is_empty());
+        assert_eq!(store.copies(NAME).unwrap().1.len(), 1);
+        let lineage = volume.lineage().unwrap().unwrap();
+        assert!(lineage.covers(&content.lineage) && lineage.tenure != content.lineage.tenure);
         store
             .discard(&aside, None)
-            .and_then(|()| store.sweep(NAME))
+            .and_then(|()| store.sweep(NAME, false))
             .unwrap();
         assert_eq!(fs::read_to_string(aside.path().join("file")).unwrap(), "old");
     }

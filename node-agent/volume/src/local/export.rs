@@ -14,25 +14,42 @@ use std::{
 
 use rustix::fs::{FileType, Timespec, fstat, readlinkat};
 use skiff_mirror::{has_unmapped_owner, next_extent, xattr};
+use skiff_volume_protocol::Lineage;
 use tar::{Builder, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{
-    StoreError, Volume,
+    Store, StoreError, Volume,
     archive::{BLOCK, MAX_EXTENTS, pax},
 };
 use crate::walk::{Entry, at, walk};
 
-impl Volume {
+impl Store {
     /// Writes the archive to `out`. Returns one warning for each file that was left out, lost its owner or changed meanwhile.
     ///
     /// # Errors
     /// If a file cannot be read or `out` fails. The archive then lacks its end marker, so an import refuses it.
-    pub fn export(&self, out: impl Write) -> Result<Vec<String>, StoreError> {
-        export(&self.path(), out).map_err(StoreError::io("export", &self.path()))
+    pub fn export(&self, volume: &Volume, out: impl Write) -> Result<Vec<String>, StoreError> {
+        let name = volume.copy_of().map_or(volume.name.as_str(), |(name, ..)| name);
+        // A damaged or read-only volume must still be exported. Its archive then continues nothing.
+        let lineage = self.lineage_for_export(volume).ok().flatten();
+        let comment = lineage.map(|lineage| format!("{} {name} {lineage}", pax::LINEAGE));
+        export(&volume.path(), comment, out).map_err(StoreError::io("export", &volume.path()))
+    }
+
+    fn lineage_for_export(&self, volume: &Volume) -> Result<Option<Lineage>, StoreError> {
+        let _lock = self.lock()?;
+        let is_in_use = self.is_in_use(&volume.name);
+        let content = volume.held(is_in_use, u64::MAX)?.content;
+        // The pod's later writes are not in the archive.
+        if is_in_use {
+            self.check_own(volume)?;
+            volume.advance()?;
+        }
+        Ok(content.map(|content| content.lineage))
     }
 }
 
-fn export(dir: &Path, mut out: impl Write) -> io::Result<Vec<String>> {
+fn export(dir: &Path, mut comment: Option<String>, mut out: impl Write) -> io::Result<Vec<String>> {
     let root = Entry::root(dir)?;
     // Dropping a builder would write the end marker.
     let mut builder = ManuallyDrop::new(Builder::new(&mut out));
@@ -47,7 +64,8 @@ fn export(dir: &Path, mut out: impl Write) -> io::Result<Vec<String>> {
                 entry.path
             ));
         }
-        let warning = append(&mut builder, &entry, &mut linked).map_err(|error| at(&entry.path, &error))?;
+        let warning = append(&mut builder, &entry, comment.take(), &mut linked)
+            .map_err(|error| at(&entry.path, &error))?;
         warnings.extend(warning.map(|text| format!("{:?} {text}", entry.path)));
     }
     builder.finish()?;
@@ -59,6 +77,7 @@ fn export(dir: &Path, mut out: impl Write) -> io::Result<Vec<String>> {
 fn append(
     builder: &mut Builder<impl Write>,
     entry: &Entry,
+    comment: Option<String>,
     linked: &mut HashMap<u64, PathBuf>,
 ) -> io::Result<Option<&'static str>> {
     let (path, stat) = (&entry.path, &entry.stat);
@@ -92,7 +111,12 @@ fn append(
             }
         }
     }
-    append_pax(builder, entry)?;
+    let whiteout = (kind == EntryType::Char).then_some(pax::WHITEOUT);
+    append_pax(
+        builder,
+        entry,
+        comment.as_ref().map(String::as_bytes).or(whiteout),
+    )?;
     if kind == EntryType::Symlink {
         let target = readlinkat(&entry.fd, "", Vec::new())?;
         // `append_link` takes a target of any length, but normalizes a short one.
@@ -114,14 +138,14 @@ fn append(
     Ok(has_changed.then_some("changed while it was read"))
 }
 
-fn append_pax(builder: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+fn append_pax(builder: &mut Builder<impl Write>, entry: &Entry, comment: Option<&[u8]>) -> io::Result<()> {
     let mtime = Timespec {
         tv_sec: entry.stat.st_mtime,
         tv_nsec: entry.stat.st_mtime_nsec as _,
     };
     // Following the link in /proc ends at the inode, also if that is a symlink.
     let xattrs = xattr::read(&entry.pinned(), true)?;
-    let records = pax::encode(mtime, &xattrs, entry.kind() == FileType::CharacterDevice);
+    let records = pax::encode(mtime, &xattrs, comment);
     if records.is_empty() {
         return Ok(());
     }

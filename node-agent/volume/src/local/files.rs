@@ -89,9 +89,16 @@ pub enum StoreError {
     RolledBack(String),
     /// A volume that was created earlier is in none of the directories.
     #[error(
-        "the data of volume {0} is missing on this node; restore it with `skiff volume import`, or delete the claim"
+        "the data of volume {0} is missing on this node. `skiff volume recover` can fail over to its newest copy, or restore a backup. \
+         If there is none, import an export with `skiff volume import`, or else delete the claim"
     )]
     Missing(String),
+    /// Another copy or a backup has writes that the volume lacks.
+    #[error(
+        "another copy of volume {0} has writes that this one lacks; `skiff volume status` shows the copies, and `skiff volume recover` \
+         chooses one"
+    )]
+    Disputed(String),
     /// A pod on this node uses the volume.
     #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
     InUse(String),

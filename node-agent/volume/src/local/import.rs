@@ -8,18 +8,21 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use jiff::Timestamp;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timestamps};
 use skiff_mirror::xattr;
 use skiff_sys::tree;
+use skiff_volume_protocol::{Content, Id, Lineage};
 use tar::EntryType;
 
 use super::{
     Info, Store, StoreError, Volume,
     archive::{Member, Reader, invalid},
     files::{make_dir, sync_dir},
+    lineage,
     store::{DATA, IMPORTED},
 };
-use crate::walk::at;
+use crate::{fs::entries, walk::at};
 
 impl Store {
     /// Makes the archive's files the content of a volume, which is created if this node lacks it.
@@ -59,11 +62,17 @@ impl Store {
         dir.try_lock()
             .map_err(|_| StoreError::Importing(name.to_owned()))?;
         let data = staging.join(DATA);
-        tree::remove(&data).map_err(StoreError::Remove)?;
+        entries(&staging)
+            .iter()
+            .try_for_each(tree::remove)
+            .map_err(StoreError::Remove)?;
         let result = unpack(archive, &data)
-            .and_then(|()| Ok(rustix::fs::syncfs(&dir)?))
+            .and_then(|origin| Ok(rustix::fs::syncfs(&dir).map(|()| origin)?))
             .map_err(StoreError::Archive)
-            .and_then(|()| self.install(name, &data, replace));
+            .and_then(|origin| {
+                let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
+                self.install(name, &data, exported, replace)
+            });
         let removed = tree::remove(&staging).map_err(StoreError::Remove);
         result.and_then(|volume| removed.map(|()| volume))
     }
@@ -88,13 +97,38 @@ impl Store {
     }
 
     /// Moves `data` into the volume, and the volume's previous files to `data`.
-    fn install(&self, name: &str, data: &Path, replace: bool) -> Result<Volume, StoreError> {
+    ///
+    /// Files that replace others on purpose continue the volume's lineage. Otherwise they continue only their export, so that they
+    /// overwrite no standby copy and expire no backup that was taken after that.
+    fn install(
+        &self,
+        name: &str,
+        data: &Path,
+        exported: Option<Lineage>,
+        replace: bool,
+    ) -> Result<Volume, StoreError> {
         let _lock = self.lock()?;
+        let (id, time) = (Id(rand::random()), Timestamp::now());
+        let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.next(None, id).with_tenure(id));
+        let content = Content { lineage, time };
         let Some(volume) = self.import_target(name, replace)? else {
-            return self.create_locked(name, &Info::default(), |path| fs::rename(data, path));
+            return self.create_locked(name, &Info::default(), |path| {
+                lineage::write(&path.with_file_name(""), Some(&content))?;
+                fs::rename(data, path)
+            });
         };
         let path = volume.path();
-        let flags = if path.exists() {
+        let (has_files, is_continued) = (path.exists(), path.exists() && replace);
+        // The lineage goes first, and claims nothing that the previous files lack, in case this is killed before the rename.
+        if is_continued {
+            volume.advance()?;
+        } else {
+            volume.set_content(Some(&Content {
+                lineage: Lineage::new(id),
+                time,
+            }))?;
+        }
+        let flags = if has_files {
             RenameFlags::EXCHANGE
         } else {
             RenameFlags::empty()
@@ -102,15 +136,20 @@ impl Store {
         rustix::fs::renameat_with(CWD, data, CWD, &path, flags)
             .map_err(|errno| StoreError::io("replace", &path)(errno.into()))?;
         sync_dir(&volume.dir)?;
+        if !is_continued {
+            volume.set_content(Some(&content))?;
+        }
         Ok(volume)
     }
 }
 
-/// Creates `root` with the archive's files. No other process writes there, so a path that was checked stays safe.
-fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<()> {
+/// Creates `root` with the archive's files, and returns the origin that an export has named. No other process writes there, so a path
+/// that was checked stays safe.
+fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(String, Lineage)>> {
     make_dir(root, 0o777)?;
-    let mut dirs = Vec::new();
-    while let Some(member) = archive.next()? {
+    let (mut dirs, mut origin) = (Vec::new(), None);
+    while let Some(mut member) = archive.next()? {
+        origin = origin.or(member.origin.take());
         let name = member.path.clone();
         let unpacked = resolve(root, &name).and_then(|path| {
             create(root, &path, &member, &mut archive)?;
@@ -124,8 +163,10 @@ fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<()> {
         });
         unpacked.map_err(|error| at(&name, &error))?;
     }
-    dirs.iter()
-        .try_for_each(|(path, member)| set_attributes(path, member).map_err(|error| at(&member.path, &error)))
+    dirs.iter().try_for_each(|(path, member)| {
+        set_attributes(path, member).map_err(|error| at(&member.path, &error))
+    })?;
+    Ok(origin)
 }
 
 /// Returns the place of an archive's path below `root`, and creates missing parents. No parent may be a symlink.

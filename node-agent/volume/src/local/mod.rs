@@ -7,6 +7,7 @@ mod export;
 pub(crate) mod fence;
 mod files;
 mod import;
+mod lineage;
 mod owner;
 mod purge;
 pub mod stats;
@@ -17,6 +18,7 @@ mod tests;
 pub use self::{
     copies::{CopyKind, Pinned, Staging},
     files::StoreError,
+    lineage::Label,
     owner::Owner,
     store::{Info, Store, Volume, check_name},
 };

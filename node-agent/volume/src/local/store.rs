@@ -4,6 +4,7 @@
 //! <volume directory>/<name>/             mode 0700, which keeps other users of the host out
 //!                           volume.json  the claim, the size, the reclaim policy and the owner
 //!                           data/        the files that pods see
+//!                           timeline-*   their history
 //! ```
 //!
 //! A volume is built as `.new-<name>` and renamed to `.deleted-<name>` before its files are removed, so it exists wholly or not at
@@ -25,6 +26,7 @@ use super::{
     StoreError,
     fence::{Binding, Verdict},
     files::{make_dir, read, sync_dir, write},
+    lineage,
 };
 use crate::{fs::entries, holds::Hold, usage::Usage};
 
@@ -202,7 +204,9 @@ impl Store {
         let (new, dir) = (parent.join(format!("{NEW}{name}")), parent.join(name));
         tree::remove(&new).map_err(StoreError::Remove)?;
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&new);
-        let created = created.and_then(|()| make_data(&new.join(DATA)));
+        let created = created
+            .and_then(|()| lineage::begin(&new))
+            .and_then(|()| make_data(&new.join(DATA)));
         created.map_err(StoreError::io("create", &new))?;
         let owner = Some(self.signature()?);
         write(
@@ -279,6 +283,7 @@ impl Store {
 /// Renames a volume for deletion.
 pub(crate) fn retire(volume: &Volume) -> Result<(), StoreError> {
     volume.check_unpinned()?;
+    volume.forget_generation();
     let deleted = volume.dir.with_file_name(format!("{DELETED}{}", volume.name));
     tree::remove(&deleted).map_err(StoreError::Remove)?;
     fs::rename(&volume.dir, &deleted).map_err(StoreError::io("delete", &volume.dir))

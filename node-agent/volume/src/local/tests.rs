@@ -356,7 +356,7 @@ fn an_export_is_imported_with_its_modes_times_and_links() {
     symlink(&long, path("long".as_ref())).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(path("socket".as_ref())).unwrap();
     let mut bytes = Vec::new();
-    let warnings = volume.export(&mut bytes).unwrap();
+    let warnings = store.export(&volume, &mut bytes).unwrap();
     assert_eq!(warnings, ["\"./socket\" is a socket or device and was left out"]);
     assert!(matches!(
         store.import(NAME, &bytes[..], false),
@@ -381,7 +381,7 @@ fn an_export_is_imported_with_its_modes_times_and_links() {
 fn an_archive_that_is_cut_anywhere_changes_nothing() {
     let (_dir, store, volume) = filled();
     let mut bytes = Vec::new();
-    volume.export(&mut bytes).unwrap();
+    store.export(&volume, &mut bytes).unwrap();
     for length in (0..bytes.len()).step_by(128) {
         let error = store.import(NAME, &bytes[..length], true).unwrap_err();
         assert!(matches!(error, StoreError::Archive(_)), "{length}: {error}");

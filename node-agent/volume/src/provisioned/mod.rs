@@ -39,6 +39,17 @@ fn home(volume: &PersistentVolume) -> Option<PathBuf> {
     Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
 }
 
+/// Whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is gone, and its policy is `Delete`.
+pub fn is_discarded(volume: &PersistentVolume) -> bool {
+    let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
+        return false;
+    };
+    volume.metadata.deletion_timestamp.is_some()
+        && status.phase.as_deref() == Some("Released")
+        && spec.claim_ref.as_ref().is_some_and(|claim| claim.uid.is_some())
+        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
+}
+
 /// Returns the description of a new directory for a volume.
 pub fn info(volume: &PersistentVolume) -> Info {
     let spec = volume.spec.as_ref();

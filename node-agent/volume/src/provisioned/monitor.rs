@@ -203,16 +203,9 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     Ok(true)
 }
 
-/// Whether the volume's data is to be deleted: the object is being deleted, its claim is gone, and its policy is `Delete`.
+/// Whether the volume's data is to be deleted, and this node has yet to confirm that.
 pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
-    let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
-        return false;
-    };
-    volume.metadata.deletion_timestamp.is_some()
-        && volume.finalizers().iter().any(|name| name == FINALIZER)
-        && status.phase.as_deref() == Some("Released")
-        && spec.claim_ref.as_ref().is_some_and(|claim| claim.uid.is_some())
-        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
+    super::is_discarded(volume) && volume.finalizers().iter().any(|name| name == FINALIZER)
 }
 
 /// Deletes the data and then the finalizer. A volume that the provisioner did not create only loses the finalizer.

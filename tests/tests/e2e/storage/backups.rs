@@ -80,6 +80,8 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     )?;
     has(&list("namespace=default").ok()?, &["default/db"])?;
 
+    has(&old.skiff("volume verify db").ok()?, &["verified default/db@"])?;
+    has(&old.skiff("volume status db").ok()?, &["was verified"])?;
     old.skiff("volume restore db --to copy").ok()?;
     same(&in_volume(&old, "copy", DESCRIBE)?, &files)?;
     old.skiff("down --purge --yes").ok()?;
@@ -109,5 +111,9 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
         &new.skiff("volume recover --all --yes").ok()?,
         &["recovered default/db on new"],
     )?;
-    same(in_volume(&new, "db", DESCRIBE)?, files)
+    same(in_volume(&new, "db", DESCRIBE)?, files)?;
+    has(
+        &new.skiff("volume recover --all --yes").ok()?,
+        &["nothing changes"],
+    )
 }

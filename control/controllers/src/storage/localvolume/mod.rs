@@ -120,6 +120,7 @@ impl Controller {
         let volume = plan::source(claim, caches).and_then(|source| {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
             plan::volume(claim, &class, source.as_deref(), node.as_deref())
+                .map(|volume| plan::surveyed(volume, caches))
         });
         let failed = |why: String| {
             let message = format!(

@@ -8,8 +8,8 @@ use k8s_openapi::api::{
 };
 use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
 use skiff_volume_protocol::{
-    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, InvalidSetting, NODE_VERSION, Origin, RESTORE_FROM,
-    SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, Status,
+    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, INVENTORY_PENDING, InvalidSetting, NODE_LINEAGE, NODE_VERSION,
+    Origin, RESTORE_FROM, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, SURVEY, Status, VERIFY_SCHEDULE,
 };
 
 use crate::{
@@ -160,13 +160,30 @@ pub fn volume(
     // The volume keeps the parameters, so that its backups do not end with its class.
     let mut annotations = class.parameters.clone().unwrap_or_default();
     annotations.retain(|key, _| {
-        !is_snapshot(claim) || ![STANDBY, STANDBY_NODE, BACKUP_SCHEDULE].contains(&key.as_str())
+        !is_snapshot(claim)
+            || ![STANDBY, STANDBY_NODE, BACKUP_SCHEDULE, VERIFY_SCHEDULE].contains(&key.as_str())
     });
     annotations.insert(PROVISIONED_BY.into(), PROVISIONER.into());
     volume.metadata.annotations = Some(annotations);
     volume.metadata.finalizers = Some(vec![FINALIZER.into()]);
     place(&mut volume, claim, source, node)?;
     Ok(volume)
+}
+
+/// Makes pods wait for the nodes' reports, if a node may have the volume already. A restore can take a claim back to before its volume.
+pub fn surveyed(mut volume: PersistentVolume, caches: &Caches) -> PersistentVolume {
+    let may_have_copy = |node: &Arc<Node>| {
+        node.annotations().contains_key(NODE_LINEAGE)
+            && record::inventory(node).any(|name| [volume.name(), INVENTORY_PENDING].contains(&name))
+    };
+    if caches.nodes.all().iter().any(may_have_copy) {
+        volume
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(SURVEY.into(), String::new());
+    }
+    volume
 }
 
 /// Returns the node on which a claim's volume is created.
@@ -207,6 +224,7 @@ fn place(
     placement.fill = origin.map(|origin| Fill {
         id: record::new_id(),
         origin,
+        replaces: false,
     });
     placement.is_snapshot = is_snapshot(claim);
     placement.settings = record::settings(claim, volume, placement)?;

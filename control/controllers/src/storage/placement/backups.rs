@@ -1,10 +1,10 @@
-//! Orders scheduled backups, and notices those that are late.
+//! Orders scheduled backups and their verification, and notices backups that are late.
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_resources::kinds::cron_job::Schedule;
-use skiff_volume_protocol::{BACKUP_SCHEDULE, BackupOrder};
+use skiff_volume_protocol::{BACKUP_SCHEDULE, BackupOrder, Task, VERIFY_SCHEDULE};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::storage::record::new_id;
@@ -12,6 +12,16 @@ use crate::storage::record::new_id;
 /// A backup is late once the next is due, within these limits.
 const MIN_GRACE: SignedDuration = SignedDuration::from_mins(1);
 const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
+/// A stored time that is further in the future is from a clock that has since been set back.
+const MAX_SKEW: SignedDuration = SignedDuration::from_secs(10);
+
+/// Returns when a schedule that last ran at `last` is due. A time in the future says nothing of that, so the schedule is due at once.
+fn next_due(schedule: &Schedule, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    if last.duration_since(now) > MAX_SKEW {
+        return Some(now);
+    }
+    schedule.next_after(last)
+}
 
 impl Pass<'_> {
     /// Records the success of the current order. The report may go with its node.
@@ -28,7 +38,7 @@ impl Pass<'_> {
             // The node's clock may be wrong.
             volume.notes.backed_up = Some(BackupOrder {
                 id: order.id,
-                time: backup.time.min(self.now).max(order.time),
+                time: backup.time.max(order.time).min(self.now),
             });
             volume.announce(
                 "BackupSucceeded",
@@ -65,7 +75,8 @@ impl Pass<'_> {
             }
         };
         notes.scheduled = Some(since);
-        let Some(due) = schedule.next_after(notes.backed_up.as_ref().map_or(since, |done| done.time)) else {
+        let last = notes.backed_up.as_ref().map_or(since, |done| done.time);
+        let Some(due) = next_due(&schedule, last, self.now) else {
             return;
         };
         // The owner retries an open order by itself.
@@ -79,6 +90,14 @@ impl Pass<'_> {
                 time: self.now,
             });
         }
+        // A deadline that counted from now would move on with each pass.
+        let due = match &mut placement.backup {
+            Some(order) if last > due => {
+                order.time = order.time.min(self.now);
+                order.time
+            }
+            _ => due,
+        };
         let period = schedule
             .next_after(due)
             .map_or(MAX_GRACE, |next| next.duration_since(due));
@@ -92,6 +111,83 @@ impl Pass<'_> {
                 "BackupLate",
                 format!("The backup that was due at {due} has not succeeded"),
             );
+        }
+    }
+
+    pub fn order_verification(&mut self, index: usize) {
+        self.note_verification(index);
+        let knows_verification = self.knows_lineage(&self.volumes[index].status.owner);
+        let volume = &mut self.volumes[index];
+        let order = volume.status.placement.verify.clone();
+        let has_failed = order
+            .as_ref()
+            .is_some_and(|order| volume.failure(Task::Verify, order.id).is_some());
+        let (placement, notes) = (&mut volume.status.placement, &mut volume.notes);
+        let since = notes.verify_scheduled.take().unwrap_or(self.now);
+        if volume.claim.is_none() || placement.settings.backup_repository.is_none() {
+            placement.verify = None;
+            return;
+        }
+        let schedule = match placement
+            .settings
+            .verify_schedule
+            .as_ref()
+            .map(|text| Schedule::new(text, None, since))
+        {
+            None => return,
+            Some(Ok(_)) if !knows_verification => {
+                let obstacle = Obstacle::OldAgent(volume.status.owner.clone());
+                return self.warn(index, "BackupVerifyFailed", obstacle.to_string());
+            }
+            Some(Ok(schedule)) => schedule,
+            Some(Err(error)) => {
+                return self.warn(
+                    index,
+                    "InvalidVolumeSetting",
+                    format!("{VERIFY_SCHEDULE}: {error}"),
+                );
+            }
+        };
+        notes.verify_scheduled = Some(since);
+        let done = placement.verified.as_ref().map(|verified| verified.order);
+        let is_running = order.as_ref().is_some_and(|order| Some(order.id) != done) && !has_failed;
+        // The first backup may be still to come.
+        let has_backup = notes.backed_up.is_some() || placement.settings.backup_schedule.is_none();
+        if let Some(due) = next_due(&schedule, order.map_or(since, |order| order.time), self.now)
+            && self.timers.has_passed(due, Duration::ZERO)
+            && has_backup
+            && !is_running
+        {
+            placement.verify = Some(BackupOrder {
+                id: new_id(),
+                time: self.now,
+            });
+        }
+    }
+
+    /// Records the success of the current verification. The report may go with its node.
+    fn note_verification(&mut self, index: usize) {
+        let volume = &mut self.volumes[index];
+        let (status, placement) = (&volume.status, &volume.status.placement);
+        let reported = status
+            .reports
+            .get(&status.owner)
+            .and_then(|report| report.verified.clone());
+        if let Some(verified) = reported
+            && placement
+                .verify
+                .as_ref()
+                .is_some_and(|order| order.id == verified.order)
+            && placement.verified.as_ref() != Some(&verified)
+        {
+            volume.announce(
+                "BackupVerified",
+                format!(
+                    "Backup {:.8} was restored to scratch space and checked",
+                    verified.snapshot
+                ),
+            );
+            volume.status.placement.verified = Some(verified);
         }
     }
 }

@@ -15,10 +15,16 @@ const MAX_FORMER_OWNERS: usize = 8;
 
 impl Pass<'_> {
     pub fn clean_up(&mut self, index: usize) {
+        // A machine whose Node was deleted may register again in a moment, and then removes its copy.
+        let mut retired = std::mem::take(&mut self.volumes[index].status.placement.retired);
+        retired.retain(|Retired { node, cause, .. }| {
+            let is_deleted = *cause == Cause::Unneeded && self.caches.nodes.get("", node).is_none();
+            !is_deleted || !self.timers.has_lasted(format!("{node} is deleted"), LONG_GONE)
+        });
         let volume = &mut self.volumes[index];
+        volume.status.placement.retired = retired;
         let has_node = |retired: &Retired| self.caches.nodes.get("", &retired.node).is_some();
         let retired = &mut volume.status.placement.retired;
-        retired.retain(|retired| retired.cause != Cause::Unneeded || has_node(retired));
         let may_linger = |retired: &Retired| retired.cause == Cause::Fenced || !has_node(retired);
         let excess = retired
             .iter()

@@ -78,6 +78,18 @@ impl Pass<'_> {
             return;
         }
         let group = self.with_peers(index);
+        // A drain looks like a cordon where there is no pod to evict, as between the runs of a CronJob.
+        let owner = self.volumes[index].status.owner.clone();
+        if !is_drained
+            && self.is_cordoned(&owner)
+            && self.volumes[index].is_claimed()
+            && self.pods_of(&group).iter().all(|pod| pods::is_terminal(pod))
+        {
+            let message = format!(
+                "The volume stays on the cordoned node {owner}, because it has no pod to follow; `skiff volume move` moves it"
+            );
+            self.warn(index, "VolumeNotMoved", message);
+        }
         let is_due = (is_drained || self.is_stranded(&group)) && self.may_search(&group);
         if (is_due || is_new_drain)
             && let Err(obstacle) = self.find_node(&group, is_drained)

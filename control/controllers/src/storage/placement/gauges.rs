@@ -11,7 +11,17 @@ use crate::{machinery::Client, storage::record};
 
 type Reading = fn(&Volume, Timestamp) -> Option<i64>;
 
-const GAUGES: [(&str, &str, Reading); 5] = [
+const GAUGES: [(&str, &str, Reading); 7] = [
+    (
+        "skiff_volume_disputed",
+        "Whether pods and backups wait for a choice among the copies of a volume",
+        |volume, _| Some(volume.status.is_disputed().into()),
+    ),
+    (
+        "skiff_volume_backup_last_verified_timestamp_seconds",
+        "Time at which a backup was last restored to scratch space and checked",
+        |volume, _| Some(volume.status.placement.verified.as_ref()?.time.as_second()),
+    ),
     (
         "skiff_volume_standby_complete",
         "Whether a volume that is to have a standby copy has a complete one",

@@ -5,12 +5,14 @@
 
 mod backups;
 mod cleanup;
+mod copies;
 mod follow;
 mod gauges;
 mod moves;
 mod nodes;
 mod obstacle;
 mod pass;
+mod recovery;
 mod requests;
 mod standby;
 #[cfg(test)]
@@ -31,8 +33,8 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
 };
 use parking_lot::Mutex;
-use skiff_resources::local_volume::DRAIN_FINALIZER;
-use skiff_volume_protocol::{REQUEST, SETTING_KEYS, STATUS, encode};
+use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
+use skiff_volume_protocol::{REQUEST, SETTING_KEYS, STATUS, SURVEY, encode};
 
 use self::{
     pass::Pass,
@@ -82,7 +84,8 @@ fn namespace_of(volume: &PersistentVolume) -> &str {
 }
 
 fn volume_key(volume: &PersistentVolume) -> Option<Key> {
-    record::is_placed(volume).then(|| Key::new("", namespace_of(volume)))
+    (record::is_placed(volume) || volume.annotations().contains_key(SURVEY))
+        .then(|| Key::new("", namespace_of(volume)))
 }
 
 fn claim_key(claim: &PersistentVolumeClaim) -> Option<Key> {
@@ -101,12 +104,18 @@ fn pod_key(caches: &Caches, pod: &Pod) -> Option<Key> {
 }
 
 fn all_keys(caches: &Caches) -> Vec<Key> {
-    let placed = caches.volumes.labelled("", |labels| {
-        labels
-            .keys()
-            .any(|key| key.starts_with(skiff_volume_protocol::MEMBER_PREFIX))
-    });
-    placed.iter().filter_map(|volume| volume_key(volume)).collect()
+    let provisioned = caches
+        .volumes
+        .labelled("", |labels| labels.contains_key(NODE_LABEL));
+    let mut keys: Vec<_> = provisioned
+        .iter()
+        .filter_map(|volume| volume_key(volume))
+        .collect();
+    for node in caches.nodes.all() {
+        let named = record::inventory(&node).filter_map(|name| caches.volumes.get("", name));
+        keys.extend(named.map(|volume| Key::new("", namespace_of(&volume))));
+    }
+    keys
 }
 
 impl Controller {
@@ -247,12 +256,14 @@ impl Controller {
         }
         let mut new = pod.clone();
         if !pod.is_terminating() {
-            pods::set_disruption_target(
-                &mut new,
-                "VolumeMoved",
-                "A volume of the pod is on another node now",
-                client.time(),
-            );
+            let (reason, message) = match removal {
+                Removal::Outdated => (
+                    "VolumeOutdated",
+                    "Another copy of a volume of the pod is newer, or was chosen",
+                ),
+                _ => ("VolumeMoved", "A volume of the pod is on another node now"),
+            };
+            pods::set_disruption_target(&mut new, reason, message, client.time());
         } else if !pods::is_terminal(pod) {
             // Its node will not report the end, which a Job waits for.
             new.status.get_or_insert_default().phase = Some("Failed".into());

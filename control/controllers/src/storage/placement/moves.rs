@@ -275,7 +275,14 @@ impl Pass<'_> {
 
     /// Whether the pods may stop now. The checks of the start are repeated, because a copy can take hours.
     fn may_stop(&mut self, index: usize, to: &str, is_requested: bool) -> Result<bool, Obstacle> {
-        self.target(index, to)?;
+        match self.target(index, to) {
+            // The owner was upgraded during the move, and the target is likely to follow.
+            Err(obstacle @ Obstacle::OldAgent(_)) => {
+                self.warn(index, "VolumeMoveWaiting", obstacle.to_string());
+                return Ok(false);
+            }
+            target => target?,
+        };
         // A new clone travels alone: the scheduler has chosen the node, and holds the pod back.
         if self.volumes[index].notes.destination.is_some() {
             return Ok(!self.is_source(index)?);
@@ -316,9 +323,10 @@ impl Pass<'_> {
                 let fill = Fill {
                     id: new_id(),
                     origin: Origin::Volume(name.into()),
+                    replaces: false,
                 };
                 self.volumes[index].transit(self.now, |status| {
-                    controller::start_recovery(status, &node, fill).ok()
+                    controller::start_recovery(status, &node, fill, &[]).ok()
                 });
             }
         } else if let Some(to) = volume

@@ -93,7 +93,10 @@ impl Pass<'_> {
             .caches
             .storage_classes
             .get("", matching::volume_class(&self.volumes[index].stored));
-        if self.is_cordoned(name) {
+        // An agent of release 0.3.0 would drop the lineage.
+        if self.knows_lineage(&self.volumes[index].status.owner) && !self.knows_lineage(name) {
+            Err(Obstacle::OldAgent(name.into()))
+        } else if self.is_cordoned(name) {
             Err(Obstacle::Cordoned(name.into()))
         } else if node
             .status

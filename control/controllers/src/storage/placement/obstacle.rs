@@ -22,7 +22,7 @@ pub enum Obstacle {
     NotReady(String),
     #[error("node {0} is out of service")]
     OutOfService(String),
-    #[error("the agent of node {0} cannot copy volumes; upgrade it")]
+    #[error("the agent of node {0} is too old for this; upgrade it")]
     OldAgent(String),
     #[error("node {0} is cordoned")]
     Cordoned(String),

@@ -1,7 +1,7 @@
 //! The plan for the volumes of one namespace. It reads the caches, and changes only its own copies.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -12,14 +12,14 @@ use skiff_error_chain::chain;
 use skiff_volume_plan::controller::{self, Step};
 use skiff_volume_protocol::{NODE_VERSION, Settings, Task};
 
-use super::{namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
+use super::{copies::Inventories, namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
 use crate::{
     machinery::{Caches, EventType, Object, pods},
     storage::{record, volume::matching},
 };
 
 /// A lasting problem is reported again before its event expires.
-const WARNING_PERIOD: Duration = Duration::from_secs(30 * 60);
+pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 /// One pass. Its methods name volumes by their index.
 pub struct Pass<'a> {
@@ -28,6 +28,7 @@ pub struct Pass<'a> {
     pub now: Timestamp,
     pub timers: Timers,
     pub volumes: Vec<Volume>,
+    pub inventories: Inventories,
     /// Claim name → volume.
     by_claim: HashMap<String, usize>,
 }
@@ -65,7 +66,9 @@ impl<'a> Pass<'a> {
                 volumes[index].pods.push(pod.clone());
             }
         }
+        let names: HashSet<_> = volumes.iter().map(|volume| volume.stored.name()).collect();
         Self {
+            inventories: Inventories::read(caches, |name| names.contains(name)),
             caches,
             namespace,
             now,
@@ -79,7 +82,9 @@ impl<'a> Pass<'a> {
     pub fn plan(&mut self) {
         let steps = [
             Self::read_settings,
+            Self::forget_deleted_nodes,
             Self::read_reports,
+            Self::survey,
             Self::handle_request,
             Self::fail_over_if_out_of_service,
             Self::drive_handover,
@@ -87,7 +92,9 @@ impl<'a> Pass<'a> {
             Self::follow_pod,
             Self::keep_standby,
             Self::order_backup,
+            Self::order_verification,
             Self::clean_up,
+            Self::warn_of_copies,
         ];
         for step in steps {
             (0..self.volumes.len()).for_each(|index| step(self, index));
@@ -110,6 +117,9 @@ impl<'a> Pass<'a> {
         if settings.backup_schedule != volume.status.placement.settings.backup_schedule {
             volume.notes.scheduled = None;
         }
+        if settings.verify_schedule != volume.status.placement.settings.verify_schedule {
+            volume.notes.verify_scheduled = None;
+        }
         let needs_agent = settings != Settings::default();
         volume.status.placement.settings = settings;
         if let Some(node) = self.caches.nodes.get("", &volume.status.owner)
@@ -127,6 +137,7 @@ impl<'a> Pass<'a> {
     fn read_reports(&mut self, index: usize) {
         self.note_backup(index);
         let volume = &mut self.volumes[index];
+        volume.notes.limit_times(self.now);
         volume.transit(self.now, |status| controller::advance(status, Step::Copy));
         let (owner, target) = (
             volume.status.owner.clone(),
@@ -135,12 +146,13 @@ impl<'a> Pass<'a> {
         for (node, report) in volume.status.reports.clone() {
             for (task, failure) in report.failures {
                 let reason = match task {
-                    Task::Fill | Task::Backup if node != owner => continue,
+                    Task::Fill | Task::Backup | Task::Verify if node != owner => continue,
                     Task::Handover if node != owner && Some(&node) != target.as_ref() => continue,
                     Task::Handover => "VolumeTransferFailed",
                     Task::Fill => "VolumeFillFailed",
                     Task::Standby => "StandbyFailed",
                     Task::Backup => "BackupFailed",
+                    Task::Verify => "BackupVerifyFailed",
                     Task::Cleanup => "VolumeCleanupFailed",
                 };
                 self.warn(index, reason, format!("On node {node}: {}", failure.message));

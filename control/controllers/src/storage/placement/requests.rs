@@ -1,13 +1,12 @@
 //! Carries out the request on a claim. `handled` is set in the same write as the effect, so that happens once.
 
-use skiff_volume_plan::controller::{self, Refusal};
-use skiff_volume_protocol::{Action, Answer, BackupOrder, Cause, Fill, Id, Origin, REQUEST, Request, decode};
+use skiff_volume_plan::controller::Refusal;
+use skiff_volume_protocol::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{
     machinery::{EventType, Object},
     network::sleep::service::sleeping_user,
-    storage::record::new_id,
 };
 
 impl Pass<'_> {
@@ -29,7 +28,18 @@ impl Pass<'_> {
             Action::Failover => self.fail_over(index, Some(request.id)).map(|()| None),
             Action::Cancel => self.request_cancel(index).map(Some),
             Action::Backup => self.request_backup(index, request.id).map(Some),
-            Action::Recover { node } => self.recover(index, node.as_deref()).map(Some),
+            Action::Recover { node } => self.recover_latest(index, node.as_deref()).map(Some),
+            Action::Choose {
+                choice: Choice::Copy { node, id },
+                abandons,
+            } => self
+                .take_over(index, (node, *id), request.id, abandons)
+                .map(|()| None),
+            Action::Choose {
+                choice: Choice::Backup { id, node },
+                abandons,
+            } => self.recover_from(index, *id, node.as_deref(), abandons).map(Some),
+            Action::Verify => self.request_verification(index, request.id).map(Some),
         };
         let Some(outcome) = outcome.transpose() else {
             return;
@@ -86,6 +96,7 @@ impl Pass<'_> {
             .take_if(|fill| Some(fill.id) == volume.notes.recovery)
             .is_some()
         {
+            volume.status.placement.abandoning.clear();
             let message = "The recovery was cancelled";
             volume.announce("VolumeRecoveryCancelled", message.into());
             return Ok(message.into());
@@ -113,82 +124,30 @@ impl Pass<'_> {
     }
 
     fn request_backup(&mut self, index: usize, id: Id) -> Result<String, Obstacle> {
-        self.working(&self.volumes[index].status.owner)?;
-        let placement = &mut self.volumes[index].status.placement;
-        placement
-            .settings
-            .backup_repository
-            .as_ref()
-            .ok_or(Obstacle::NoRepository)?;
-        if placement.fill.is_some() {
-            return Err(Refusal::Filling.into());
-        }
-        placement.backup = Some(BackupOrder { id, time: self.now });
+        self.check_repository(index)?;
+        self.volumes[index].status.placement.backup = Some(BackupOrder { id, time: self.now });
         Ok("The backup was ordered".into())
     }
 
-    fn recover(&mut self, index: usize, node: Option<&str>) -> Result<String, Obstacle> {
-        let volume = &self.volumes[index];
-        let mut status = volume.status.clone();
-        let placement = &mut status.placement;
-        placement
-            .settings
-            .backup_repository
-            .as_ref()
-            .ok_or(Obstacle::NoRepository)?;
-        let origin = match placement.fill.take().map(|fill| fill.origin) {
-            Some(Origin::Volume(_)) => return Err(Refusal::Filling.into()),
-            Some(unfinished) => unfinished,
-            None => Origin::Backup {
-                claim: volume.claim_name().into(),
-                backup: None,
-            },
-        };
-        let to = self.recovery_node(index, node)?;
-        // Any other copy may be newer than the backup, so none is deleted: those in the way are forgotten, and not retired.
-        placement
-            .handover
-            .take_if(|handover| !self.is_ready(&handover.to));
-        placement
-            .standbys
-            .retain(|standby| placement.settings.standby_millis.is_some() && self.is_ready(&standby.node));
-        for retired in placement
-            .retired
-            .iter_mut()
-            .filter(|retired| retired.cause != Cause::Unneeded)
-        {
-            retired.cause = Cause::Fenced;
+    fn request_verification(&mut self, index: usize, id: Id) -> Result<String, Obstacle> {
+        self.check_repository(index)?;
+        let owner = &self.volumes[index].status.owner;
+        if !self.knows_lineage(owner) {
+            return Err(Obstacle::OldAgent(owner.clone()));
         }
-        let id = new_id();
-        controller::start_recovery(&mut status, &to, Fill { id, origin })?;
-        let volume = &mut self.volumes[index];
-        volume.status = status;
-        (volume.notes.recovery, volume.notes.switched, volume.is_created) = (Some(id), Some(self.now), true);
-        let message = format!("Recovering the volume on node {to} from its backup");
-        volume.announce("VolumeRecovering", message.clone());
-        Ok(message)
+        self.volumes[index].status.placement.verify = Some(BackupOrder { id, time: self.now });
+        Ok("The verification was ordered".into())
     }
 
-    fn recovery_node(&self, index: usize, wanted: Option<&str>) -> Result<String, Obstacle> {
-        let owner = &self.volumes[index].status.owner;
-        let node = match wanted {
-            Some(name) if name != owner && self.is_ready(owner) => {
-                return Err(Obstacle::OwnerReady(owner.clone()));
-            }
-            _ if self.is_ready(owner) => self.working(owner)?,
-            Some(name) => self.target(index, name)?,
-            None => {
-                let group = self.with_peers(index);
-                let (nodes, mut trial) = (self.candidates(&group), self.trial(&group));
-                let with_peer = nodes.iter().find(|node| {
-                    group
-                        .iter()
-                        .any(|&peer| self.volumes[peer].status.owner == node.name())
-                });
-                let best = with_peer.or_else(|| nodes.iter().find(|node| trial.check(node).is_ok()));
-                best.or(nodes.first()).ok_or(Obstacle::NoCandidate)?.clone()
-            }
-        };
-        Ok(node.name().into())
+    /// Checks that the owner can work on the volume's backups now.
+    fn check_repository(&self, index: usize) -> Result<(), Obstacle> {
+        let status = &self.volumes[index].status;
+        self.working(&status.owner)?;
+        match &status.placement.settings.backup_repository {
+            None => Err(Obstacle::NoRepository),
+            Some(_) if status.placement.fill.is_some() => Err(Refusal::Filling.into()),
+            Some(_) if status.is_disputed() => Err(Refusal::Disputed.into()),
+            Some(_) => Ok(()),
+        }
     }
 }

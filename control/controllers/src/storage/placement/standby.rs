@@ -24,7 +24,9 @@ impl Pass<'_> {
             return;
         }
         // Without the owner no new copy can be made, and the existing one may be the last.
-        let may_change = self.working(&volume.status.owner).is_ok() && placement.handover.is_none();
+        let may_change = self.working(&volume.status.owner).is_ok()
+            && placement.handover.is_none()
+            && !volume.status.is_disputed();
         let Some(interval) = placement.settings.standby_millis.map(Duration::from_millis) else {
             if may_change {
                 self.end_standby(index);
@@ -67,7 +69,8 @@ impl Pass<'_> {
         }
     }
 
-    /// An owner that cannot update the copy may have lost its own data. The copy is then forgotten, and not deleted.
+    /// An owner that cannot update the copy may have lost its own data. A copy on an agent of release 0.3.0, which does not compare
+    /// before it deletes, is then forgotten.
     fn end_standby(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let failure = volume
@@ -79,6 +82,7 @@ impl Pass<'_> {
         if let Some(kept) = failure
             .and(volume.status.newest_standby())
             .map(|(standby, _)| standby.clone())
+            .filter(|standby| !volume.status.reports_copies(&standby.node))
         {
             volume
                 .status
@@ -151,18 +155,12 @@ impl Pass<'_> {
             .newest_standby()
             .ok_or(Refusal::NoStandby)?;
         let to = self.working(&standby.node)?;
-        let mut message = format!(
-            "Failing over to the standby copy on node {}, which is {} old",
+        let message = format!(
+            "Failing over to the standby copy on node {}, which is {} old{}",
             to.name(),
-            age(seal.time, self.now)
+            age(seal.time, self.now),
+            self.missing_peers(index, to.name())
         );
-        for peer in self.with_peers(index)[1..]
-            .iter()
-            .map(|&peer| &self.volumes[peer])
-            .filter(|peer| peer.status.owner != to.name())
-        {
-            message += &format!("; the pod also needs claim {} there", peer.claim_name());
-        }
         let volume = &mut self.volumes[index];
         volume.transit(self.now, |status| {
             controller::start_failover(status, new_id(), request)
@@ -171,6 +169,19 @@ impl Pass<'_> {
             .events
             .push((EventType::Warning, "VolumeFailingOver", message));
         Ok(())
+    }
+
+    /// Returns a clause for each claim that shares a pod with the volume, and is not on `node`.
+    pub fn missing_peers(&self, index: usize, node: &str) -> String {
+        let peers = self
+            .with_peers(index)
+            .into_iter()
+            .skip(1)
+            .map(|peer| &self.volumes[peer]);
+        let missing = peers.filter(|peer| peer.status.owner != node);
+        missing
+            .map(|peer| format!("; the pod also needs claim {} there", peer.claim_name()))
+            .collect()
     }
 
     pub fn fail_over_if_out_of_service(&mut self, index: usize) {

@@ -49,7 +49,7 @@ impl Timers {
             .previous
             .get(&condition)
             .copied()
-            .filter(|(_, furthest)| progress <= *furthest);
+            .filter(|(since, furthest)| progress <= *furthest && *since <= self.now);
         let (since, _) = *self
             .current
             .entry(condition)

@@ -24,6 +24,8 @@ pub enum Removal {
     Delete,
     /// Nor can that node confirm the deletion.
     Force,
+    /// The volume is disputed, or is being replaced. Each further write would be one more to lose.
+    Outdated,
 }
 
 impl Pass<'_> {
@@ -120,6 +122,14 @@ impl Pass<'_> {
                 return None;
             }
             if node == volume.status.owner {
+                let status = &volume.status;
+                let is_named = status
+                    .reports
+                    .get(node)
+                    .is_some_and(|report| report.pods_to_stop.iter().any(|uid| uid == pod.uid()));
+                if is_named && !is_deleting && !status.is_stale(node) {
+                    return Some(Removal::Outdated);
+                }
                 return (self.is_stopping(index) && !is_deleting && self.check_replaceable(pod).is_ok())
                     .then_some(Removal::Evict);
             }

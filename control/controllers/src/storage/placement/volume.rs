@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use skiff_resources::local_volume::{CREATED, DRAIN};
 use skiff_volume_plan::controller;
-use skiff_volume_protocol::{Failure, Handover, Id, InvalidRecord, Status, Task};
+use skiff_volume_protocol::{Failure, Handover, Id, InvalidRecord, SURVEY, Status, Task};
 
 use crate::{
     machinery::{Caches, EventType, Object},
@@ -77,6 +77,9 @@ impl Volume {
         if self.is_created || is_switch {
             // An existing value is the agent's serial number.
             annotations.entry(CREATED.into()).or_insert_with(|| "true".into());
+        }
+        if !self.status.is_surveying {
+            annotations.remove(SURVEY);
         }
         annotations.remove(DRAIN);
         annotations.extend(self.drain.clone().map(|value| (DRAIN.into(), value)));

@@ -15,6 +15,7 @@ use std::{
 
 use rustix::fs::Timespec;
 use skiff_mirror::xattr::Xattrs;
+use skiff_volume_protocol::Lineage;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use self::pax::{Records, number};
@@ -36,6 +37,8 @@ pub struct Member {
     pub mode: u32,
     pub mtime: Timespec,
     pub xattrs: Xattrs,
+    /// The volume that an export was made of, and its lineage.
+    pub origin: Option<(String, Lineage)>,
 }
 
 pub struct Reader<R> {
@@ -156,6 +159,7 @@ impl<R: Read> Reader<R> {
                     (header.device_major(), header.device_minor()),
                     (Ok(Some(0)), Ok(Some(0)))
                 ),
+            origin: records.origin(),
             path,
             target,
             owner: (field("uid", header.uid())?, field("gid", header.gid())?),

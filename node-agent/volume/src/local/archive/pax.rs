@@ -4,6 +4,7 @@ use std::io;
 
 use rustix::fs::Timespec;
 use skiff_mirror::xattr::{Xattrs, is_portable};
+use skiff_volume_protocol::Lineage;
 
 use super::invalid;
 
@@ -12,10 +13,12 @@ const XATTR: &str = "SCHILY.xattr.";
 const NAMESPACES: [&[u8]; 4] = [b"user.", b"security.", b"system.", b"trusted."];
 /// The `comment` on a whiteout that was exported from a volume. GNU tar would warn about a key of our own.
 pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
+/// Starts the `comment` on the first entry of an export. The volume's name and its lineage follow, each after a space.
+pub const LINEAGE: &str = "skiff.dev/lineage";
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the records for all that a plain header cannot hold.
-pub fn encode(mtime: Timespec, xattrs: &Xattrs, is_whiteout: bool) -> Vec<u8> {
+pub fn encode(mtime: Timespec, xattrs: &Xattrs, comment: Option<&[u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut add = |key: &[u8], value: &[u8]| {
         // The length counts its own digits.
@@ -25,8 +28,8 @@ pub fn encode(mtime: Timespec, xattrs: &Xattrs, is_whiteout: bool) -> Vec<u8> {
         let length = rest + digits(rest + digits(rest));
         out.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
     };
-    if is_whiteout {
-        add(b"comment", WHITEOUT);
+    if let Some(comment) = comment {
+        add(b"comment", comment);
     }
     if mtime.tv_sec < 0 || mtime.tv_nsec != 0 {
         let nanos = (i128::from(mtime.tv_sec) * NANOS + i128::from(mtime.tv_nsec)).abs();
@@ -78,6 +81,13 @@ impl<'a> Records<'a> {
         self.0
             .iter()
             .filter_map(|&(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, value)))
+    }
+
+    /// Returns the volume and the lineage that an export has named.
+    pub fn origin(&self) -> Option<(String, Lineage)> {
+        let text = str::from_utf8(self.get("comment")?).ok()?.strip_prefix(LINEAGE)?;
+        let (name, lineage) = text.strip_prefix(' ')?.split_once(' ')?;
+        Some((name.into(), lineage.parse().ok()?))
     }
 
     pub fn xattrs(&self) -> io::Result<Xattrs> {

@@ -71,7 +71,7 @@ fn has_holes(dir: &Path) -> bool {
 fn skiff_and_gnu_tar_restore_everything_from_an_export() {
     let (dir, store, volume) = fixture();
     let mut bytes = Vec::new();
-    assert!(volume.export(&mut bytes).unwrap().is_empty());
+    assert!(store.export(&volume, &mut bytes).unwrap().is_empty());
     fs::write(dir.path().join("a.tar"), &bytes).unwrap();
     shell(
         dir.path(),
@@ -132,7 +132,7 @@ fn archives_pass_to_and_from_release_0_2_0() {
     assert_same(&volume, &copy.path(), &[BASICS]);
 
     let (mut bytes, out) = (Vec::new(), dir.path().join("out"));
-    volume.export(&mut bytes).unwrap();
+    store.export(&volume, &mut bytes).unwrap();
     tar::Archive::new(&bytes[..]).unpack(&out).unwrap();
     assert_same(&volume, &out, &["cksum a* file hole soft sparse"]);
 }
@@ -142,7 +142,7 @@ fn a_terabyte_of_holes_is_never_expanded() {
     let (_dir, store, volume) = fixture();
     shell(&volume.path(), "truncate -s 1T hole; echo end >>hole");
     let mut bytes = vec![0; 1 << 20];
-    volume.export(&mut bytes[..]).unwrap();
+    store.export(&volume, &mut bytes[..]).unwrap();
     let copy = store.import("pvc-2", &bytes[..], true).unwrap().path();
     assert_same(&volume, &copy, &["stat -c '%s %b' hole; tail -c 9 hole"]);
 }

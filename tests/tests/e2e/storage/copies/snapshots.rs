@@ -53,7 +53,7 @@ fn a_tenant_copies_the_claims_of_its_namespace(user: User) -> Result<()> {
         )?;
         ns.wait_gone::<PersistentVolumeClaim>("snap")?;
         has(
-            &tenant("snapshot data snap --quiesce stop").ok()?,
+            &tenant("snapshot data snap").ok()?,
             &["on host-1; writers were paused for"],
         )?;
         let mut restored = claim("restored");

@@ -1,5 +1,6 @@
 //! The placement controller, with the provisioner, the scheduler and the other controllers running.
 
+mod copies;
 mod world;
 
 use k8s_openapi::api::{apps::v1::StatefulSet, storage::v1::StorageClass};
@@ -322,7 +323,10 @@ async fn a_recovery_is_the_last_resort_and_retires_no_copy() {
         })
         .await;
     world.assert_answer(false, "n1 is ready");
-    for (node, is_success, text) in [("n1", false, "has a standby copy"), ("n2", true, "on node n3")] {
+    for (node, is_success, text) in [
+        ("n1", false, "may have writes that this would lose"),
+        ("n2", true, "on node n3"),
+    ] {
         world.set_ready(node, false);
         world.run(1).await;
         world.ask(Action::Recover { node: None }).await;

@@ -243,6 +243,12 @@ impl World {
             snapshot: "ab".into(),
             time: order.time,
             added_bytes: 1,
+            lineage: None,
+        });
+        report.verified = placement.verify.as_ref().map(|order| Verification {
+            order: order.id,
+            snapshot: "ab".into(),
+            time: order.time,
         });
         (self.tamper)(&status, &mut report);
         report

@@ -1,0 +1,216 @@
+//! Replaces a volume's content with one of its copies or backups, at a user's request.
+
+use skiff_volume_plan::controller::{self, Refusal};
+use skiff_volume_protocol::{Cause, Fill, Id, Origin, Status};
+
+use super::{obstacle::Obstacle, pass::Pass};
+use crate::{
+    machinery::{EventType, Object},
+    storage::record::new_id,
+};
+
+impl Pass<'_> {
+    /// Makes a copy on a node the volume.
+    pub fn take_over(
+        &mut self,
+        index: usize,
+        (node, copy): (&str, Id),
+        request: Id,
+        abandons: &[Id],
+    ) -> Result<(), Obstacle> {
+        self.working(node)?;
+        let mut status = self.without_dead_handover(index);
+        controller::start_takeover(&mut status, new_id(), (node, copy), Some(request), abandons)?;
+        let message = format!(
+            "Making a copy on node {node} the volume{}",
+            self.missing_peers(index, node)
+        );
+        let volume = &mut self.volumes[index];
+        (volume.status, volume.is_created) = (status, true);
+        volume
+            .events
+            .push((EventType::Warning, "VolumeFailingOver", message));
+        Ok(())
+    }
+
+    /// Fills a volume from its latest backup, unless that may lose more than the writes on an owner that is out of reach.
+    pub fn recover_latest(&mut self, index: usize, node: Option<&str>) -> Result<String, Obstacle> {
+        let volume = &self.volumes[index];
+        let (status, owner) = (&volume.status, &volume.status.owner);
+        let is_ready = self.is_ready(owner);
+        let (origin, replaces) = match status.placement.fill.clone() {
+            Some(Fill {
+                origin: Origin::Volume(_),
+                ..
+            }) => return Err(Refusal::Filling.into()),
+            Some(unfinished) => (unfinished.origin, unfinished.replaces),
+            None if is_ready && node.is_some_and(|name| name != owner) => {
+                return Err(Obstacle::OwnerReady(owner.clone()));
+            }
+            None if is_ready && status.is_intact() => {
+                return Ok(format!("Node {owner} has the volume's data, so nothing changes"));
+            }
+            None => {
+                controller::check_backup_is_newest(status)?;
+                // An owner that has not said what it has keeps that.
+                let replaces = !is_ready || status.reports_copies(owner);
+                (
+                    Origin::Backup {
+                        claim: volume.claim_name().into(),
+                        backup: None,
+                    },
+                    replaces,
+                )
+            }
+        };
+        self.refill(
+            index,
+            Fill {
+                id: new_id(),
+                origin,
+                replaces,
+            },
+            node,
+            &[],
+        )
+    }
+
+    /// Fills a volume from the backup that a user has chosen.
+    pub fn recover_from(
+        &mut self,
+        index: usize,
+        backup: Id,
+        node: Option<&str>,
+        abandons: &[Id],
+    ) -> Result<String, Obstacle> {
+        // Such an agent would keep the volume that it has.
+        let owner = &self.volumes[index].status.owner;
+        if self.is_ready(owner) && !self.knows_lineage(owner) {
+            return Err(Obstacle::OldAgent(owner.clone()));
+        }
+        let origin = Origin::Backup {
+            claim: self.volumes[index].claim_name().into(),
+            backup: Some(backup.to_string()),
+        };
+        self.refill(
+            index,
+            Fill {
+                id: new_id(),
+                origin,
+                replaces: true,
+            },
+            node,
+            abandons,
+        )
+    }
+
+    fn refill(
+        &mut self,
+        index: usize,
+        fill: Fill,
+        node: Option<&str>,
+        abandons: &[Id],
+    ) -> Result<String, Obstacle> {
+        let mut status = self.without_dead_handover(index);
+        status
+            .placement
+            .settings
+            .backup_repository
+            .as_ref()
+            .ok_or(Obstacle::NoRepository)?;
+        let (to, id) = (self.recovery_node(index, node)?, fill.id);
+        // An agent of release 0.3.0 deletes what is retired without comparing it, so the copies in the way are only forgotten.
+        let placement = &mut status.placement;
+        placement.standbys.retain(|standby| {
+            self.knows_lineage(&standby.node)
+                || (placement.settings.standby_millis.is_some() && self.is_ready(&standby.node))
+        });
+        for retired in placement
+            .retired
+            .iter_mut()
+            .filter(|retired| retired.cause != Cause::Unneeded)
+        {
+            retired.cause = Cause::Fenced;
+        }
+        controller::start_recovery(&mut status, &to, fill, abandons)?;
+        let volume = &mut self.volumes[index];
+        volume.status = status;
+        (volume.notes.recovery, volume.notes.switched, volume.is_created) = (Some(id), Some(self.now), true);
+        let message = format!("Recovering the volume on node {to} from its backup");
+        volume.announce("VolumeRecovering", message.clone());
+        Ok(message)
+    }
+
+    /// Returns the volume's status, without a handover whose target is not ready.
+    fn without_dead_handover(&self, index: usize) -> Status {
+        let mut status = self.volumes[index].status.clone();
+        if status
+            .placement
+            .handover
+            .take_if(|handover| !self.is_ready(&handover.to))
+            .is_some()
+        {
+            status.placement.abandoning.clear();
+        }
+        status
+    }
+
+    fn recovery_node(&self, index: usize, wanted: Option<&str>) -> Result<String, Obstacle> {
+        let owner = &self.volumes[index].status.owner;
+        let node = match wanted {
+            Some(name) if name != owner && self.is_ready(owner) => {
+                return Err(Obstacle::OwnerReady(owner.clone()));
+            }
+            _ if self.is_ready(owner) => self.working(owner)?,
+            Some(name) => self.target(index, name)?,
+            None => {
+                let group = self.with_peers(index);
+                let (mut nodes, mut trial) = (self.candidates(&group), self.trial(&group));
+                // Pods may not exist yet to show which volumes belong together, or apart. Those of one lost node have fitted together.
+                let successors = self.successors(owner);
+                nodes.sort_by_cached_key(|node| {
+                    let is_here = |other: &usize| {
+                        let volume = &self.volumes[*other];
+                        volume
+                            .handover()
+                            .map_or(&volume.status.owner, |handover| &handover.to)
+                            == node.name()
+                    };
+                    let is_successor = successors.contains(&node.name());
+                    let owned = (0..self.volumes.len()).filter(is_here).count();
+                    (
+                        !group.iter().any(is_here),
+                        trial.check(node).is_err(),
+                        !is_successor,
+                        owned,
+                    )
+                });
+                nodes.first().ok_or(Obstacle::NoCandidate)?.clone()
+            }
+        };
+        Ok(node.name().into())
+    }
+
+    /// Returns the nodes that volumes of this namespace have been recovered on, or are failing over to, after the loss of `node`.
+    fn successors(&self, node: &str) -> Vec<&str> {
+        let successors = self
+            .volumes
+            .iter()
+            .map(|volume| &volume.status)
+            .filter_map(|status| {
+                let failover = status
+                    .placement
+                    .handover
+                    .as_ref()
+                    .filter(|handover| handover.standby.is_some());
+                let mut retired = status.placement.retired.iter();
+                match failover {
+                    Some(handover) => (status.owner == node).then_some(&*handover.to),
+                    None => retired
+                        .any(|retired| retired.node == node && retired.cause == Cause::Fenced)
+                        .then_some(&*status.owner),
+                }
+            });
+        successors.collect()
+    }
+}

@@ -1,0 +1,144 @@
+//! Copies that no placement assigns, restores of the control plane, recoveries and schedules.
+
+use jiff::SignedDuration;
+
+use super::*;
+
+fn volume_with(lineage: &str) -> HeldCopy {
+    let content = Content {
+        lineage: lineage.parse().unwrap(),
+        time: Default::default(),
+    };
+    HeldCopy {
+        kind: CopyKind::Volume,
+        id: VOLUME_ID,
+        content: Some(content),
+    }
+}
+
+async fn with_lineage(parameters: Value) -> World {
+    let world = World::new(parameters).await;
+    for node in ["n1", "n2", "n3"] {
+        world.annotate::<Node>(node, NODE_LINEAGE, "1");
+    }
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survey_waits_for_the_nodes_that_are_ready_and_a_later_copy_stops_the_pod_until_one_is_chosen() {
+    let mut world = with_lineage(json!({})).await;
+    let (name, uid) = (
+        world.volume("a").unwrap().name().to_owned(),
+        world.get::<Pod>("db-0").uid().to_owned(),
+    );
+    world.set_ready("n3", false);
+    for node in ["n2", "n3"] {
+        world.annotate::<Node>(node, INVENTORY, INVENTORY_PENDING);
+    }
+    world.annotate_volume("a", SURVEY, "");
+    world.run(5).await;
+    world.add_claim("new", json!({SELECTED_NODE: "n1"}), None);
+    world.run(1).await;
+    assert!(world.status("a").is_surveying && world.status("new").is_surveying);
+
+    let report = |lineage, pods: Vec<String>| Report {
+        copies: Some(vec![volume_with(lineage)]),
+        is_disputed: !pods.is_empty(),
+        pods_to_stop: pods,
+        ..Report::default()
+    };
+    world.annotate::<Node>("n2", INVENTORY, &name);
+    world.run(1).await;
+    assert!(!world.status("a").is_surveying && world.status("a").placement.holders == ["n2"]);
+    world.annotate_volume(
+        "a",
+        &format!("{REPORT_PREFIX}n2"),
+        &encode(&report("8 0 7:5", Vec::new())),
+    );
+    world.annotate_volume(
+        "a",
+        &format!("{REPORT_PREFIX}n1"),
+        &encode(&report("7 0 7:3", vec![uid.clone()])),
+    );
+    world.run(2).await;
+    assert!(world.has_event("VolumeDisputed") && world.get::<Pod>("db-0").uid() != uid);
+    world.ask(to("n2")).await;
+    world.assert_answer(false, "choice among its copies");
+
+    let choose = |id| Action::Choose {
+        choice: Choice::Copy {
+            node: "n2".into(),
+            id,
+        },
+        abandons: vec![Id(7)],
+    };
+    world.ask(choose(Id(1))).await;
+    world.assert_answer(false, "no such complete copy");
+    world.ask(choose(VOLUME_ID)).await;
+    assert_eq!(
+        (&*world.status("a").owner, world.status("a").placement.abandoned),
+        ("n2", vec![Id(7)])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn volumes_of_one_lost_node_are_recovered_together_without_a_pod() {
+    let mut world = World::new(json!({BACKUP_REPOSITORY: "r"})).await;
+    world.delete::<StatefulSet>("db");
+    let claims = ["a", "b", "c", "d", "e", "f"];
+    for claim in &claims[2..] {
+        world.add_claim(claim, json!({SELECTED_NODE: "n1"}), None);
+    }
+    world.run(2).await;
+    world.set_ready("n1", false);
+    world.run(1).await;
+    for claim in claims {
+        world.request(claim, Action::Recover { node: None });
+        world.run(1).await;
+    }
+    let owners = claims.map(|claim| world.status(claim).owner);
+    assert!(owners == ["n2"; 6] || owners == ["n3"; 6], "{owners:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_time_in_the_future_stops_a_schedule() {
+    let world = with_lineage(
+        json!({BACKUP_REPOSITORY: "r", BACKUP_SCHEDULE: "* * * * *", VERIFY_SCHEDULE: "* * * * *"}),
+    )
+    .await;
+    world.run(130).await;
+    let (volume, future) = (
+        world.volume("a").unwrap(),
+        world.cluster.clock.now() + SignedDuration::from_hours(72),
+    );
+    let (mut placement, mut notes) = (world.status("a").placement, record::notes(volume.annotations()));
+    assert!(placement.verified.is_some() && world.has_event("BackupVerified"));
+    let orders = [&mut placement.backup, &mut placement.verify, &mut notes.backed_up];
+    orders
+        .into_iter()
+        .for_each(|order| order.as_mut().unwrap().time = future);
+    (notes.scheduled, notes.verify_scheduled) = (Some(future), Some(future));
+    world.annotate_volume("a", PLACEMENT, &encode(&placement));
+    world.annotate_volume("a", "skiff.dev/placement-notes", &encode(&notes));
+    for _ in 0..2 {
+        world.run(70).await;
+        let next = world.status("a").placement;
+        assert!(
+            next.backup != placement.backup && next.verify != placement.verify,
+            "{next:?}"
+        );
+        assert!(next.backup_deadline.unwrap() < world.cluster.clock.now() + SignedDuration::from_mins(3));
+        placement = next;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_without_a_pod_warns_that_it_stays_on_a_cordoned_node() {
+    let world = World::new(json!({FOLLOW_POD: "true"})).await;
+    start_drain(&world);
+    world.run(2).await;
+    assert!(!world.has_event("VolumeNotMoved"));
+    world.delete::<StatefulSet>("db");
+    world.run(3).await;
+    assert!(world.has_event("VolumeNotMoved"));
+}

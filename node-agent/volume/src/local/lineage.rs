@@ -1,0 +1,335 @@
+//! Stores a volume's [`Lineage`] beside its files, as one symlink `timeline-<n>` for each timeline.
+//!
+//! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation changes one of them, in one
+//! rename. A directory without any is from an earlier release, and gets a lineage that follows from its other records.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs, io,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skiff_mirror::Replica;
+use skiff_volume_protocol::{
+    self as protocol, Content, Generation, HeldCopy, Id, Lineage, MAX_TIMELINES, Seal, VOLUME_ID,
+};
+
+use super::{CopyKind, Store, StoreError, Volume, files::sync_dir};
+
+const PREFIX: &str = "timeline-";
+const UNFINISHED: &str = ".timeline";
+const VERSION: &str = "1 ";
+
+/// The generation that this process has recorded last, by directory. Only then may it raise that count.
+static WRITTEN: LazyLock<Mutex<HashMap<PathBuf, Generation>>> = LazyLock::new(Mutex::default);
+
+/// The label of a complete replica: an incoming or standby copy, or a checkpoint.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Label {
+    /// Who made it, and when.
+    #[serde(flatten)]
+    pub seal: Seal,
+    /// `None` from release 0.3.0.
+    pub lineage: Option<Lineage>,
+}
+
+impl Label {
+    /// Parses the label of a replica.
+    pub fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+}
+
+struct Record {
+    generation: Generation,
+    tenure: Id,
+    time: Timestamp,
+}
+
+impl Volume {
+    /// Returns the label of an incoming or standby copy. One whose state is unreadable counts as incomplete, so that it can be discarded.
+    pub fn label(&self) -> Option<Label> {
+        Label::parse(&Replica::label_of(&self.dir).ok()??)
+    }
+
+    /// Describes the directory for a report. `is_owner` and the placement's `epoch` matter only for one of an earlier release.
+    pub fn held(&self, is_owner: bool, epoch: u64) -> Result<HeldCopy, StoreError> {
+        let of_label = |Label { seal, lineage }| Content {
+            lineage: lineage.unwrap_or_else(|| match seal.epoch > epoch {
+                true => Lineage::of_old_copy_from_later_owner(seal.time),
+                false => Lineage::of_old_copy(seal.time),
+            }),
+            time: seal.time,
+        };
+        let (kind, id, content) = match self.copy_of() {
+            None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(is_owner)?),
+            Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(false)?),
+            Some((_, CopyKind::Incoming, id)) => {
+                (protocol::CopyKind::Incoming, id, self.label().map(of_label))
+            }
+            Some((_, CopyKind::Standby, id)) => (protocol::CopyKind::Standby, id, self.label().map(of_label)),
+        };
+        Ok(HeldCopy { kind, id, content })
+    }
+
+    /// Returns the lineage of the owner's volume; `None` if its files are gone.
+    pub fn lineage(&self) -> Result<Option<Lineage>, StoreError> {
+        Ok(self.content(true)?.map(|content| content.lineage))
+    }
+
+    fn content(&self, is_current: bool) -> Result<Option<Content>, StoreError> {
+        if !self.path().is_dir() {
+            return Ok(None);
+        }
+        if let Some(content) = read(&self.dir).map_err(StoreError::io("read the lineage of", &self.dir))? {
+            return Ok(Some(content));
+        }
+        let seal = self.installed()?.map(|installed| installed.seal);
+        let time = seal.or_else(|| Some(self.label()?.seal)).unwrap_or_default().time;
+        let lineage = if is_current {
+            Lineage::of_old_volume()
+        } else {
+            Lineage::of_old_directory(time)
+        };
+        Ok(Some(Content { lineage, time }))
+    }
+
+    /// Records the lineage of a directory that is about to become a volume, or to be set aside. `None` removes it.
+    pub fn set_content(&self, content: Option<&Content>) -> Result<(), StoreError> {
+        write(&self.dir, content).map_err(StoreError::io("record the lineage of", &self.dir))?;
+        sync_dir(&self.dir)
+    }
+
+    /// Whether this release has recorded a lineage for the directory.
+    pub(crate) fn has_lineage(&self) -> bool {
+        matches!(read(&self.dir), Ok(Some(_)))
+    }
+
+    /// Begins a new generation, because the files may change from now on. The caller holds the store's lock.
+    pub(crate) fn advance(&self) -> Result<(), StoreError> {
+        self.update(|lineage, written, id| ((), lineage.next(written, id)))
+    }
+
+    fn update<T>(
+        &self,
+        change: impl FnOnce(Lineage, Option<Generation>, Id) -> (T, Lineage),
+    ) -> Result<T, StoreError> {
+        let mut lineage = self
+            .lineage()?
+            .ok_or_else(|| StoreError::Missing(self.name.clone()))?;
+        if !self.has_lineage() {
+            lineage.tenure = Id(rand::random());
+        }
+        // If the write fails, it may still have taken effect. The next generation then begins a new timeline.
+        let written = WRITTEN.lock().remove(&self.dir);
+        let (result, lineage) = change(lineage, written, Id(rand::random()));
+        let head = lineage.head();
+        self.set_content(Some(&Content {
+            lineage,
+            time: Timestamp::now(),
+        }))?;
+        WRITTEN.lock().insert(self.dir.clone(), head);
+        Ok(result)
+    }
+
+    /// Frees this process's memory of a directory that is renamed.
+    pub(crate) fn forget_generation(&self) {
+        WRITTEN.lock().remove(&self.dir);
+    }
+}
+
+impl Store {
+    /// Returns the lineage for a copy that was just taken of a volume, whose own moves past it.
+    ///
+    /// # Errors
+    /// If a move has closed the volume meanwhile. Its lineage then belongs to the final copy.
+    pub fn fork(&self, volume: &Volume) -> Result<Lineage, StoreError> {
+        let _lock = self.lock()?;
+        if volume.closed()?.is_some() {
+            return Err(StoreError::Copying(volume.name.clone()));
+        }
+        volume.update(Lineage::fork)
+    }
+}
+
+/// Records a lineage that continues nothing, in the directory of a new volume.
+pub(super) fn begin(dir: &Path) -> io::Result<()> {
+    write(
+        dir,
+        Some(&Content {
+            lineage: Lineage::new(Id(rand::random())),
+            time: Timestamp::now(),
+        }),
+    )
+}
+
+fn records(dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let number = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
+        found.extend(number.map(|number: u64| (number, entry.path())));
+    }
+    Ok(found)
+}
+
+fn read_record(path: &Path) -> io::Result<Record> {
+    let parse = |record: PathBuf| {
+        let mut fields = record.to_str()?.strip_prefix(VERSION)?.split(' ');
+        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
+        Some(Record {
+            generation: Generation(Id(number()?), number()?),
+            tenure: Id(number()?),
+            time: Timestamp::from_second(number()?.try_into().ok()?).ok()?,
+        })
+    };
+    parse(fs::read_link(path)?).ok_or(io::ErrorKind::InvalidData.into())
+}
+
+fn read(dir: &Path) -> io::Result<Option<Content>> {
+    let (mut latest, mut oldest) = (Vec::new(), None);
+    for (number, path) in records(dir)?.into_iter().rev().take(MAX_TIMELINES) {
+        if oldest.is_some_and(|next| next != number + 1) {
+            break;
+        }
+        match read_record(&path) {
+            // A new timeline has just displaced the oldest.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && oldest.is_some() => break,
+            record => latest.push(record?),
+        }
+        oldest = Some(number);
+    }
+    let (Some(head), Some(forgotten)) = (latest.first(), oldest) else {
+        return Ok(None);
+    };
+    let timelines = latest.iter().rev().map(|record| record.generation).collect();
+    let lineage = Lineage::from_parts(head.tenure, forgotten, timelines).map_err(io::Error::other)?;
+    Ok(Some(Content {
+        lineage,
+        time: head.time,
+    }))
+}
+
+/// Writes the oldest timeline first, so that an interrupted write claims no more than the whole.
+pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
+    let (mut stale, unfinished) = (records(dir)?, dir.join(UNFINISHED));
+    if let Some(Content { lineage, time }) = content {
+        for (number, generation) in lineage.timelines() {
+            let known = stale.remove(&number).and_then(|path| read_record(&path).ok());
+            if generation != lineage.head() && known.is_some_and(|known| known.generation == generation) {
+                continue;
+            }
+            // In hexadecimal, the record fits the 59 bytes that ext4 keeps in an inode.
+            let (Generation(id, count), seconds) = (generation, time.as_second().max(0));
+            skiff_sys::tree::remove(&unfinished)?;
+            symlink(
+                format!("{VERSION}{id} {count:x} {} {seconds:x}", lineage.tenure),
+                &unfinished,
+            )?;
+            fs::rename(&unfinished, dir.join(format!("{PREFIX}{number}")))?;
+        }
+    }
+    stale.into_values().rev().try_for_each(fs::remove_file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        holds::Hold,
+        local::tests::{NAME, filled},
+    };
+
+    fn lineage(volume: &Volume) -> Lineage {
+        volume.lineage().unwrap().unwrap()
+    }
+
+    fn export(store: &Store, volume: &Volume) -> Vec<u8> {
+        let mut archive = Vec::new();
+        store.export(volume, &mut archive).unwrap();
+        archive
+    }
+
+    #[test]
+    fn a_history_of_any_length_is_read_as_it_was_written_and_needs_no_data_block() {
+        let (_dir, store, volume) = filled();
+        let first = store.fork(&volume).unwrap();
+        for restarts in 1..MAX_TIMELINES as u64 + 3 {
+            let before = lineage(&volume);
+            volume.forget_generation();
+            let copy = store.fork(&volume).unwrap();
+            assert!(
+                lineage(&volume).covers(&copy) && copy.covers(&before) && !copy.covers(&lineage(&volume))
+            );
+            assert_eq!(copy.depth().0, first.depth().0 + restarts);
+        }
+        assert!(lineage(&volume).is_far_ahead_of(&first));
+        assert_eq!(records(volume.dir()).unwrap().len(), MAX_TIMELINES);
+        volume
+            .set_content(Some(&Content {
+                lineage: Lineage::of_old_volume(),
+                time: Timestamp::now(),
+            }))
+            .unwrap();
+        let links = Vec::from_iter(
+            records(volume.dir())
+                .unwrap()
+                .into_values()
+                .map(|path| fs::read_link(path).unwrap()),
+        );
+        assert!(
+            matches!(&links[..], [link] if link.as_os_str().len() < 60),
+            "{links:?}"
+        );
+    }
+
+    #[test]
+    fn a_volume_of_an_earlier_release_continues_its_copies_only_on_its_owner() {
+        let (_dir, store, volume) = filled();
+        volume.set_content(None).unwrap();
+        let old_backup = Lineage::of_old_copy(Timestamp::now());
+        assert!(
+            !volume
+                .held(false, 0)
+                .unwrap()
+                .content
+                .unwrap()
+                .lineage
+                .covers(&old_backup)
+        );
+        assert!(lineage(&volume).covers(&old_backup) && !volume.has_lineage());
+        assert!(store.fork(&volume).unwrap().covers(&old_backup));
+    }
+
+    #[test]
+    fn an_import_continues_its_export_and_no_later_write() {
+        let (_dir, store, volume) = filled();
+        let (earlier, archive) = (store.fork(&volume).unwrap(), export(&store, &volume));
+        let exported = lineage(&volume);
+        let hold = Hold::new(&store.run_dir.join("pods/p"), NAME);
+        hold.take().unwrap();
+        export(&store, &volume);
+        let later = lineage(&volume);
+        fs::remove_dir(hold.path()).unwrap();
+
+        store.import(NAME, &archive[..], true).unwrap();
+        assert!(
+            lineage(&volume).covers(&later),
+            "--replace discards the files on purpose"
+        );
+        for lost in [volume.path(), volume.dir.clone()] {
+            skiff_sys::tree::remove(lost).unwrap();
+            let imported = lineage(&store.import(NAME, &archive[..], true).unwrap());
+            assert!(imported.covers(&exported) && imported.covers(&earlier) && !imported.covers(&later));
+        }
+        assert!(!lineage(&store.import("pvc-other", &archive[..], false).unwrap()).covers(&earlier));
+    }
+}
