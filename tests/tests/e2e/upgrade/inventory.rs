@@ -79,6 +79,29 @@ fn stable_parts(object: &Value) -> Value {
     if let Some(serial) = object.pointer_mut("/metadata/annotations/skiff.dev~1directory-created") {
         serial.take();
     }
+    // Nodes report on their copies of a volume at each start and update.
+    if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
+        let is_record = |key: &str| {
+            [
+                "report.volume.skiff.dev/",
+                "skiff.dev/volume-status",
+                "skiff.dev/volume-survey",
+            ]
+            .iter()
+            .any(|start| key.starts_with(start))
+        };
+        annotations.retain(|key, _| !is_record(key));
+        // A restore sets these.
+        for (key, field) in [
+            ("skiff.dev/placement", "survey"),
+            ("skiff.dev/placement-notes", "isTaintStale"),
+        ] {
+            if let Some(record) = annotations.get_mut(key) {
+                *record = serde_json::from_str(record.as_str().unwrap_or_default()).unwrap_or_default();
+                record[field] = Value::Null;
+            }
+        }
+    }
     // Claims and volumes of release 0.1.0 gain their protection finalizer.
     let mut finalizers = object["metadata"]["finalizers"]
         .as_array()

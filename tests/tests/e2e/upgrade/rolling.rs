@@ -100,6 +100,7 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
     apply_golden_objects(first)?;
     let workload = Workload::start(first, &[nodes[0].name(), nodes[1].name()])?;
     let volumes = Volumes::start(&releases, first, &[&nodes[0], &nodes[1]])?;
+    let repository = volumes.protect(&releases)?;
     let before = Inventory::take(first)?;
     let snapshot = first.home().join("snapshot").display().to_string();
     first.skiff(["snapshot", "save", &snapshot]).ok()?;
@@ -136,6 +137,9 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
         before.survives_in(&Inventory::take(server)?)?;
     }
     all_members_publish_the_new_version(first)?;
+    if repository.is_some() {
+        volumes.check_still_protected()?;
+    }
     volumes.check_still_managed()?;
     workload.check_still_managed()?;
     snapshot_restores(&lan.host(user)?, first, &snapshot, &before)

@@ -1,8 +1,12 @@
 //! Persistent volumes that are in use through an upgrade: one on each node.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_tests::{Cluster, Host, Namespace, eventually, shell_pod};
+use tempfile::TempDir;
 
 use super::Releases;
 use crate::{has, same};
@@ -41,6 +45,87 @@ impl<'c> Volumes<'c> {
             volumes.append(node.name(), "old\n", "old")?;
         }
         Ok(volumes)
+    }
+
+    /// Gives the first volume a standby copy on the second node, and a backup, if the old release has those.
+    pub fn protect(&self, releases: &Releases) -> Result<Option<TempDir>> {
+        if !releases.old_has_local_nodes()? {
+            return Ok(None);
+        }
+        let (dir, cluster) = (
+            tempfile::Builder::new()
+                .prefix("repository-")
+                .tempdir_in("/tmp")?,
+            self.ns.cluster(),
+        );
+        let password = cluster.home().join("password");
+        fs::write(&password, "correct horse")?;
+        [dir.path(), &password]
+            .into_iter()
+            .try_for_each(|path| cluster.user().own(path))?;
+        let (base, password) = (dir.path().display(), password.display());
+        cluster
+            .skiff(format!(
+                "volume repository add nas {base} --password-file {password}"
+            ))
+            .ok()?;
+        let settings = "skiff.dev/quiesce=stop skiff.dev/standby-interval=2s skiff.dev/backup-repository=nas skiff.dev/backup-keep=last=1";
+        self.ns
+            .kubectl(format!("annotate pvc {} {settings}", self.nodes[0].name()))
+            .ok()?;
+        self.wait_for_standby()?;
+        self.on_first("backup")?;
+        Ok(Some(dir))
+    }
+
+    /// Checks that the new release restores and expires the old one's backup, and goes on with its standby copy.
+    pub fn check_still_protected(&self) -> Result<()> {
+        let old = self.on_first("backups -o json")?;
+        self.on_first("verify")?;
+        self.wait_for_standby()?;
+        self.on_first("backup")?;
+        let new: Vec<Value> = serde_json::from_str(&self.on_first("backups -o json")?)?;
+        ensure!(
+            matches!(&new[..], [only] if only["id"].as_str().is_some_and(|id| !old.contains(id))),
+            "{new:?}"
+        );
+        let status: Value = serde_json::from_str(&self.on_first("status -o json")?)?;
+        same([&status["problems"], &status["otherCopies"]], [&json!([]); 2])?;
+        self.ns
+            .kubectl(format!(
+                "annotate pvc {} skiff.dev/standby-interval-",
+                self.nodes[0].name()
+            ))
+            .ok()?;
+        eventually("the standby copy to be deleted", || {
+            same(self.nodes[1].skiff("volume list").ok()?.lines().count(), 2)
+        })
+    }
+
+    fn on_first(&self, command: &str) -> Result<String> {
+        self.ns
+            .cluster()
+            .skiff(format!(
+                "volume {command} {}/{}",
+                self.ns.name(),
+                self.nodes[0].name()
+            ))
+            .ok()
+    }
+
+    fn wait_for_standby(&self) -> Result<()> {
+        let now = Timestamp::now();
+        eventually("an update of the standby copy", || {
+            let status: Value = serde_json::from_str(&self.on_first("status -o json")?)?;
+            ensure!(
+                status["standbys"][0]["time"]
+                    .as_str()
+                    .and_then(|time| time.parse().ok())
+                    > Some(now),
+                "{status}"
+            );
+            Ok(())
+        })
     }
 
     /// Checks that the new release knows the volumes to be in use, gives them to new pods, and deletes them with their claims.

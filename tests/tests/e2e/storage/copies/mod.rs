@@ -1,6 +1,7 @@
 //! Volumes that are moved and copied between nodes.
 
 mod moves;
+mod recovery;
 mod snapshots;
 mod standby;
 
