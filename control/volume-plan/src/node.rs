@@ -295,7 +295,8 @@ impl View<'_> {
         if let Some(fill) = &placement.fill {
             return Vec::from_iter((!disk.has_volume()).then(|| Job::Fill(fill.id, fill.origin.clone())));
         }
-        if self.status.is_surveying || self.is_disputed() {
+        // Until the end of a dispute is reported, a new copy would seem later than the volume, and a recovery would choose it.
+        if self.status.is_surveying || self.status.is_disputed() || self.is_disputed() {
             return Vec::new();
         }
         let handover = placement.handover.clone();

@@ -106,3 +106,23 @@ fn a_failover_from_an_unreadable_disk_gives_up_its_volume() {
     controller::start_takeover(&mut status, Id(6), ("b", STANDBY), None, &[]).unwrap();
     assert_eq!(status.placement.abandoning, [Id(7)]);
 }
+
+#[test]
+fn no_copy_is_made_until_the_end_of_a_dispute_is_reported() {
+    for is_reported in [false, true] {
+        let mut status = status("7 0 7:9", "7 0 7:4");
+        controller::set_standby(&mut status, Some("b"), STANDBY);
+        status.reports.get_mut("a").unwrap().is_disputed = !is_reported;
+        let disk = Disk {
+            copies: status.reports["a"].copies.clone().unwrap(),
+            ..Disk::default()
+        };
+        let view = View {
+            node: "a",
+            status: &status,
+            disk: &disk,
+            is_deleted: false,
+        };
+        assert_eq!(view.jobs().len(), usize::from(is_reported));
+    }
+}

@@ -220,8 +220,9 @@ fn follow_advice(world: &mut World) {
 fn no_row_is_destroyed_and_no_pod_starts_on_older_data_unless_the_operator_chose_that() {
     let seeds = std::env::var("SKIFF_VOLUME_SEEDS").unwrap_or_else(|_| "0..300".into());
     let (first, end) = seeds.split_once("..").unwrap();
+    let (first, end): (u64, u64) = (first.parse().unwrap(), end.parse().unwrap());
     let mut counts = BTreeMap::<_, u32>::new();
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
+    for seed in first..end {
         let (mut world, mut operator) = (World::new(seed), Operator::default());
         world.expected = None;
         operator.control_plane_backups.push(world.control.clone());
@@ -243,6 +244,10 @@ fn no_row_is_destroyed_and_no_pod_starts_on_older_data_unless_the_operator_chose
     for event in [
         "backup", "choice", "dispute", "failover", "fill", "mount", "move", "recovery", "restore",
     ] {
-        assert!(counts.contains_key(event), "no {event}: {counts:?}");
+        // One seed, which repeats a failure, need not have every event.
+        assert!(
+            counts.contains_key(event) || end - first == 1,
+            "no {event}: {counts:?}"
+        );
     }
 }
