@@ -225,15 +225,8 @@ impl Direction {
                         }
                     }
                 }
-                State::Copying { .. } if from.ready.urgent && is_at_urgent_mark(from.stream)? => {
-                    if !carry_urgent(from, to)? {
-                        from.ready.readable = false;
-                        return Ok(Progress::Blocked);
-                    }
-                    // The mark is passed by reading on.
-                    self.copy_once(from, to, moved)?;
-                }
-                State::Copying { full } if *full >= 2 && !from.ready.urgent => match Pipe::take() {
+                State::Copying { .. } if from.ready.urgent => self.copy_with_urgent(from, to, moved)?,
+                State::Copying { full } if *full >= 2 => match Pipe::take() {
                     Some(pipe) => self.state = State::Splicing { pipe, inside: 0 },
                     None => *full = 0,
                 },
@@ -242,6 +235,23 @@ impl Direction {
             }
         }
         Ok(Progress::Again)
+    }
+
+    /// Like [`Self::copy_once`], for a source that sends urgent bytes. A read that begins at one loses it, so this reads only when it
+    /// knows the next byte. An empty source is not at a mark, but an urgent byte may arrive there before the read.
+    fn copy_with_urgent(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<()> {
+        let has_input = unless_blocked(recv(from.stream, &mut [0; 1], RecvFlags::PEEK))?.is_some();
+        let may_read = match is_at_urgent_mark(from.stream)? {
+            // The mark is passed by reading on.
+            true => carry_urgent(from, to)?,
+            false => has_input,
+        };
+        from.ready.readable = may_read;
+        if may_read {
+            self.copy_once(from, to, moved)
+        } else {
+            Ok(())
+        }
     }
 
     /// One read and one write through the scratch buffer.
