@@ -213,10 +213,13 @@ fn policies_reach_another_node_soon(
         let took = refused.parse::<f64>()? - applied;
         println!("{url} is closed {took:.2} s after the policy was there");
         ensure!(took < POLICY_DEADLINE, "{url}: {took} s");
-        ensure!(
-            ask_from_host().is_err(),
-            "another node's host gets around the policy"
-        );
+        // The host's request takes another path than the pod's, and each path gets the policy at its own moment.
+        while ask_from_host().is_ok() {
+            ensure!(
+                uptime()? - applied < POLICY_DEADLINE,
+                "another node's host gets around the policy"
+            );
+        }
         ns.kubectl(["delete", "networkpolicy", &name]).ok()?;
         eventually("an answer", || {
             has(
