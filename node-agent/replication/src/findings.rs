@@ -1,4 +1,4 @@
-//! What an owner's jobs have found out, until its report has it. After a restart, the worker goes on from its previous report.
+//! The results of an owner's jobs, which are kept until its report has them. After a restart, the worker uses its previous report.
 
 use std::{cmp::Reverse, time::Duration};
 

@@ -31,7 +31,7 @@ static WRITTEN: LazyLock<Mutex<HashMap<PathBuf, Generation>>> = LazyLock::new(Mu
 /// The label of a complete replica: an incoming or standby copy, or a checkpoint.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Label {
-    /// Who made it, and when.
+    /// The epoch of the owner that made the copy, and the time of its data.
     #[serde(flatten)]
     pub seal: Seal,
     /// `None` from release 0.3.0.
