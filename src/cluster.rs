@@ -8,12 +8,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use skiff_control::{
-    DualRange, Pool,
-    pod_ranges::PodRange,
-    versioned::{Format, FormatError},
-};
+use skiff_control::{DualRange, Pool, pod_ranges::PodRange};
 use skiff_node_agent::{HostRoutes, virtual_ip};
+use skiff_support::versioned::{Format, FormatError};
 
 use crate::{
     cli::{AgentArgs, NodeArgs, ServerArgs},

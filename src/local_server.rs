@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use crate::{cli::ServerArgs, cluster, kubeconfig, paths::Paths};
 

@@ -46,7 +46,7 @@ pub fn finish() -> Result<()> {
 
 /// Formats an error with its causes. An API error is shown as its message, because kube's own text dumps the whole `Status`.
 pub fn error_chain(error: &anyhow::Error) -> String {
-    let text = skiff_error_chain::chain(error.as_ref());
+    let text = skiff_support::chain(error.as_ref());
     match error.chain().find_map(|cause| cause.downcast_ref()) {
         Some(kube::Error::Api(status)) => text.replace(&status.to_string(), &status.message),
         _ => text,
@@ -138,7 +138,7 @@ pub fn save<T>(target: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<T
     let mut unfinished = NamedTempFile::new_in(dir.unwrap_or(Path::new("."))).with_context(failed)?;
     let result = write(&mut unfinished)?;
     unfinished.as_file().sync_all().with_context(failed)?;
-    skiff_atomic_file::rename_synced(unfinished.path(), target).with_context(failed)?;
+    skiff_support::atomic_file::rename_synced(unfinished.path(), target).with_context(failed)?;
     Ok(result)
 }
 

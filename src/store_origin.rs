@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use crate::paths::Paths;
 

@@ -17,7 +17,7 @@ use skiff_api::{
 };
 use skiff_auth::User;
 use skiff_controllers::{Api, ApiError, Binding, PatchKind, ResourceKind, ResourceName, WatchEvent};
-use skiff_json_path::text;
+use skiff_formats::json::text;
 use skiff_resources::{Part, Resource};
 use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
 

@@ -16,7 +16,6 @@ mod snapshots;
 #[cfg(test)]
 mod spawns;
 mod threads;
-pub mod versioned;
 
 pub use role::{FindLocalNode, LocalNode};
 pub use skiff_acme as acme;

@@ -7,8 +7,8 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
 use skiff_controllers::{RETAINED_BY_RESTORE, withdraw_volume_orders};
+use skiff_protocol::volume::{INVENTORY, INVENTORY_PENDING};
 use skiff_store::{Entry, Error, Op, Range, Store, Txn, key};
-use skiff_volume_protocol::{INVENTORY, INVENTORY_PENDING};
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. No pod mounts a volume
 /// until the nodes have said which copies they have now. Safe to repeat.
@@ -188,8 +188,8 @@ fn is_ending(object: &Value) -> bool {
 fn retain(volume: &mut Value) {
     volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
     volume["metadata"]["annotations"][RETAINED_BY_RESTORE] = volume["spec"]["claimRef"]["uid"].clone();
-    skiff_json_path::remove(volume, "metadata.deletionTimestamp");
-    skiff_json_path::remove(volume, "metadata.deletionGracePeriodSeconds");
+    skiff_formats::json::remove(volume, "metadata.deletionTimestamp");
+    skiff_formats::json::remove(volume, "metadata.deletionGracePeriodSeconds");
 }
 
 /// Returns an object of the core group in the API's stored layout, which begins with the type and the `resourceVersion`.

@@ -3,24 +3,17 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// The code that runs in the server's process, from the root of the repository.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "control",
+    "lib",
     "src/commands/backup/schedule.rs",
     "src/commands/heap.rs",
     "src/commands/server.rs",
     "src/kubeconfig",
     "src/manifests",
 ];
-/// The dashboard is a process of its own, and the others hold tests.
-const SKIPPED: [&str; 7] = [
-    "dashboard",
-    "benches",
-    "examples",
-    "simulation",
-    "testing",
-    "tests",
-    "spawns",
-];
+/// These files and folders hold tests.
+const SKIPPED: [&str; 6] = ["benches", "examples", "simulation", "testing", "tests", "spawns"];
 const BARE_SPAWNS: [&str; 6] = [
     "tokio::spawn(",
     "task::spawn(",
@@ -30,7 +23,7 @@ const BARE_SPAWNS: [&str; 6] = [
     "thread::Builder::",
 ];
 
-/// The most bare spawns in each file of `control`, by the reason for which they need no `Tasks`.
+/// The most bare spawns in each file, named from `control/` or the root, by the reason for which they need no `Tasks`.
 const ALLOWED: &[(&str, usize)] = &[
     // They serve one request or connection, whose other end sees them die.
     ("api/src/dialer/mod.rs", 1),
@@ -45,7 +38,7 @@ const ALLOWED: &[(&str, usize)] = &[
     ("api/src/response/unsent.rs", 1),
     ("api/src/sleep/activity.rs", 1),
     ("cel/src/cost.rs", 1),
-    ("decode/src/undecodable.rs", 1),
+    ("lib/formats/src/decode/undecodable.rs", 1),
     ("src/peers/dial.rs", 1),
     ("src/peers/mod.rs", 1),
     // They are timers, or only host a runtime.
@@ -58,6 +51,8 @@ const ALLOWED: &[(&str, usize)] = &[
     ("raft/src/driver.rs", 3),
     // Without it, files are freed at once.
     ("raft/src/freeing.rs", 1),
+    // This is `Tasks` itself.
+    ("lib/tasks/src/lib.rs", 1),
 ];
 
 fn count(root: &Path, path: &Path, found: &mut BTreeMap<String, usize>) {
@@ -88,7 +83,7 @@ fn every_bare_spawn_of_the_server_has_a_reason() {
     }
     assert!(!found.is_empty(), "the search finds nothing at all");
     for (file, most) in ALLOWED {
-        found.retain(|path, spawns| path.strip_prefix("control/") != Some(file) || *spawns > *most);
+        found.retain(|path, spawns| path.trim_start_matches("control/") != *file || *spawns > *most);
     }
     assert!(
         found.is_empty(),

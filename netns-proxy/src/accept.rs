@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_local_shortage_is_told_from_a_failure_of_the_server() {
         let is_local = |number| is_local_failure(&io::Error::from_raw_os_error(number));
-        assert!(is_local_failure(&crate::budget::OverBudget.into()));
+        assert!(is_local_failure(&skiff_socket::budget::OverBudget.into()));
         assert!(
             [libc::EMFILE, libc::ENOSPC, libc::EADDRNOTAVAIL]
                 .into_iter()

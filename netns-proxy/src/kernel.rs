@@ -337,7 +337,7 @@ impl Carrier {
                 pause = if self.rebalance().await {
                     MIN_REBALANCE_INTERVAL
                 } else {
-                    skiff_backoff::doubled(pause, MAX_REBALANCE_INTERVAL)
+                    skiff_support::backoff::doubled(pause, MAX_REBALANCE_INTERVAL)
                 };
             }
         };

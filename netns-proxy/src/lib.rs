@@ -11,7 +11,6 @@
 
 pub mod accept;
 mod balance;
-pub mod budget;
 pub mod dns;
 pub mod exposition;
 mod fetch;

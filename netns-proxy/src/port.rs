@@ -9,13 +9,13 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     Backend, Claimant, Dialer, Port, PortGuard, Protocol, Reserved, Service,
     balance::{Balancer, Load},
-    budget::{DESCRIPTORS, Holder, Permit, Pool},
     handover::Listeners,
     hold::{Gate, Gates, Via, Visit},
     kernel::{Carrier, Counts, Front},

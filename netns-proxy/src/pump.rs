@@ -23,9 +23,8 @@ use rustix::{
     net::{RecvFlags, SendFlags, recv, send},
     pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice},
 };
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use skiff_sys::net::is_at_urgent_mark;
-
-use crate::budget::{DESCRIPTORS, Holder, Permit, Pool};
 
 /// Size of one read, and the amount read before splicing is considered.
 const SCRATCH_BYTES: usize = 64 * 1024;

@@ -3,8 +3,7 @@
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
-
-use crate::budget::{DESCRIPTORS, Holder, Permit, Pool, subtract};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool, subtract};
 
 /// A fixed number of slots, with a limit per address.
 ///
@@ -130,7 +129,7 @@ mod tests {
             let shares = SlotLimiter::new(most, most / 4);
             let flood = |number: u8, namespace| {
                 let address = IpAddr::from([10, 202, 0, number]);
-                crate::budget::note_pod(address, namespace);
+                skiff_socket::budget::note_pod(address, namespace);
                 Vec::from_iter(std::iter::from_fn(|| shares.take(address)))
             };
             let red = Vec::from_iter((1..=pods).flat_map(|number| flood(number, "red")));

@@ -17,6 +17,7 @@ use nix::sys::socket::{
     recvmsg, sendmsg, setsockopt, sockopt,
 };
 use parking_lot::Mutex;
+use skiff_socket::budget::{Holder, Pool};
 use socket2::SockRef;
 use tokio::{
     io::Interest,
@@ -29,7 +30,6 @@ use tracing::debug;
 use crate::{
     accept::is_local_failure,
     balance::Requester,
-    budget::{Holder, Pool},
     metrics::add,
     netns::Namespace,
     port::{ConnectionGuard, Shared},

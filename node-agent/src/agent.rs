@@ -7,7 +7,7 @@ use skiff_devices::Devices;
 use skiff_host_paths::HostPaths;
 use skiff_image::ImageStore;
 use skiff_image_pull::Puller;
-use skiff_image_share::{Cluster, Holder};
+use skiff_image_pull::share::{Cluster, Holder};
 use skiff_netns_proxy::Handover;
 use skiff_node_client::NodeContext;
 use skiff_pod::{Dependencies, Pods, cgroup, saved::Saved};

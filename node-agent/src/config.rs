@@ -96,6 +96,7 @@ impl Config {
             node_ip: self.node_ip,
             is_dual_stack: self.cluster_cidr.v6.is_some(),
             forwarder_port: self.forwarder_port,
+            own_address: skiff_pod_network::virtual_ip::own_address,
         }
     }
 

@@ -1,7 +1,8 @@
 //! The agent's limit of open files, from which the budget for clients and tenants follows.
 
 use nix::sys::resource::{Resource, getrlimit};
-use skiff_netns_proxy::{budget::DESCRIPTORS, exposition::Exposition};
+use skiff_netns_proxy::exposition::Exposition;
+use skiff_socket::budget::{DESCRIPTORS, LABELS};
 use tracing::{info, warn};
 
 /// A lower limit causes a warning: one client gets fewer than a thousand connections.
@@ -26,7 +27,24 @@ pub(crate) fn raise() {
 pub(crate) fn metrics() -> Exposition {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let mut metrics = DESCRIPTORS.metrics();
+    let usage = DESCRIPTORS.usage();
+    let pools = || LABELS.into_iter().map(|pool| vec![("pool", pool.to_owned())]);
+    let mut metrics = Exposition::default();
+    metrics.gauge(
+        "skiff_descriptors_budget",
+        "File descriptors that the pools share",
+        usage.size as u64,
+    );
+    metrics.gauges(
+        "skiff_descriptors_held",
+        "File descriptors that a pool holds",
+        pools().zip(usage.held.map(|held| held as u64)),
+    );
+    metrics.counters(
+        "skiff_descriptors_refused_total",
+        "Requests for file descriptors that a pool refused",
+        pools().zip(usage.refused),
+    );
     metrics.gauge(
         "skiff_descriptors_limit",
         "The agent's limit of open files",

@@ -16,8 +16,8 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use kube::Client;
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
 use skiff_pod::{PodWorker, Pods, model::Sandbox};
+use skiff_support::AtomicFile;
 use skiff_tasks::Tasks;
 use skiff_traffic::Traffic;
 use tokio::{

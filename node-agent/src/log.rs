@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use skiff_shares::{Allowance, Charge};
+use skiff_tasks::shares::{Allowance, Charge};
 
 /// The bytes of the lines that wait to be written. Those beyond a namespace's share are dropped.
 const QUEUE_BYTES: usize = 1 << 20;

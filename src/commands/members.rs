@@ -69,7 +69,8 @@ pub fn join(
     let keys = paths.pki();
     // Without the CA key, the directory is absent or left over from an earlier attempt.
     skiff_sys::tree::remove(&keys)?;
-    skiff_atomic_file::rename_synced(&unfinished, &keys).with_context(|| format!("rename {unfinished:?}"))?;
+    skiff_support::atomic_file::rename_synced(&unfinished, &keys)
+        .with_context(|| format!("rename {unfinished:?}"))?;
     tracing::info!(
         member = identity.id,
         "registered with the cluster; waiting to be added as a member"

@@ -12,8 +12,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skiff_atomic_file::rename_synced;
 use skiff_control::members::identity::Identity;
+use skiff_support::atomic_file::rename_synced;
 
 use super::install::{systemd, units};
 use crate::{

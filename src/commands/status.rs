@@ -61,7 +61,7 @@ struct Cluster {
     pods: PodCount,
     /// The cluster images with too few copies.
     #[serde(rename = "imagesAtRisk", skip_serializing_if = "Vec::is_empty")]
-    images_at_risk: Vec<skiff_image_protocol::Listed>,
+    images_at_risk: Vec<skiff_protocol::image::Listed>,
     /// The volumes that are being copied or have a problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     volumes: Vec<volume::Described>,
@@ -95,7 +95,7 @@ impl IngressListeners {
             .metadata
             .annotations
             .as_ref()?
-            .get(skiff_names::ingress::LISTENERS)?;
+            .get(skiff_protocol::names::ingress::LISTENERS)?;
         let mut listeners: Self = serde_json::from_str(json).ok()?;
         let mut addresses = node
             .status

@@ -375,7 +375,7 @@ impl Updater {
 /// then: only through it can the pod or volume that filled the disk be deleted.
 pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
     renewed.or_else(|error| {
-        if path.exists() && skiff_error_chain::is_disk_full(&*error) {
+        if path.exists() && skiff_support::error_chain::is_disk_full(&*error) {
             tracing::warn!(?path, "the disk is full; keeping the previous kubeconfig");
             return Ok(());
         }

@@ -250,7 +250,7 @@ pub fn print_status(cluster: &Paths) -> Result<()> {
         }
         let report = lan::sync(&cluster.run.join(switch::SOCKET));
         let warnings = report.map_or_else(
-            |error| vec![skiff_error_chain::chain(&error)],
+            |error| vec![skiff_support::chain(&error)],
             |report| report.warnings,
         );
         warnings.iter().for_each(|warning| say!("         {warning}"));

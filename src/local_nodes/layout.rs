@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr, path::Path};
 use anyhow::{Context as _, Result, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
 use skiff_node_agent::{HostRoutes, lan};
+use skiff_support::versioned::Format;
 
 use super::{DIR, Node, NodeId};
 use crate::{

@@ -8,9 +8,9 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_control::versioned::Format;
 use skiff_node_agent::lan::{self, Topology};
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 
 use super::{DIR, Layout, Node, switch};
 use crate::{cli::UpArgs, monitor::process, paths::Paths};

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use kube::api::{Patch, PatchParams};
-use skiff_backoff::Backoff;
+use skiff_support::Backoff;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},

@@ -8,7 +8,7 @@ use kube::{
     api::{DynamicObject, ObjectMeta},
 };
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use super::{
     folder::{Key, Manifest},

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use self::folder::{Listing, Manifest};
 use crate::paths::Paths;
@@ -82,7 +82,7 @@ impl Report {
             skiff_control::pki::write_private(&paths.run.join(REPORT_FILE), &FORMAT.encode(self))
         {
             tracing::warn!(
-                error = skiff_error_chain::chain(&error),
+                error = skiff_support::chain(&error),
                 "cannot record the state of the manifests"
             );
         }

@@ -33,7 +33,7 @@ use nix::sys::{
     signalfd::{SfdFlags, SignalFd},
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use skiff_backoff::Backoff;
+use skiff_support::Backoff;
 
 use crate::{
     cli::{NodeArgs, ServerArgs, UpArgs},

@@ -16,8 +16,8 @@ use nix::{
     sys::signal::Signal,
 };
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_control::versioned::{Format, FormatError};
+use skiff_support::AtomicFile;
+use skiff_support::versioned::{Format, FormatError};
 
 const FORMAT: Format = Format {
     version: 1,

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use super::{MAX_RUN_DIR_BYTES, Paths, is_same, real};
 use crate::monitor::process::{self, Process};
@@ -199,7 +199,7 @@ fn lock(dir: &Path) -> Result<File> {
 /// Writes a record, unless the disk is full: a cluster must start then too.
 fn save(path: &Path, record: &impl Serialize) -> Result<()> {
     match skiff_control::pki::write_private(path, &FORMAT.encode(record)) {
-        Err(error) if skiff_error_chain::is_disk_full(&error) => Ok(()),
+        Err(error) if skiff_support::error_chain::is_disk_full(&error) => Ok(()),
         saved => Ok(saved?),
     }
 }

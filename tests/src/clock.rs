@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::UnmetNeed;
 

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use serde::Deserialize;
-use skiff_controllers::{Api, WatchEvent};
+use skiff_control_client::{Api, WatchEvent};
 use tokio::{
     sync::watch,
     task::{self, JoinError, JoinSet},
@@ -140,7 +140,7 @@ impl Queue {
 
     fn finish(&mut self, ended: Result<(task::Id, Turn), JoinError>) {
         let (id, turn) = match ended {
-            Ok((id, turn)) => (id, turn.map_err(|error| skiff_error_chain::chain(&error))),
+            Ok((id, turn)) => (id, turn.map_err(|error| skiff_support::chain(&error))),
             Err(panic) => (panic.id(), Err(panic.to_string())),
         };
         let namespace = self.running.remove(&id).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The ways in which an order fails.
 
-use skiff_controllers::ApiError;
+use skiff_control_client::ApiError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

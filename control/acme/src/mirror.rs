@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream::BoxStream};
 use serde_json::Value;
-use skiff_controllers::WatchEvent;
-use skiff_json_path::text;
+use skiff_control_client::WatchEvent;
+use skiff_formats::json::text;
 
 /// Namespace and name.
 pub type Key = (String, String);

@@ -6,9 +6,9 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use skiff_controllers::{Api, ApiError, ResourceName};
-use skiff_ingress_rules::challenges::NAMESPACE;
-use skiff_json_path::{has, list, text};
+use skiff_control_client::{Api, ApiError, ResourceName};
+use skiff_formats::json::{has, list, text};
+use skiff_protocol::ingress::challenges::NAMESPACE;
 
 use crate::error::Error;
 

@@ -160,7 +160,7 @@ impl Default for Metrics {
             "Running watches",
             watches.clone(),
         );
-        prometheus.register_collector(Box::new(skiff_decode::Metric));
+        prometheus.register_collector(Box::new(skiff_formats::decode::Metric));
         let store = StoreGauges::default();
         for (name, help, gauge) in store.all() {
             prometheus.register(format!("skiff_store_{name}"), help, gauge.clone());

@@ -72,10 +72,10 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if stream::peer_stream(&call.info).is_some() {
         return stream::carry_peer_stream(app, call).await;
     }
-    if call.info.path == skiff_sleep_protocol::WAKE_PATH {
+    if call.info.path == skiff_protocol::sleep::WAKE_PATH {
         return crate::sleep::answer(&app.registry, call).await;
     }
-    if call.info.path == skiff_endpoint_protocol::PATH {
+    if call.info.path == skiff_protocol::endpoints::PATH {
         return crate::endpoints::answer(app, call).await;
     }
     if volume_backups::is_ours(&call.info) {

@@ -205,7 +205,7 @@ async fn logs_and_the_node_proxy_go_through_the_tunnel() -> anyhow::Result<()> {
     let proxied = admin.get("/api/v1/nodes/n1/proxy/metrics/cadvisor?a=b").await?;
     assert_eq!(&proxied.body[..], b"/metrics/cadvisor?a=b");
     // Only the leader asks for activity.
-    let activity = format!("/api/v1/nodes/n1/proxy{}", skiff_sleep_protocol::ACTIVITY_PATH);
+    let activity = format!("/api/v1/nodes/n1/proxy{}", skiff_protocol::sleep::ACTIVITY_PATH);
     assert_eq!(admin.post(&activity, &json!({})).await?.code, 404);
     // A followed log arrives in chunks, and ends for the client when the node ends it.
     let followed = admin

@@ -1,13 +1,13 @@
 //! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods' status
 //! (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the NodeRestriction admission.
 
-use skiff_ingress_rules::challenges;
-pub use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
+use skiff_protocol::ingress::challenges;
+pub use skiff_protocol::names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
 
-pub use skiff_names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
+pub use skiff_protocol::names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
 
-use skiff_names::custom_dns;
-use skiff_volume_protocol::MEMBER_PREFIX;
+use skiff_protocol::names::custom_dns;
+use skiff_protocol::volume::MEMBER_PREFIX;
 
 use crate::{Attributes, Decision};
 

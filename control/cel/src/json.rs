@@ -136,31 +136,24 @@ fn formatted(text: &str, scalar: Scalar) -> Option<Box<dyn Val>> {
 
 /// Parses OpenAPI's `duration`: Go's syntax, or amounts with units up to weeks such as `3 days`.
 fn duration(text: &str) -> Option<chrono::Duration> {
-    let (sign, mut rest) = text
-        .strip_prefix('-')
-        .map_or((1.0_f64, text.trim_start_matches('+')), |rest| (-1.0, rest));
-    let is_digit = |c: char| c.is_ascii_digit() || c == '.';
-    let mut nanoseconds = 0.0_f64;
-    while !rest.is_empty() && text != "0" {
-        let (amount, tail) = rest.split_at(rest.find(|c| !is_digit(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_digit).unwrap_or(tail.len()));
+    const UNITS: [(&[&str], &str, f64); 8] = [
+        (&["ns"], "nano", 1.0),
+        (&["us", "µs"], "micro", 1e3),
+        (&["ms"], "milli", 1e6),
+        (&["s"], "sec", 1e9),
+        (&["m"], "min", 60e9),
+        (&["h", "hr"], "hour", 3_600e9),
+        (&["d"], "day", 86_400e9),
+        (&["w", "wk"], "week", 604_800e9),
+    ];
+    let nanos = skiff_support::duration::parse_with_units(text, |unit| {
         let unit = unit.trim().to_lowercase();
-        let is = |short: &[&str], long: &str| short.contains(&unit.as_str()) || unit.starts_with(long);
-        let units: [(&[&str], &str, f64); 8] = [
-            (&["ns"], "nano", 1.0),
-            (&["us", "µs"], "micro", 1e3),
-            (&["ms"], "milli", 1e6),
-            (&["s"], "sec", 1e9),
-            (&["m"], "min", 60e9),
-            (&["h", "hr"], "hour", 3_600e9),
-            (&["d"], "day", 86_400e9),
-            (&["w", "wk"], "week", 604_800e9),
-        ];
-        let (.., scale) = units.into_iter().find(|(short, long, _)| is(short, long))?;
-        nanoseconds += amount.parse::<f64>().ok()? * scale;
-        rest = tail;
-    }
-    (!text.is_empty()).then(|| chrono::Duration::nanoseconds((sign * nanoseconds).round() as i64))
+        let (.., nanos) = UNITS
+            .iter()
+            .find(|(short, long, _)| short.contains(&unit.as_str()) || unit.starts_with(long))?;
+        Some(*nanos)
+    })?;
+    Some(chrono::Duration::nanoseconds(nanos as i64))
 }
 
 /// A JSON array or object.

@@ -13,7 +13,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use serde_json::Value;
-use skiff_gateway_config::Item;
+use skiff_protocol::gateway::Item;
 
 use crate::{
     Fault, Kind,

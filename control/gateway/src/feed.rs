@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use skiff_gateway_config::{Item, Message};
+use skiff_protocol::gateway::{Item, Message};
 
 use crate::Resolutions;
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use skiff_gateway_config::{self as config, Item, Socket};
+use skiff_protocol::gateway::{self as config, Item, Socket};
 
 use crate::{
     BUILT_IN_CLASS, CONTROLLER, Fault, Kind, Meta,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use skiff_gateway_config::{Clients, Protocol};
+use skiff_protocol::gateway::{Clients, Protocol};
 
 use crate::{
     Fault, Kind, Meta,

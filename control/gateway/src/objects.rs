@@ -9,8 +9,8 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
-use skiff_gateway_config::SERVICE_ANNOTATION;
-use skiff_names::load_balancer::FROM_POOL;
+use skiff_protocol::gateway::SERVICE_ANNOTATION;
+use skiff_protocol::names::load_balancer::FROM_POOL;
 
 use crate::{
     Fault, Kind,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use skiff_gateway_config::BackendTls;
+use skiff_protocol::gateway::BackendTls;
 
 use crate::{
     Fault, Kind,

@@ -8,8 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use skiff_pattern::Pattern;
-use skiff_shares::Staging;
+use skiff_formats::pattern::Pattern;
+use skiff_tasks::shares::Staging;
 
 use crate::{
     BUILT_IN_CLASS, Fault, Gateway, Kind, Meta, Update,

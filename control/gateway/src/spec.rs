@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_gateway_config::{Cors, HeaderEdits, UrlEdits};
+use skiff_protocol::gateway::{Cors, HeaderEdits, UrlEdits};
 
 use crate::Kind;
 
@@ -306,7 +306,7 @@ impl Selector {
             .all(|(key, value)| labels.get(key) == Some(value))
             && self.match_expressions.iter().all(|term| {
                 let actual = labels.get(&term.key).map(String::as_str);
-                skiff_placement::requirement_matches(&term.operator, &term.values, actual)
+                skiff_protocol::placement::requirement_matches(&term.operator, &term.values, actual)
             })
     }
 }

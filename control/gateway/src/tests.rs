@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
-use skiff_gateway_config::{Filter, Item, Message, Report, Route};
+use skiff_protocol::gateway::{Filter, Item, Message, Report, Route};
 
 use super::*;
 

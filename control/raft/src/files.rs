@@ -48,7 +48,7 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
 
 /// Whether the error is a possibly temporary lack of space or file descriptors.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    skiff_error_chain::is_disk_full(error)
+    skiff_support::error_chain::is_disk_full(error)
         || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 

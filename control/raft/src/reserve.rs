@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
-use skiff_error_chain::is_disk_full;
+use skiff_support::error_chain::is_disk_full;
 use tokio::sync::watch;
 
 use crate::{files::open_private, roster::Members};

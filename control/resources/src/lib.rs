@@ -32,7 +32,7 @@ mod warn;
 
 pub use kinds::pod::qos_class;
 pub use resource::{Resource, Rules, Subresource};
-pub use skiff_quantity as quantity;
+pub use skiff_formats::quantity;
 pub use table::{find, find_kind, table};
 
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! The names and annotations of the built-in provisioner's volumes that the API server and the controllers share.
 
 use serde_json::Value;
-pub use skiff_names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
-use skiff_volume_protocol::{Origin, PLACEMENT, Placement};
+pub use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
+use skiff_protocol::volume::{Origin, PLACEMENT, Placement};
 
 use crate::validate::names;
 
@@ -18,7 +18,7 @@ pub fn placement(volume: &Value) -> Option<Placement> {
     serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()
 }
 
-/// Parses the value of [`skiff_volume_protocol::RESTORE_FROM`].
+/// Parses the value of [`skiff_protocol::volume::RESTORE_FROM`].
 pub fn backup_origin(text: &str) -> Option<Origin> {
     let (claim, backup) = text
         .split_once('@')

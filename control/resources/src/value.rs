@@ -1,7 +1,7 @@
 //! Field access for strategies: the accessors of `skiff-json-path`, and Kubernetes' semantic comparison.
 
 use serde_json::{Map, Value};
-pub use skiff_json_path::{
+pub use skiff_formats::json::{
     carry, entries, flag, get, get_mut, has, int, list, list_mut, make_object, remove, set, set_default,
     set_default_int, set_default_text, text,
 };

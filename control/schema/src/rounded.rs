@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
-use skiff_quantity::Quantity;
+use skiff_formats::quantity::Quantity;
 
 use crate::{Type, facts::Shape};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skiff_sleep_protocol::Activity;
+use skiff_protocol::sleep::Activity;
 
 /// Service UIDs, each with the withdrawal that a node should apply before it counts.
 pub type Questions = BTreeMap<String, Option<String>>;

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use skiff_sleep_protocol::Reason::{self, *};
+use skiff_protocol::sleep::Reason::{self, *};
 
 use crate::{Record, ServiceChange, Transition};
 

@@ -8,8 +8,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_json_path::{list, text};
-use skiff_sleep_protocol::Reason;
+use skiff_formats::json::{list, text};
+use skiff_protocol::sleep::Reason;
 
 /// On a Service that drains, sleeps or wakes: its [`Record`] as JSON. Clients cannot change it.
 pub const RECORD: &str = "skiff.dev/sleep-record";

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use skiff_sleep_protocol::{
+use skiff_protocol::sleep::{
     Activity,
     Reason::{self, *},
 };

@@ -3,12 +3,10 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use skiff_support::versioned::{Format, FormatError};
 
 use super::record::Record;
-use crate::{
-    pki::{self, PkiError},
-    versioned::{Format, FormatError},
-};
+use crate::pki::{self, PkiError};
 
 /// The id of the first member of a cluster.
 pub const FIRST: u64 = 1;

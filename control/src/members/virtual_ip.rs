@@ -9,8 +9,8 @@ use std::{net::Ipv4Addr, time::Duration};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_api::members::VIRTUAL_IP_PREFIX;
-use skiff_error_chain::chain;
 use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn};
+use skiff_support::chain;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

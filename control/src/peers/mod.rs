@@ -26,12 +26,12 @@ use std::{
 
 use parking_lot::Mutex;
 use skiff_api::members::{Announcement, BoxStream, StreamKind};
-use skiff_backoff::Backoff;
 use skiff_raft::{
     Transport,
     eraftpb::{Message, MessageType},
 };
 use skiff_store::Store;
+use skiff_support::Backoff;
 use skiff_tasks::{Failure, Tasks};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

@@ -56,7 +56,7 @@ pub(super) async fn send(
                 if error.is_refused() {
                     peers.refused(id);
                 }
-                let reason = skiff_error_chain::chain(&error);
+                let reason = skiff_support::chain(&error);
                 if warnings.is_due(begun, Instant::now(), &reason) {
                     tracing::warn!(member = id, address = %at, reason, "cannot connect to a member; retrying");
                 } else {
@@ -194,7 +194,7 @@ mod tests {
             source: io::ErrorKind::ConnectionRefused.into(),
         };
         assert_eq!(
-            skiff_error_chain::chain(&error),
+            skiff_support::chain(&error),
             "connect to 127.0.0.1:1: connection refused"
         );
     }

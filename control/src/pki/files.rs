@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use super::PkiError;
 

@@ -16,7 +16,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsage
 use serde::{Deserialize, Serialize};
 
 use super::{CA_LIFETIME, PkiError, files, key_name, name, new_key_pem, validity};
-use crate::versioned::Format;
+use skiff_support::versioned::Format;
 
 pub(super) const CA_KEY: &str = "ca.key";
 pub(super) const CA: &str = "ca.crt";

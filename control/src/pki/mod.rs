@@ -74,7 +74,7 @@ pub enum PkiError {
     },
     /// A JSON file is corrupt, or from a newer release.
     #[error(transparent)]
-    Format(#[from] crate::versioned::FormatError),
+    Format(#[from] skiff_support::versioned::FormatError),
     /// A certificate could not be issued.
     #[error("issue a certificate for {subject:?}")]
     Certificate {

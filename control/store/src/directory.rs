@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::{checkpoint::Image, machine::CheckpointStorage};
 
@@ -208,7 +208,7 @@ pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> O
     move |error| match error.is_damage() {
         true => OpenError::Damaged {
             path,
-            reason: skiff_error_chain::chain(&error),
+            reason: skiff_support::chain(&error),
         },
         false => OpenError::Log(error),
     }

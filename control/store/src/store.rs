@@ -449,7 +449,7 @@ mod tests {
     async fn an_entry_of_unknown_format_closes_the_store_and_everybody_is_told_why() {
         let is_told = |error: &dyn std::error::Error| {
             let why = "entry 4 of the log can't be applied: format 9 is not supported by this version";
-            let told = skiff_error_chain::chain(error);
+            let told = skiff_support::chain(error);
             assert!(told.contains(why), "{told}");
         };
         let dir = tempfile::tempdir().expect("a directory");

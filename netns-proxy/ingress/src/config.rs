@@ -8,10 +8,8 @@ use std::{
 };
 
 use ipnet::IpNet;
-use skiff_netns_proxy::{
-    budget::{Budget, DESCRIPTORS},
-    remote::Connection,
-};
+use skiff_netns_proxy::remote::Connection;
+use skiff_socket::budget::{Budget, DESCRIPTORS};
 
 /// Limit on the header section of a request or response, with its first line.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;

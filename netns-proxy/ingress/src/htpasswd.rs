@@ -10,7 +10,7 @@ use md5::Md5;
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 use subtle::ConstantTimeEq as _;
 
 /// About a second of CPU. Strangers can make the node pay it, and a tenant chooses it.

@@ -287,5 +287,5 @@ impl Balancer {
 
 /// Returns the pause of a backend with this many earlier failures.
 fn pause(failures: u32) -> Duration {
-    skiff_backoff::delay(FIRST_PAUSE, MAX_PAUSE, failures)
+    skiff_support::backoff::delay(FIRST_PAUSE, MAX_PAUSE, failures)
 }

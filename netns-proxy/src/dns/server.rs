@@ -12,6 +12,7 @@ use hickory_proto::{
 };
 use parking_lot::RwLock;
 use rand::seq::SliceRandom as _;
+use skiff_socket::budget::Pool;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -28,7 +29,6 @@ use super::{
 };
 use crate::{
     Fetch,
-    budget::Pool,
     share::SlotLimiter,
     succession::{self, Phase},
 };

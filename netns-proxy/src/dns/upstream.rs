@@ -18,7 +18,8 @@ use hickory_proto::{
     rr::{Name, RData, RecordType},
 };
 use parking_lot::Mutex;
-use skiff_shares::Cache;
+use skiff_socket::budget::{Holder, Pool};
+use skiff_tasks::shares::Cache;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UdpSocket,
@@ -27,11 +28,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{
-    budget::{Holder, Pool},
-    netns::Namespace,
-    share::SlotLimiter,
-};
+use crate::{netns::Namespace, share::SlotLimiter};
 
 /// Limits on concurrent queries, in total and per client. Further ones get SERVFAIL at once.
 const MAX_QUERIES: usize = 1024;

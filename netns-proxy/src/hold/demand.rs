@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
-use skiff_backoff::Backoff;
+use skiff_support::Backoff;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::sleep,

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use skiff_socket::budget::Holder;
 use tokio::{
     sync::{OwnedSemaphorePermit, watch},
     time::{Instant, sleep, sleep_until, timeout_at},
@@ -18,7 +19,6 @@ use super::{
 };
 use crate::{
     Fetch,
-    budget::Holder,
     share::Share,
     succession::{self, Phase},
 };

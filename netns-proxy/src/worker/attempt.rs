@@ -2,13 +2,13 @@
 
 use std::{io, net::SocketAddr, os::fd::OwnedFd, sync::Arc, time::Instant};
 
+use skiff_socket::budget::{DESCRIPTORS, Holder, OverBudget, Permit, Pool};
 use tokio::sync::oneshot;
 use tracing::debug;
 
 use crate::{
     accept::is_local_failure,
     balance::Requester,
-    budget::{DESCRIPTORS, Holder, OverBudget, Permit, Pool},
     hold::{Via, Visit},
     metrics::add,
     port::{ConnectionGuard, Shared},

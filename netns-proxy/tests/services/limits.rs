@@ -1,6 +1,6 @@
 //! Memory and descriptors.
 
-use skiff_netns_proxy::budget::{DESCRIPTORS, Holder, Pool};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 
 use super::*;
 

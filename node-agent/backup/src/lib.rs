@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation};
 use skiff_node_client::NodeContext;
-use skiff_volume_protocol::{Content, HeldCopy, Lineage};
+use skiff_protocol::volume::{Content, HeldCopy, Lineage};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
@@ -149,7 +149,7 @@ pub async fn back_up(
         };
         let message = format!(
             "The backup succeeded, but old data was not removed: {}",
-            skiff_error_chain::chain(&error)
+            skiff_support::chain(&error)
         );
         node.events.record(about, true, "BackupPruneFailed", message);
     }

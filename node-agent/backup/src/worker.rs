@@ -18,8 +18,8 @@ use rustix::{process, thread};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skiff_backup_repository::{Grant, Operation, Permits};
+use skiff_protocol::volume::{Content, Lineage};
 use skiff_sys::process::exit;
-use skiff_volume_protocol::{Content, Lineage};
 
 use crate::{
     Selection,
@@ -120,7 +120,7 @@ pub fn serve_if_launched() {
     });
     match run(job, permits) {
         Ok(()) => exit(0),
-        Err(error) => fail(skiff_error_chain::chain(&error), error.is_permanent()),
+        Err(error) => fail(skiff_support::chain(&error), error.is_permanent()),
     }
 }
 

@@ -18,8 +18,8 @@ use kube::{
     Api, Client,
     runtime::watcher::{self, Event},
 };
-use skiff_endpoint_protocol::{HEARTBEAT, Message, PATH, SliceId, Subscription};
-use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::endpoints::{HEARTBEAT, Message, PATH, SliceId, Subscription};
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -203,7 +203,7 @@ impl<S: Slice> Follower<S> {
                 Ok(update) => return Ok(Some(update)),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported || self.source.is_some() => {
                     debug!(%error, "watching all EndpointSlices instead of a selection");
-                    self.next_open = Instant::now() + skiff_backoff::jittered(PROBE_INTERVAL);
+                    self.next_open = Instant::now() + skiff_support::backoff::jittered(PROBE_INTERVAL);
                 }
                 Err(error) => return Err(error),
             }

@@ -14,9 +14,9 @@ use kube::{
 };
 use parking_lot::Mutex;
 use serde_json::json;
-use skiff_events::{Correlator, Occurrence, Write};
-use skiff_shares::{Backlog, Limits};
+use skiff_protocol::events::{Correlator, Occurrence, Write};
 use skiff_tasks::Tasks;
+use skiff_tasks::shares::{Backlog, Limits};
 use tracing::debug;
 
 /// The name of Kubernetes' node agent, because tools filter on it.

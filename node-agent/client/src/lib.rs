@@ -48,7 +48,12 @@ pub struct Config {
     pub is_dual_stack: bool,
     /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
     pub forwarder_port: Option<u16>,
+    /// Tells this machine's own addresses from the API's virtual IP.
+    pub own_address: OwnAddress,
 }
+
+/// Maps a virtual IP that this machine holds to the machine's own address in that subnet, if any, and other addresses to themselves.
+pub type OwnAddress = fn(IpAddr) -> Option<IpAddr>;
 
 /// This node as a client of the API.
 pub struct NodeContext {
@@ -98,9 +103,15 @@ impl NodeContext {
         )
         .context("listen for connections to the API servers")?;
         let cache = config.kubeconfig.with_file_name("servers");
-        let (servers, connector) =
-            Servers::start(listener, authority(&server)?, cache, identity.tls(), tasks)
-                .context("listen for connections to the API servers")?;
+        let (servers, connector) = Servers::start(
+            listener,
+            authority(&server)?,
+            cache,
+            identity.tls(),
+            config.own_address,
+            tasks,
+        )
+        .context("listen for connections to the API servers")?;
         let transport = connector.transport(identity.tls(), tasks);
         let client = transport.client();
         let uplink = connector.tunnel(identity.tls(), config.node_name.clone());

@@ -12,7 +12,7 @@ use kube::{
     Api,
     runtime::watcher::{self, Event},
 };
-use skiff_backoff::Backoff;
+use skiff_support::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

@@ -7,7 +7,7 @@ use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::{Method, header::CONTENT_TYPE};
 use k8s_openapi::api::core::v1::SecretReference;
 use serde_json::Value;
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 
 use crate::{error::Error, messages::Map};
 

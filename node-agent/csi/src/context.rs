@@ -177,7 +177,8 @@ impl Context {
     /// Waits before a retry: 0.5 s after the first failure, doubling up to a minute, or until the drivers change.
     pub async fn back_off(&self, failures: u32) {
         if let Some(doublings) = failures.checked_sub(1) {
-            let delay = skiff_backoff::delay(Duration::from_millis(500), Duration::from_secs(60), doublings);
+            let delay =
+                skiff_support::backoff::delay(Duration::from_millis(500), Duration::from_secs(60), doublings);
             let _ = timeout(delay, self.drivers.subscribe().changed()).await;
         }
     }

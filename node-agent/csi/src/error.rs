@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use skiff_plugins::{CallError, Code};
-use skiff_pod_network::versioned::ReadError;
+use skiff_support::versioned::FormatError;
 
 /// A failed operation on a CSI volume or driver.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +55,8 @@ pub enum Error {
     },
     #[error("the driver has left a mount or files at {0:?}, which skiff does not delete")]
     Remains(PathBuf),
-    #[error("{0}; run the skiff version that wrote it, or unmount the volume and remove the file")]
-    Record(ReadError),
+    #[error(transparent)]
+    Record(FormatError),
     #[error("the pod ended before the volume was ready")]
     PodEnded,
     #[error("the driver did not respond in time for the shutdown")]
@@ -99,6 +99,6 @@ impl Error {
     }
 
     pub(crate) fn log(&self, message: &str) {
-        tracing::warn!(error = skiff_error_chain::chain(self), "{message}");
+        tracing::warn!(error = skiff_support::chain(self), "{message}");
     }
 }

@@ -8,9 +8,9 @@
 use http::Method;
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Value, json};
-use skiff_error_chain::chain;
+use skiff_formats::quantity::Quantity;
 use skiff_plugins::Code;
-use skiff_quantity::Quantity;
+use skiff_support::chain;
 
 use crate::{
     api::items,

@@ -11,8 +11,8 @@ use std::{
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use skiff_atomic_file::AtomicFile;
 use skiff_host_paths::KUBELET;
+use skiff_support::AtomicFile;
 
 use crate::error::Error;
 

@@ -9,10 +9,10 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
 use skiff_host_paths::HostPaths;
 use skiff_plugins::Client;
-use skiff_pod_network::versioned;
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 use skiff_tasks::offload::on_path;
 
 use crate::{
@@ -22,7 +22,10 @@ use crate::{
 };
 
 const DIR: &str = "csi";
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "unmount the volume and remove the file",
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -30,7 +33,7 @@ pub(crate) struct Record {
     /// The agent's data directory.
     #[serde(skip)]
     data_dir: PathBuf,
-    version: u64,
+    version: u32,
     pub driver: String,
     pub handle: String,
     /// The driver's socket, for `skiff down`. Relative if it is in the data directory.
@@ -78,7 +81,7 @@ impl Record {
     pub fn new(data_dir: &Path, driver: &str, handle: &str) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
-            version: VERSION,
+            version: FORMAT.version,
             driver: driver.to_owned(),
             handle: handle.to_owned(),
             ..Self::default()
@@ -106,7 +109,7 @@ impl Record {
     }
 
     fn read(data_dir: &Path, path: &Path) -> Result<Option<Self>, Error> {
-        let record = versioned::read(path, VERSION).map_err(Error::Record)?;
+        let record = FORMAT.read(path).map_err(Error::Record)?;
         Ok(record.map(|record| Self {
             data_dir: data_dir.to_owned(),
             ..record

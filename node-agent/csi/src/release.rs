@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use skiff_error_chain::chain;
 use skiff_host_paths::HostPaths;
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::plugin::api::Response;
 

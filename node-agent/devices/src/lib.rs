@@ -210,7 +210,7 @@ impl Devices {
     async fn save_or_warn(&self) {
         if let Err(error) = self.save().await {
             warn!(
-                error = skiff_error_chain::chain(&error),
+                error = skiff_support::chain(&error),
                 "failed to save the device allocations"
             );
         }

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use futures::TryStreamExt as _;
-use skiff_image_protocol::Blob;
+use skiff_protocol::image::Blob;
 
 use crate::{
     BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress,

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read, Seek as _};
 
-use skiff_shares::{Limiter, Limits, Permit};
+use skiff_tasks::shares::{Limiter, Limits, Permit};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::{Error, ImageProcess, Reference, repository};
 

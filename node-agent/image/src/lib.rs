@@ -43,7 +43,7 @@ use std::{
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
-use skiff_shares::Limiter;
+use skiff_tasks::shares::Limiter;
 
 pub use archive::{Archive, Section, Upload};
 pub use blobs::{BlobKey, BlobReader, BlobWriter, Chunks};

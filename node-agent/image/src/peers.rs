@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use skiff_image_protocol::{Turn, is_digest};
+use skiff_protocol::image::{Turn, is_digest};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -49,7 +49,7 @@ pub async fn read(
     let chunks = loop {
         match timeout(limit, peers.read(node, blob, offset)).await? {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && begin.elapsed() < BUSY_TIMEOUT => {
-                sleep(skiff_backoff::jittered(BUSY_DELAY)).await
+                sleep(skiff_support::backoff::jittered(BUSY_DELAY)).await
             }
             chunks => break chunks?,
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, fs::File, io::ErrorKind, path::PathBuf, time::SystemTime};
 
-use skiff_image_protocol::Pruned;
+use skiff_protocol::image::Pruned;
 
 use crate::{
     Error, Image, ImageStore, Origin,

@@ -5,7 +5,7 @@
 
 use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
-use skiff_shares::Limits;
+use skiff_tasks::shares::Limits;
 use tokio::{
     sync::OwnedMutexGuard,
     time::{Instant, sleep, sleep_until, timeout, timeout_at},

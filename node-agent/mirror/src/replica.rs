@@ -15,7 +15,7 @@ use rustix::{
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::{
     Control, Error, apply, crash_point,

@@ -7,7 +7,7 @@ use std::{fs, io, net::IpAddr, path::Path, sync::Arc};
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use crate::{DualRange, Error, PodNetwork, link, netlink::Refused, node};
 

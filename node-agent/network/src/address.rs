@@ -10,11 +10,17 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
-use crate::versioned;
+use skiff_support::{
+    chain,
+    versioned::{Format, FormatError},
+};
 
-const VERSION: u32 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "stop this node's pods and delete it",
+};
 
 /// The addresses of a pod, or of a node among the pods. Their text form is comma-separated, as in `status.podIPs` of the
 /// downward API.
@@ -178,7 +184,7 @@ impl Addresses {
     pub fn new(range: Ipv4Net) -> Self {
         let range = range.trunc();
         Self {
-            version: VERSION,
+            version: FORMAT.version,
             range,
             pods: BTreeMap::new(),
             last: range.network(),
@@ -225,12 +231,9 @@ impl Addresses {
     /// A power loss can tear the file, so a corrupt one is an error only while its addresses may be `in_use`.
     pub fn load(file: &Path, range: Ipv4Net, in_use: bool) -> io::Result<Self> {
         let fresh = Self::new(range);
-        let saved = match versioned::read::<Self>(file, VERSION.into()) {
-            Err(versioned::ReadError::Corrupt { .. }) if !in_use => None,
-            read => read.map_err(|error| {
-                let remedy = "run the skiff version that wrote it, or stop this node's pods and delete it";
-                io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
-            })?,
+        let saved = match FORMAT.read::<Self>(file) {
+            Err(FormatError::Corrupt { .. }) if !in_use => None,
+            read => read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, chain(&error)))?,
         };
         Ok(saved.filter(|saved| saved.range == fresh.range).unwrap_or(fresh))
     }

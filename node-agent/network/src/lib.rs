@@ -31,7 +31,6 @@ mod stand_in;
 mod syn;
 mod translate;
 mod tunnel;
-pub mod versioned;
 pub mod virtual_ip;
 
 use std::{

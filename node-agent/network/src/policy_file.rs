@@ -11,20 +11,21 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 use tracing::error;
 
-use crate::{
-    policy::{PodRules, Rules},
-    versioned,
-};
+use crate::policy::{PodRules, Rules};
 
 /// The file's name in the network's directory.
 pub(crate) const NAME: &str = "rules.json";
 /// The name that an unreadable file is moved to.
 pub(crate) const UNREADABLE: &str = "rules.json.unreadable";
 
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "the agent replaces it",
+};
 
 /// The file of one network.
 pub(crate) struct RulesFile {
@@ -37,7 +38,7 @@ impl RulesFile {
     /// `pods`. The file stays in place until it is saved, so that an agent which restarts meanwhile fails closed too.
     pub fn load(dir: &Path, pods: impl Iterator<Item = IpAddr>) -> (Self, Rules) {
         let path = dir.join(NAME);
-        let read = versioned::read(&path, VERSION);
+        let read = FORMAT.read(&path);
         let is_unreadable = AtomicBool::new(read.is_err());
         let rules = read.map(Option::unwrap_or_default).unwrap_or_else(|error| {
             error!(

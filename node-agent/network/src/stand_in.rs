@@ -12,8 +12,8 @@ use std::{
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
-use skiff_atomic_file::AtomicFile;
 use skiff_netns_proxy::netns::Namespace;
+use skiff_support::AtomicFile;
 
 use crate::{Error, HostRoutes, PodNetwork, added_ranges, egress::host, nftables, node, pod};
 

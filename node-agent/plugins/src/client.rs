@@ -61,7 +61,7 @@ impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         // tonic reports a broken connection as `Unknown` or `Internal`, which would pass for the plugin's final word.
         let (code, message) = match std::error::Error::source(&status) {
-            Some(cause) => (Code::Unavailable, skiff_error_chain::chain(cause)),
+            Some(cause) => (Code::Unavailable, skiff_support::chain(cause)),
             None => (status.code(), status.message().to_owned()),
         };
         Self::Status { code, message }

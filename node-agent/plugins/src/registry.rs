@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
 use skiff_host_paths::HostPaths;
+use skiff_support::Backoff;
+use skiff_support::chain;
 use skiff_tasks::offload;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};

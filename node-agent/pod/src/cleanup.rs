@@ -10,8 +10,8 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
+use skiff_support::Backoff;
+use skiff_support::chain;
 use skiff_tasks::offload::blocking;
 use skiff_volume::{self as volume, entries};
 use tracing::{debug, warn};

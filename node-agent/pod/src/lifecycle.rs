@@ -3,8 +3,8 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
-use skiff_error_chain::chain;
 use skiff_pod_spec::pod;
+use skiff_support::chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 

@@ -9,9 +9,9 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use skiff_backoff::Backoff;
 use skiff_pod_spec::PodDirs;
 use skiff_runtime::supervisor::{self, ContainerState, Exit};
+use skiff_support::Backoff;
 use skiff_tasks::offload::blocking;
 use tokio::sync::mpsc;
 use tracing::warn;

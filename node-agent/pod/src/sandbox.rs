@@ -3,10 +3,10 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_backoff::Backoff;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
 use skiff_runtime::supervisor;
+use skiff_support::Backoff;
 use skiff_tasks::offload::{blocking, on_path};
 use skiff_volume as volume;
 use tokio_util::sync::CancellationToken;

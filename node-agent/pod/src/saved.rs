@@ -11,8 +11,8 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
 use skiff_runtime::supervisor;
+use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
 use tracing::warn;
 
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
     use crate::model::State;
-    use skiff_error_chain::chain;
+    use skiff_support::chain;
 
     const RUNNING: &str = include_str!("../../tests/golden/v1/pod-running.json");
     const STOPPING: &str = include_str!("../../tests/golden/v1/pod-stopping.json");

@@ -1,8 +1,9 @@
 //! Gets a container's root filesystem: an image under its pull policy, or a plain OCI bundle (`image: bundle:///path`).
 //!
-//! The main path starts at [`Puller::ensure`].
+//! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other nodes.
 
 mod plan;
+pub mod share;
 
 use std::{
     path::PathBuf,
@@ -10,14 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::share::Cluster;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use kube::Api;
-use skiff_error_chain::chain;
 use skiff_image::{Image, ImageStore, Keyring, Origin, Progress};
-use skiff_image_protocol::Resolution;
-use skiff_image_share::Cluster;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
+use skiff_protocol::image::Resolution;
+use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
 
 use self::plan::{Local, Plan, plan};

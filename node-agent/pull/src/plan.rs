@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skiff_image_protocol::Resolution;
+use skiff_protocol::image::Resolution;
 
 /// The image that the node has under the requested name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

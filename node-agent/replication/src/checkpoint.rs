@@ -9,8 +9,8 @@ use std::{
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Pass, Replica};
+use skiff_protocol::volume::{Placement, Seal, encode};
 use skiff_volume::local::{Label, Pinned};
-use skiff_volume_protocol::{Placement, Seal, encode};
 use tokio::time::timeout;
 
 use crate::{

@@ -6,12 +6,12 @@ use k8s_openapi::{api::core::v1::PersistentVolume, apimachinery::pkg::api::resou
 use kube::{Api, ResourceExt as _};
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Floor};
-use skiff_names::local_volume::NODE_LABEL;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
+use skiff_protocol::names::local_volume::NODE_LABEL;
+use skiff_protocol::volume::{Id, Status, TRANSFER_RATE};
 use skiff_tasks::offload::Lane;
 use skiff_volume::{Volumes, local::Store};
-use skiff_volume_protocol::{Id, Status, TRANSFER_RATE};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use skiff_mirror::Replica;
+use skiff_protocol::volume::{Content, Id, Installed, Lineage, Seal, VOLUME_ID};
 use skiff_sys::tree;
 use skiff_volume::local::{CopyKind, Label, Store, StoreError, Volume};
 use skiff_volume_plan::node::{Change, Disk};
-use skiff_volume_protocol::{Content, Id, Installed, Lineage, Seal, VOLUME_ID};
 
 use crate::error::Error;
 

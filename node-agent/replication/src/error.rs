@@ -2,8 +2,8 @@
 
 use std::{io, time::Duration};
 
+use skiff_protocol::volume::{Failure, Id, InvalidRecord, MAX_PAUSE, TRANSFER_RATE};
 use skiff_volume::local::StoreError;
-use skiff_volume_protocol::{Failure, Id, InvalidRecord, MAX_PAUSE, TRANSFER_RATE};
 
 /// Keeps a report with a failure of each task below its limit.
 const MAX_MESSAGE_CHARS: usize = 500;
@@ -91,7 +91,7 @@ impl Error {
     }
 
     pub fn failure(&self, id: Id) -> Failure {
-        let message = skiff_error_chain::chain(self)
+        let message = skiff_support::chain(self)
             .chars()
             .take(MAX_MESSAGE_CHARS)
             .collect();

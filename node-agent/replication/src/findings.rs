@@ -2,11 +2,11 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use skiff_volume_plan::node::{Disk, Job};
-use skiff_volume_protocol::{
+use skiff_protocol::volume::{
     Backup, Candidate, CopyKind, HeldCopy, Id, MAX_REPORT_BYTES, Report, Status, VOLUME_ID, Verification,
     encode,
 };
+use skiff_volume_plan::node::{Disk, Job};
 use tokio::time::Instant;
 
 /// How often a repository is inspected while one of its backups keeps pods waiting. A user may remove that backup.
@@ -106,7 +106,7 @@ impl Findings {
     /// Whether to look again, because the last inspection failed, or found a backup that keeps pods waiting.
     pub fn is_inspection_due(&self, are_pods_waiting: bool) -> bool {
         let failures = self.failed_inspections;
-        let period = skiff_backoff::delay(
+        let period = skiff_support::backoff::delay(
             INSPECTION_PERIOD,
             LONGEST_INSPECTION_PERIOD,
             failures.saturating_sub(1),
@@ -166,7 +166,7 @@ pub(crate) fn shorten(report: &mut Report, status: &Status) {
 
 #[cfg(test)]
 mod tests {
-    use skiff_volume_protocol::{Content, Lineage};
+    use skiff_protocol::volume::{Content, Lineage};
 
     use super::*;
 

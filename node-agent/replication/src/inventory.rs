@@ -11,10 +11,10 @@ use kube::{
     api::{ListParams, Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
-use skiff_names::local_volume::NODE_LABEL;
-use skiff_volume_protocol::{INVENTORY, MEMBER_PREFIX, NODE_LINEAGE};
+use skiff_protocol::names::local_volume::NODE_LABEL;
+use skiff_protocol::volume::{INVENTORY, MEMBER_PREFIX, NODE_LINEAGE};
+use skiff_support::Backoff;
+use skiff_support::chain;
 use tokio::time::{sleep, timeout};
 
 use crate::{

@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
-use skiff_volume::local::{Label, Pinned, Staging, StoreError};
-use skiff_volume_backup::{Restored, Selection};
-use skiff_volume_plan::node::Job;
-use skiff_volume_protocol::{
+use skiff_protocol::volume::{
     Backup, Candidate, Content, Id, Installed, Lineage, Origin, Placement, Quiesce, Seal, Status,
     Verification,
 };
+use skiff_volume::local::{Label, Pinned, Staging, StoreError};
+use skiff_volume_backup::{Restored, Selection};
+use skiff_volume_plan::node::Job;
 use tokio::time::timeout;
 use tracing::info;
 

@@ -29,10 +29,10 @@ use kube::{
 pub use skiff_mirror::Floor;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
+use skiff_protocol::volume::MEMBER_PREFIX;
 use skiff_streaming::transfer::Handler;
 use skiff_tasks::Tasks;
 use skiff_volume::Volumes;
-use skiff_volume_protocol::MEMBER_PREFIX;
 use tokio::sync::watch;
 
 use self::context::Context;

@@ -8,8 +8,8 @@
 //! | other | refused for now |
 
 use serde::{Deserialize, Serialize};
+use skiff_protocol::volume::{Id, Lineage, Seal};
 use skiff_volume::local::Label;
-use skiff_volume_protocol::{Id, Lineage, Seal};
 
 pub(crate) const SUBJECT: &str = "volumes";
 pub(crate) const PATH: &str = "/volumes/1";

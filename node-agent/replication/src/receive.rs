@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use skiff_error_chain::chain;
 use skiff_mirror::Replica;
+use skiff_protocol::volume::{Lineage, encode};
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
+use skiff_support::chain;
 use skiff_volume::local::{CopyKind, Info};
 use skiff_volume_plan::node::{Acceptance, View};
-use skiff_volume_protocol::{Lineage, encode};
 use tracing::debug;
 
 use crate::{

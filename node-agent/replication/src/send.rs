@@ -6,8 +6,8 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use skiff_mirror::{Control, Pass, Summary};
+use skiff_protocol::volume::encode;
 use skiff_streaming::transfer::Body;
-use skiff_volume_protocol::encode;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -1,7 +1,7 @@
 //! Bounds the jobs that a node runs at once.
 
+use skiff_protocol::volume::Origin;
 use skiff_volume_plan::node::Job;
-use skiff_volume_protocol::Origin;
 use tokio::sync::watch;
 
 /// Each kind has its own slots, so hours of backups delay no other volume's standby copy.

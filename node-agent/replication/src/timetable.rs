@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use skiff_backoff::delay;
+use skiff_protocol::volume::{Failure, Settings, Task};
+use skiff_support::backoff::delay;
 use skiff_volume_plan::node::Job;
-use skiff_volume_protocol::{Failure, Settings, Task};
 use tokio::time::Instant;
 
 /// The time between passes while a move waits for other volumes or a PodDisruptionBudget.
@@ -140,7 +140,7 @@ impl Timetable {
 
 #[cfg(test)]
 mod tests {
-    use skiff_volume_protocol::{Id, Seal};
+    use skiff_protocol::volume::{Id, Seal};
 
     use super::*;
 

@@ -10,13 +10,13 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_error_chain::chain;
-use skiff_streaming::transfer;
-use skiff_volume::local::StoreError;
-use skiff_volume_plan::node::{Change, Disk, Job, View};
-use skiff_volume_protocol::{
+use skiff_protocol::volume::{
     CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode,
 };
+use skiff_streaming::transfer;
+use skiff_support::chain;
+use skiff_volume::local::StoreError;
+use skiff_volume_plan::node::{Change, Disk, Job, View};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -486,7 +486,7 @@ impl Worker {
                     lineage: None,
                 };
                 let task = tokio::spawn(async move {
-                    let mut backoff = skiff_backoff::Backoff::new(RETRY_PERIOD, IDLE_PERIOD);
+                    let mut backoff = skiff_support::Backoff::new(RETRY_PERIOD, IDLE_PERIOD);
                     loop {
                         sleep(backoff.next_delay()).await;
                         send::offer(&context, &to, &offer, transfer::empty()).await.ok();

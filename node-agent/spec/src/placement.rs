@@ -45,7 +45,7 @@ fn satisfies(node: &Node, term: &NodeSelectorTerm) -> bool {
 
 fn holds(requirement: &NodeSelectorRequirement, value: Option<&String>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    skiff_placement::requirement_matches(&requirement.operator, values, value.map(String::as_str))
+    skiff_protocol::placement::requirement_matches(&requirement.operator, values, value.map(String::as_str))
 }
 
 /// Returns whether one of the pod's tolerations covers the taint.
@@ -53,14 +53,14 @@ pub fn tolerates(pod: &Pod, taint: &Taint) -> bool {
     fn text(field: &Option<String>) -> &str {
         field.as_deref().unwrap_or_default()
     }
-    let taint = skiff_placement::Taint {
+    let taint = skiff_protocol::placement::Taint {
         key: &taint.key,
         value: text(&taint.value),
         effect: &taint.effect,
     };
     let mut tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
     tolerations.any(|toleration| {
-        let toleration = skiff_placement::Toleration {
+        let toleration = skiff_protocol::placement::Toleration {
             key: text(&toleration.key),
             operator: text(&toleration.operator),
             value: text(&toleration.value),

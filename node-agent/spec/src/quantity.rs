@@ -5,15 +5,15 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 /// Returns the value times 1000 (so that `500m` CPU is 500), rounded up. `None`: not a quantity.
 /// Source: Kubernetes API, resource.Quantity.
 pub fn milli(quantity: &Quantity) -> Option<i64> {
-    parse(quantity).map(skiff_quantity::Quantity::to_milli)
+    parse(quantity).map(skiff_formats::quantity::Quantity::to_milli)
 }
 
 /// Returns the value in whole units (bytes, counts), rounded up.
 pub fn value(quantity: &Quantity) -> Option<i64> {
-    parse(quantity).map(skiff_quantity::Quantity::to_units)
+    parse(quantity).map(skiff_formats::quantity::Quantity::to_units)
 }
 
-fn parse(quantity: &Quantity) -> Option<skiff_quantity::Quantity> {
+fn parse(quantity: &Quantity) -> Option<skiff_formats::quantity::Quantity> {
     quantity.0.trim().parse().ok()
 }
 

@@ -7,8 +7,8 @@ use nix::{
     sys::wait::{WaitStatus, waitpid},
     unistd::Pid,
 };
-use skiff_error_chain::chain;
 use skiff_pod_network::NftablesFeature;
+use skiff_support::chain;
 use skiff_sys::process::{Forked, exit, fork};
 
 /// Creates the namespaces that the agent needs, and discards them. Must be called before any thread is started.

@@ -14,9 +14,9 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, PidfdFlags, geteuid, pidfd_open};
-use skiff_error_chain::chain;
 use skiff_netns_proxy::netns::Namespace;
 use skiff_node_client::NodeContext;
+use skiff_support::chain;
 use skiff_tasks::{Tasks, offload::blocking};
 use skiff_traffic::Traffic;
 use tokio::{

@@ -9,10 +9,10 @@ use std::{
 use futures::FutureExt as _;
 use skiff_netns_proxy::{
     accept::{SpareDescriptor, accept_all},
-    budget::{DESCRIPTORS, Holder, Pool},
     netns::Namespace,
     relay::{ByteCounts, abort, relay},
 };
+use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,

@@ -20,13 +20,13 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
     runtime::{WatchStreamExt as _, reflector, watcher},
 };
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
-use skiff_gateway_config::MARKER_SERVICE;
 use skiff_netns_proxy::{
     self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
 };
 use skiff_node_client::items;
+use skiff_protocol::gateway::MARKER_SERVICE;
+use skiff_support::Backoff;
+use skiff_support::chain;
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 

@@ -19,7 +19,6 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     unistd::geteuid,
 };
-use skiff_error_chain::chain;
 use skiff_netns_proxy::{
     Handover,
     dns::{self, Dns},
@@ -28,6 +27,7 @@ use skiff_netns_proxy::{
 };
 use skiff_pod::supervisors;
 use skiff_pod_network::{DualRange, EgressMode, lan::Lan};
+use skiff_support::chain;
 use skiff_traffic::{DataPath, IngressConfig};
 use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
 use tracing::info;

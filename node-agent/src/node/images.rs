@@ -9,11 +9,11 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_error_chain::chain;
 use skiff_image::{Image, ImageStore};
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_pod_spec::pod;
+use skiff_support::chain;
 use skiff_traffic::Traffic;
 use tracing::warn;
 

@@ -30,11 +30,11 @@ use kube::{
 };
 use serde_json::json;
 use skiff_image::ImageStore;
-use skiff_names::pki::NODE_KEY;
 use skiff_netns_proxy::succession::{self, Phase};
 use skiff_node_client::{NodeContext, retry};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
+use skiff_protocol::names::pki::NODE_KEY;
 use skiff_tasks::Tasks;
 use skiff_traffic::NetworkStatus;
 use tokio::sync::watch;
@@ -123,7 +123,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
             Ok(node) => break node,
             Err(error) => {
                 warn!(
-                    error = skiff_error_chain::chain(&*error),
+                    error = skiff_support::chain(&*error),
                     "failed to register the node"
                 );
                 tokio::time::sleep(backoff.next_jittered()).await;
@@ -274,16 +274,16 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
     })?;
     let annotations: BTreeMap<String, String> = [
         (
-            skiff_names::local_volume::VOLUME_DIR.to_owned(),
+            skiff_protocol::names::local_volume::VOLUME_DIR.to_owned(),
             volume_dir.display().to_string(),
         ),
         (
-            skiff_volume_protocol::NODE_VERSION.to_owned(),
-            skiff_volume_protocol::VERSION.to_owned(),
+            skiff_protocol::volume::NODE_VERSION.to_owned(),
+            skiff_protocol::volume::VERSION.to_owned(),
         ),
-        (skiff_volume_protocol::NODE_LINEAGE.to_owned(), "1".to_owned()),
+        (skiff_protocol::volume::NODE_LINEAGE.to_owned(), "1".to_owned()),
         (
-            skiff_names::node_feature::ROOTLESS.to_owned(),
+            skiff_protocol::names::node_feature::ROOTLESS.to_owned(),
             reporter.pods.config().rootless.to_string(),
         ),
         (
@@ -352,7 +352,7 @@ async fn keep_lease(reporter: Arc<Reporter>) {
             warn!(error = format!("{error:#}"), "failed to renew the node lease");
             (owned, is_failing) = (false, true);
             // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.
-            ticks.reset_after(skiff_backoff::jittered(Duration::from_secs(2)));
+            ticks.reset_after(skiff_support::backoff::jittered(Duration::from_secs(2)));
         } else if std::mem::take(&mut is_failing) {
             // After an outage, all nodes would otherwise keep renewing in the same second.
             ticks.reset_after(RENEW_INTERVAL.mul_f64(rand::random()));

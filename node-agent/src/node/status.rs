@@ -163,7 +163,9 @@ pub(super) fn status(
         allocatable: Some(resources),
         conditions: Some(conditions),
         node_info: Some(system_info()),
-        declared_features: Some(vec![skiff_names::node_feature::POD_LEVEL_RESIZE.to_owned()]),
+        declared_features: Some(vec![
+            skiff_protocol::names::node_feature::POD_LEVEL_RESIZE.to_owned(),
+        ]),
         runtime_handlers: Some(Vec::from(skiff_pod::RUNTIME_HANDLERS.map(|name| {
             NodeRuntimeHandler {
                 name: Some(name.to_owned()),

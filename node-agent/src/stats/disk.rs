@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skiff_pod_spec::pod;
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 use skiff_volume::{local::stats::Stats, usage::Usage};
 
 use super::{snapshot::Snapshot, summary::time};

@@ -15,7 +15,7 @@ use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, client, server, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use tokio::time::{Instant, timeout};
 
 pub use crate::response::{Body, empty, json_response};

@@ -75,7 +75,7 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
         match ended {
             Ok(()) => tracing::info!("the API server closed the tunnel"),
             Err(error) => {
-                let error = skiff_error_chain::chain(&error);
+                let error = skiff_support::chain(&error);
                 tracing::debug!(error, pause = ?pause, "no tunnel to the API server");
             }
         }
@@ -83,7 +83,7 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
             () = tokio::time::sleep(pause) => {}
             () = stop.cancelled() => return,
         }
-        pause = skiff_backoff::doubled(pause, MAX_RETRY_DELAY);
+        pause = skiff_support::backoff::doubled(pause, MAX_RETRY_DELAY);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_ingress_rules::annotations::{self, Effect};
+use skiff_protocol::ingress::annotations::{self, Effect};
 
 /// The most annotations that an event names.
 const MAX_NAMED: usize = 3;

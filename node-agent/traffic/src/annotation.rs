@@ -9,7 +9,7 @@ use kube::{
 };
 use serde::Serialize;
 use serde_json::json;
-use skiff_backoff::jittered;
+use skiff_support::backoff::jittered;
 use tokio::sync::watch;
 use tracing::warn;
 

@@ -7,9 +7,9 @@ use std::{
 };
 
 use anyhow::Context as _;
-use skiff_backoff::Backoff;
 use skiff_netns_proxy::{Handover, Proxy, dns, succession};
 use skiff_pod_network::PodNetwork;
+use skiff_support::Backoff;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use skiff_ingress::{Challenges, Proxy};
-use skiff_ingress_rules::challenges::{CONFIG_MAP, NAMESPACE, find, is_token};
+use skiff_protocol::ingress::challenges::{CONFIG_MAP, NAMESPACE, find, is_token};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
@@ -96,7 +96,7 @@ impl Challenges for Answers {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use skiff_ingress_rules::challenges::line;
+    use skiff_protocol::ingress::challenges::line;
 
     use super::*;
 

@@ -16,14 +16,14 @@ use kube::{
     Api,
     runtime::watcher::{self, Event},
 };
-use skiff_atomic_file::AtomicFile;
-use skiff_names::custom_dns::{CONFIG_MAP, NAMESPACE};
 use skiff_netns_proxy::dns::{
     Dns,
     custom::{self, Cluster, Custom},
 };
 use skiff_node_client::retry;
 use skiff_pod_network::PodNetwork;
+use skiff_protocol::names::custom_dns::{CONFIG_MAP, NAMESPACE};
+use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
 use tokio::sync::watch;
 use tracing::{debug, warn};
@@ -78,7 +78,7 @@ async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
     // Servers up to 0.2.0 refuse nodes, and the watch would log that every few seconds.
     while matches!(api.get(CONFIG_MAP).await, Err(kube::Error::Api(status)) if status.code == 403) {
         debug!("the server does not offer custom DNS");
-        tokio::time::sleep(skiff_backoff::jittered(FORBIDDEN_DELAY)).await;
+        tokio::time::sleep(skiff_support::backoff::jittered(FORBIDDEN_DELAY)).await;
     }
     let selector = format!("metadata.name={CONFIG_MAP}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));

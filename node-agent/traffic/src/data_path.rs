@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use skiff_netns_proxy::{
     Proxy,
-    budget::DESCRIPTORS,
     succession::{self, Phase, sockets},
 };
 use skiff_pod_network::PodNetwork;
+use skiff_socket::budget::DESCRIPTORS;
 use tokio::time::sleep;
 
 /// Time for handshakes under way, and for the replies to datagrams that were forwarded.

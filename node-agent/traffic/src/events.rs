@@ -125,5 +125,5 @@ async fn write(client: &Client, namespace: &str, event: &Event) -> Instant {
             RETRY_DELAY
         }
     };
-    Instant::now() + skiff_backoff::jittered(delay)
+    Instant::now() + skiff_support::backoff::jittered(delay)
 }

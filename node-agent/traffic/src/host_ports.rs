@@ -7,11 +7,11 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
 use skiff_netns_proxy::{Proxy, Service};
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
+use skiff_support::Backoff;
+use skiff_support::chain;
 use tokio::task::AbortHandle;
 
 use crate::context::Context;

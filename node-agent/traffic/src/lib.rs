@@ -44,11 +44,11 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use skiff_error_chain::chain;
 use skiff_netns_proxy::{Handover, exposition::Exposition, hold::Visit, succession};
 use skiff_node_client::NodeContext;
 use skiff_pod_network::{PodAddress, PodNetwork};
 use skiff_pod_spec::pod;
+use skiff_support::chain;
 use skiff_tasks::Tasks;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -197,7 +197,7 @@ impl Traffic {
         let attached = self.network().await.attach(pod::uid(pod), netns).await;
         let address = attached.map_err(AttachError::Network)?;
         for ip in address.all() {
-            skiff_netns_proxy::budget::note_pod(ip, pod::namespace(pod));
+            skiff_socket::budget::note_pod(ip, pod::namespace(pod));
         }
         self.services
             .sleepers
@@ -306,7 +306,7 @@ impl Traffic {
         json!({ "ports": ports.collect::<Vec<_>>() })
     }
 
-    /// Returns the JSON of [`skiff_sleep_protocol::ACTIVITY_PATH`]. It is empty while the kernel may have an earlier agent's rules.
+    /// Returns the JSON of [`skiff_protocol::sleep::ACTIVITY_PATH`]. It is empty while the kernel may have an earlier agent's rules.
     pub async fn activity_report(&self, asked: &BTreeMap<String, Option<String>>) -> Value {
         let is_loading = succession::loading_parts().borrow().contains(&SERVICES);
         let Some(proxy) = self.context.proxy().filter(|_| !is_loading) else {

@@ -24,7 +24,7 @@ async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
     let node = nodes.wait_for(|node| cidrs(node).is_some()).await?.clone();
     let text = cidrs(&node).unwrap_or_default();
     let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
-    let _ = skiff_atomic_file::AtomicFile::new(&ranges_file(&context.config.run_dir))
+    let _ = skiff_support::AtomicFile::new(&ranges_file(&context.config.run_dir))
         .unsynced()
         .write(text);
     Ok(ranges)

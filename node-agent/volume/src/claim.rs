@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::{Api, ResourceExt as _};
 use skiff_pod_spec::pod;
-use skiff_volume_protocol::PLACEMENT;
+use skiff_protocol::volume::PLACEMENT;
 
 use crate::{
     block, csi,

@@ -90,11 +90,11 @@ pub enum Error {
     #[error(transparent)]
     Nfs(#[from] crate::nfs::NfsError),
     #[error(transparent)]
-    Placement(#[from] skiff_volume_protocol::InvalidRecord),
+    Placement(#[from] skiff_protocol::volume::InvalidRecord),
     #[error(transparent)]
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
     #[error("{0}; run the skiff version that wrote it")]
-    NewerRecord(skiff_pod_network::versioned::ReadError),
+    NewerRecord(skiff_support::versioned::FormatError),
     #[error("{record:?} names the unknown volume plugin {plugin:?}; run the skiff version that wrote it")]
     UnknownPlugin { record: PathBuf, plugin: String },
     /// An unmount or a deletion failed. `ResourceBusy` names a mount point that the agent did not make.

@@ -10,8 +10,8 @@ use std::{
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume};
-use skiff_error_chain::chain;
 use skiff_host_paths::{Create, HostPaths, is_above_kubelet_paths};
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tracing::debug;
 

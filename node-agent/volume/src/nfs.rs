@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 use rustix::fs::{Mode, OFlags, open};
 use skiff_host_paths::is_mount_point;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 use tokio::{process::Command, time::timeout};
 
 use crate::{

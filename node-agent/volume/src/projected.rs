@@ -4,8 +4,8 @@ use std::{fs, sync::Arc};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use skiff_error_chain::chain;
 use skiff_pod_spec::dirs::SCRATCH;
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;

@@ -14,20 +14,23 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_pod_network::versioned::{self, ReadError};
+use skiff_support::AtomicFile;
+use skiff_support::versioned::{Format, FormatError};
 use tracing::warn;
 
 use crate::{error::Error, fs::entries};
 
 const DIR: &str = "records";
 const EXTENSION: &str = "json";
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "the agent replaces it",
+};
 
 /// The facts that a volume's teardown needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    version: u64,
+    version: u32,
     /// The name of the plugin that set the volume up.
     pub plugin: String,
     /// The plugin's own name for the storage, such as that of a PersistentVolume.
@@ -41,7 +44,7 @@ pub(crate) struct Record {
 impl Record {
     pub fn new(plugin: &str, handle: Option<&str>) -> Self {
         Self {
-            version: VERSION,
+            version: FORMAT.version,
             plugin: plugin.to_owned(),
             handle: handle.map(str::to_owned),
             namespace: String::new(),
@@ -86,9 +89,9 @@ pub(crate) fn path(pod_dir: &Path, volume: &str) -> PathBuf {
 
 /// Reads one record. One that is torn or unreadable counts as absent; one of a newer release is an error.
 fn read(path: &Path) -> Result<Option<Record>, Error> {
-    match versioned::read(path, VERSION) {
+    match FORMAT.read(path) {
         Ok(record) => Ok(record),
-        Err(error @ ReadError::Version { .. }) => Err(Error::NewerRecord(error)),
+        Err(error @ FormatError::Unsupported { .. }) => Err(Error::NewerRecord(error)),
         Err(error) => {
             warn!(%error, "ignoring the record of a volume");
             Ok(None)

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_error_chain::chain;
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 use std::{
     io::{self, Write},
     os::fd::AsFd,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use rustix::{
@@ -17,7 +17,7 @@ use super::{args, pause, store::Store};
 use crate::error::invalid;
 
 pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
-    let interval = interval(&args.interval)
+    let interval = skiff_support::duration::parse(&args.interval)
         .filter(|d| !d.is_zero())
         .ok_or_else(|| invalid("duration interval must be greater than 0"))?;
     let (entry, saved) = store.get(&args.id)?;
@@ -89,43 +89,4 @@ fn print(kind: &str, id: &str, data: Option<Value>) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(&event)?)?;
     out.flush()
-}
-
-/// Parses a Go duration: `5s`, `1m30s`, `500ms`.
-fn interval(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        let unit = &rest[digits..];
-        let end = unit.find(|c: char| c.is_ascii_digit()).unwrap_or(unit.len());
-        total += number
-            * match &unit[..end] {
-                "ns" => 1e-9,
-                "us" | "µs" => 1e-6,
-                "ms" => 1e-3,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                _ => return None,
-            };
-        rest = &unit[end..];
-    }
-    Duration::try_from_secs_f64(total).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn intervals_are_written_as_in_go() {
-        assert_eq!(interval("5s"), Some(Duration::from_secs(5)));
-        assert_eq!(interval("1m30s"), Some(Duration::from_secs(90)));
-        assert_eq!(interval("500ms"), Some(Duration::from_millis(500)));
-        for bad in ["5", "s", "-5s", "5 s", "1y"] {
-            assert_eq!(interval(bad), None, "{bad}");
-        }
-    }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 use super::s3::Remote;
 

@@ -4,8 +4,8 @@ use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_control::versioned::Format;
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 
 use crate::{
     paths::Paths,
@@ -91,7 +91,7 @@ impl Ledger {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         match made.and_then(|()| write(&dir)) {
             Ok(()) => skiff_sys::tree::remove(paths.run.join(FILE)),
-            Err(error) if skiff_error_chain::is_disk_full(&error) => write(&paths.run),
+            Err(error) if skiff_support::error_chain::is_disk_full(&error) => write(&paths.run),
             Err(error) => Err(error),
         }
     }

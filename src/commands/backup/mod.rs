@@ -20,8 +20,8 @@ use skiff_control::{
     members::identity::Identity,
     pki::{self, Keys, Pki},
     snapshot,
-    versioned::Format,
 };
+use skiff_support::versioned::Format;
 
 pub use self::{
     ledger::{BackupStatus, FILE as LEDGER_FILE, is_scheduled_file},
@@ -137,7 +137,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     manifest.cluster.record(&paths.data)?;
     if !has_keys {
         skiff_sys::tree::remove(paths.pki())?;
-        skiff_atomic_file::rename_synced(&keys, &paths.pki()).context("store the keys")?;
+        skiff_support::atomic_file::rename_synced(&keys, &paths.pki()).context("store the keys")?;
     }
     snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
     say!("{}", snapshots::RETAINED);

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_image::{Archive, Import, Progress, Upload};
-use skiff_image_protocol::Listed;
+use skiff_protocol::image::Listed;
 
 use super::{
     push::{MissingBlob, push},

@@ -1,7 +1,7 @@
 //! `skiff image list`: the cluster's images, and then those that only this machine has.
 
 use skiff_image::Image;
-use skiff_image_protocol::Listed;
+use skiff_protocol::image::Listed;
 
 use crate::output::say;
 

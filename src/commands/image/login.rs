@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use http::{Method, Request, header};
 use kube::client::Body;
 use serde_json::{Value, json};
-use skiff_atomic_file::AtomicFile;
-use skiff_image_protocol::{GROUP, RESOURCE};
+use skiff_protocol::image::{GROUP, RESOURCE};
+use skiff_support::AtomicFile;
 
 use super::remote::Remote;
 use crate::{

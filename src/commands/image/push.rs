@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Method, Response, header};
 use kube::client::Body;
 use skiff_image::{Progress, Section, Upload};
-use skiff_image_protocol::{NODES_HEADER, OUTDATED_HEADER, REGISTRY, repository};
+use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER, REGISTRY, repository};
 
 use super::remote::{Remote, manifest_path};
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http::{Method, Request, Response, StatusCode};
 use kube::{Client, Config, client::Body, config::Kubeconfig};
 use serde_json::Value;
-use skiff_image_protocol::{IMAGES, Listed, Pruned, REGISTRY, repository};
+use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, repository};
 use tokio::time::timeout;
 
 use crate::{kubeconfig, paths::Paths};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
 use serde::{Deserialize, Serialize};
-use skiff_control::versioned::Format;
+use skiff_support::versioned::Format;
 
 use super::slot::{Reservation, Slot};
 use crate::{
@@ -51,7 +51,7 @@ impl LastStart {
         if let Err(error) = skiff_control::pki::write_private(&data.join(FILE), &FORMAT.encode(self)) {
             eprintln!(
                 "skiff: warning: cannot remember the flags: {}",
-                skiff_error_chain::chain(&error)
+                skiff_support::chain(&error)
             );
         }
     }

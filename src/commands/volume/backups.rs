@@ -9,8 +9,8 @@ use skiff_backup_repository::{
     catalog::{Backup, Listing},
     is_name,
 };
-use skiff_volume_protocol::{Action, Task};
-use skiff_volume_summary::{dispute, failures, left_out};
+use skiff_protocol::volume::{Action, Task};
+use skiff_volume_plan::summary::{dispute, failures, left_out};
 
 use super::{
     claim::{Claim, split},

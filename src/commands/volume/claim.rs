@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_names::local_volume::PROVISIONER;
-use skiff_volume_protocol::{Action, Answer, Id, REQUEST, Request, Status, encode};
+use skiff_protocol::names::local_volume::PROVISIONER;
+use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, Status, encode};
 
 use super::connection::{Connection, code};
 use crate::progress::Steps;
@@ -55,7 +55,7 @@ pub fn split<'a>(api: &'a Connection, given: &'a str) -> Result<(&'a str, &'a st
 impl Claim {
     pub fn new(object: Value) -> Self {
         Self {
-            status: skiff_volume_summary::claim_status(&object),
+            status: skiff_volume_plan::summary::claim_status(&object),
             object,
         }
     }

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
-use skiff_volume_protocol::{MAX_PAUSE, QUIESCE, Quiesce, SNAPSHOT, Settings};
-use skiff_volume_summary::{Activity, SELECTED_NODE};
+use skiff_protocol::volume::{MAX_PAUSE, QUIESCE, Quiesce, SNAPSHOT, Settings};
+use skiff_volume_plan::summary::{Activity, SELECTED_NODE};
 
 use super::{claim::Claim, connection::Connection, fill};
 use crate::{

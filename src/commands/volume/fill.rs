@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_volume_protocol::{Id, STATUS, Task};
-use skiff_volume_summary::{Activity, failures, left_out};
+use skiff_protocol::volume::{Id, STATUS, Task};
+use skiff_volume_plan::summary::{Activity, failures, left_out};
 
 use super::{
     claim::{CONTROLLER_TIMEOUT, Claim, collection},

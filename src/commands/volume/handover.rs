@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
-use skiff_volume_protocol::{Action, CopyKind, Phase, STANDBY, Task};
-use skiff_volume_summary::{Activity, Summary, age, describe, failures};
+use skiff_protocol::volume::{Action, CopyKind, Phase, STANDBY, Task};
+use skiff_volume_plan::summary::{Activity, Summary, age, describe, failures};
 
 use super::{backups, claim::Claim, connection::Connection, interruptible};
 use crate::{

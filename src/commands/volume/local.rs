@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use skiff_mirror::Replica;
 use skiff_node_agent::volumes::{CopyKind, Owner, Store, Volume};
-use skiff_volume_protocol::Seal;
+use skiff_protocol::volume::Seal;
 
 use crate::{
     cli::{Format, LocalVolumeCommand, NodeArgs},

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
-use skiff_volume_protocol::{Action, Candidate, Choice, CopyKind, Status};
-use skiff_volume_summary::describe;
+use skiff_protocol::volume::{Action, Candidate, Choice, CopyKind, Status};
+use skiff_volume_plan::summary::describe;
 
 use super::{
     backups,
@@ -272,7 +272,7 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
 
 #[cfg(test)]
 mod tests {
-    use skiff_volume_protocol::{Id, Lineage};
+    use skiff_protocol::volume::{Id, Lineage};
 
     use super::*;
 

@@ -8,8 +8,8 @@ use skiff_backup_repository::{
     catalog::{Shape, choose},
     is_name,
 };
-use skiff_volume_protocol::{BACKUP_REPOSITORY, RESTORE_FROM};
-use skiff_volume_summary::{SELECTED_NODE, age};
+use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM};
+use skiff_volume_plan::summary::{SELECTED_NODE, age};
 
 use super::{
     backups,

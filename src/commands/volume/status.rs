@@ -5,9 +5,9 @@ use http::Request;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skiff_names::local_volume::NODE_LABEL;
-use skiff_volume_protocol::Status;
-use skiff_volume_summary::{Problem, Summary, age};
+use skiff_protocol::names::local_volume::NODE_LABEL;
+use skiff_protocol::volume::Status;
+use skiff_volume_plan::summary::{Problem, Summary, age};
 
 use super::{
     claim::{Claim, collection},
@@ -183,7 +183,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 #[cfg(test)]
 mod tests {
-    use skiff_volume_protocol::STATUS;
+    use skiff_protocol::volume::STATUS;
 
     use super::*;
 

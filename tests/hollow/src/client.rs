@@ -12,8 +12,8 @@ use hyper::{Method, Request, StatusCode, header};
 use kube::client::Body;
 use rustls::ClientConfig;
 use serde_json::Value;
-use skiff_backoff::Backoff;
 use skiff_node_client::connection::Transport;
+use skiff_support::Backoff;
 use tokio::net::TcpStream;
 
 use crate::stats::Stats;

@@ -3,7 +3,7 @@
 use instant_acme::{Account, NewAccount};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skiff_controllers::Api;
+use skiff_control_client::Api;
 
 use super::Transport;
 use crate::{

@@ -7,8 +7,8 @@ use instant_acme::{
 };
 use jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use skiff_backoff::Backoff;
-use skiff_ingress_rules::challenges;
+use skiff_protocol::ingress::challenges;
+use skiff_support::Backoff;
 
 use super::Transport;
 use crate::{

@@ -111,7 +111,7 @@ mod tests {
             .request(request.body(BodyWrapper::default()).unwrap())
             .await;
         (
-            skiff_error_chain::chain(&result.err().unwrap()),
+            skiff_support::chain(&result.err().unwrap()),
             transport.retry_after(),
         )
     }

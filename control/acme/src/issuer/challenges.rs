@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skiff_controllers::{Api, ApiError, PatchKind, ResourceName};
-use skiff_gateway_config::{REPORT_ANNOTATION, Report};
-use skiff_ingress_rules::challenges::{CONFIG_MAP, NAMESPACE};
-use skiff_json_path::entries;
-use skiff_names::ingress::LISTENERS;
+use skiff_control_client::{Api, ApiError, PatchKind, ResourceName};
+use skiff_formats::json::entries;
+use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
+use skiff_protocol::ingress::challenges::{CONFIG_MAP, NAMESPACE};
+use skiff_protocol::names::ingress::LISTENERS;
 
 use crate::{
     mirror::Mirror,

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::json;
-use skiff_controllers::Api;
+use skiff_control_client::Api;
 
 use crate::{
     IDENTITY,

@@ -226,7 +226,8 @@ impl Ledger {
         *failure = Some(Failure {
             message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned(),
             retry_at: now
-                + skiff_backoff::delay(FIRST_DELAY, MAX_DELAY, earlier.saturating_mul(2)).max(min_delay),
+                + skiff_support::backoff::delay(FIRST_DELAY, MAX_DELAY, earlier.saturating_mul(2))
+                    .max(min_delay),
             count: earlier.saturating_add(1),
             goal: goal.id.clone(),
             retry: goal.request.retry.clone(),

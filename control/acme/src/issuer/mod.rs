@@ -10,8 +10,8 @@ use futures::FutureExt as _;
 use jiff::Timestamp;
 use rcgen::KeyPair;
 use serde_json::json;
-use skiff_controllers::Api;
-use skiff_json_path::has;
+use skiff_control_client::Api;
+use skiff_formats::json::has;
 use tokio::sync::{Mutex, watch};
 
 use self::{
@@ -200,7 +200,7 @@ impl Turn<'_> {
             return Ok(());
         };
         entry.order.take_if(|_| error.ends_order());
-        let message = skiff_error_chain::chain(&error);
+        let message = skiff_support::chain(&error);
         tracing::warn!(
             namespace = self.namespace,
             secret = goal.secret,

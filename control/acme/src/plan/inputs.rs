@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::{FutureExt as _, StreamExt as _, future::select_all, stream::BoxStream};
-use skiff_controllers::{Api, ResourceKind};
+use skiff_control_client::{Api, ResourceKind};
 
 use super::source::Input;
 use crate::mirror::Mirror;

@@ -11,7 +11,7 @@ use std::{
     net::IpAddr,
 };
 
-use skiff_ingress_rules::{challenges, class};
+use skiff_protocol::ingress::{challenges, class};
 
 pub use self::{inputs::Inputs, source::Reference};
 use self::{

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use serde_json::Value;
-use skiff_ingress_rules::{
+use skiff_formats::json::{list, text};
+use skiff_protocol::ingress::{
     Size,
     claims::{self, Claim, Record},
     class::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION},
 };
-use skiff_json_path::{list, text};
 
 use crate::{
     mirror::Key,

@@ -1,5 +1,5 @@
 use serde_json::{Value, json};
-use skiff_ingress_rules::claims::{self, Claim, Record};
+use skiff_protocol::ingress::claims::{self, Claim, Record};
 
 use super::*;
 

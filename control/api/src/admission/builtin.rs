@@ -1,7 +1,7 @@
 //! The built-in admission plugins, in the order in which they run.
 
 use serde_json::Value;
-use skiff_json_path::{list, set};
+use skiff_formats::json::{list, set};
 use skiff_resources::Part;
 
 use super::{

@@ -1,7 +1,7 @@
 //! Admission of the kinds of dynamic resource allocation.
 
 use serde_json::Value;
-use skiff_json_path::{flag, list, list_mut, set_default};
+use skiff_formats::json::{flag, list, list_mut, set_default};
 use skiff_resources::FieldError;
 
 use super::Attributes;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skiff_auth::Attributes;
-use skiff_json_path::list;
+use skiff_formats::json::list;
 use skiff_resources::Resource;
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use serde_json::Value;
-use skiff_ingress_rules::{
+use skiff_protocol::ingress::{
     annotations::{self, Effect},
     nginx,
 };

@@ -1,7 +1,7 @@
 //! Refuses a pod update that its node would ignore (Kubernetes' `NodeDeclaredFeatureValidator`).
 
 use serde_json::Value;
-use skiff_names::node_feature::POD_LEVEL_RESIZE;
+use skiff_protocol::names::node_feature::POD_LEVEL_RESIZE;
 use skiff_resources::{
     Resource,
     value::{get, list, same, text},

@@ -1,9 +1,9 @@
 //! NodeRestriction for volumes and claims: a node reports on the directories of its own volumes and on expansions, and changes nothing else.
 
 use serde_json::Value;
-use skiff_json_path::carry;
+use skiff_formats::json::carry;
+use skiff_protocol::volume::{MAX_REPORT_BYTES, MEMBER_PREFIX, REPORT_PREFIX, Report};
 use skiff_resources::local_volume::{CREATED, FINALIZER, NODE_LABEL};
-use skiff_volume_protocol::{MAX_REPORT_BYTES, MEMBER_PREFIX, REPORT_PREFIX, Report};
 
 use crate::storage::meta;
 

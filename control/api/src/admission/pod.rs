@@ -27,7 +27,7 @@ pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<
         let count = |pod: &Value| -> usize {
             fields
                 .iter()
-                .map(|field| skiff_json_path::list(pod, field).len())
+                .map(|field| skiff_formats::json::list(pod, field).len())
                 .sum()
         };
         if count(object) > attributes.old.map_or(0, count).max(MAX_PARTS) {
@@ -142,8 +142,8 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
 /// Keeps the results of [`resolve_priority`] in an update that omits them, so that a pod can be replaced by its manifest.
 pub(super) fn keep_priority(new: &mut Value, old: &Value) {
     for path in ["spec.priority", "spec.preemptionPolicy"] {
-        if !skiff_json_path::has(new, path) {
-            skiff_json_path::carry(path, old, new);
+        if !skiff_formats::json::has(new, path) {
+            skiff_formats::json::carry(path, old, new);
         }
     }
 }
@@ -151,16 +151,17 @@ pub(super) fn keep_priority(new: &mut Value, old: &Value) {
 /// Makes a node agent's status patch valid. Agents compute the QoS class themselves, and their patches merge a new address into a list
 /// without deleting the one that it replaces.
 pub(super) fn correct_agent_status(new: &mut Value, old: &Value) {
-    skiff_json_path::carry("status.qosClass", old, new);
+    skiff_formats::json::carry("status.qosClass", old, new);
     for field in ["status.podIPs", "status.hostIPs"] {
-        if let Some(Value::Array(addresses)) = skiff_json_path::get_mut(new, field) {
+        if let Some(Value::Array(addresses)) = skiff_formats::json::get_mut(new, field) {
             let mut families = std::collections::BTreeSet::new();
-            addresses.retain(|address| families.insert(skiff_json_path::text(address, "ip").contains(':')));
+            addresses
+                .retain(|address| families.insert(skiff_formats::json::text(address, "ip").contains(':')));
         }
     }
     // A patch of a single address leaves the other family's behind it, or ahead of it.
     let primary = new["status"]["hostIP"].clone();
-    skiff_json_path::list_mut(new, "status.hostIPs").sort_by_key(|address| address["ip"] != primary);
+    skiff_formats::json::list_mut(new, "status.hostIPs").sort_by_key(|address| address["ip"] != primary);
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //! host's network namespace. Source: user_namespaces(7).
 
 use serde_json::Value;
-use skiff_json_path::{flag, get, has, list, text};
-use skiff_names::node_feature::ROOTLESS;
+use skiff_formats::json::{flag, get, has, list, text};
+use skiff_protocol::names::node_feature::ROOTLESS;
 
 use super::attributes::Attributes;
 use crate::storage::Storage;

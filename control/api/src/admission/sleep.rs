@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skiff_protocol::sleep::{
+    FOOTPRINT, IGNORE_NAMESPACES, IGNORE_PATHS, IGNORE_SOURCES, IGNORE_USER_AGENTS, SAVED_REPLICAS,
+    SLEEP_AFTER, Settings, WAKE_TIMEOUT,
+};
 use skiff_resources::{
     Part,
     validate::{Errors, Path},
 };
 use skiff_sleep_plan::{RECORD, unsupported};
-use skiff_sleep_protocol::{
-    FOOTPRINT, IGNORE_NAMESPACES, IGNORE_PATHS, IGNORE_SOURCES, IGNORE_USER_AGENTS, SAVED_REPLICAS,
-    SLEEP_AFTER, Settings, WAKE_TIMEOUT,
-};
 
 use super::attributes::{Attributes, Operation, name_or_prefix};
 use crate::{
@@ -102,7 +102,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     if let errors @ [_, ..] = &errors.into_vec()[..] {
         return Err(Status::invalid(resource, name_or_prefix(object), errors));
     }
-    let keys = skiff_json_path::entries(object, "metadata.annotations").map(|(key, _)| key);
+    let keys = skiff_formats::json::entries(object, "metadata.annotations").map(|(key, _)| key);
     let unknown = keys.filter(|key| {
         (key.starts_with("skiff.dev/sleep") || key.starts_with("skiff.dev/wake")) && !KEYS.contains(key)
     });

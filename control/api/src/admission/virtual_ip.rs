@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::Value;
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
 
 use super::attributes::{Attributes, name_or_prefix};
 use crate::{members::VIRTUAL_IP_PREFIX, status::Status};

@@ -3,15 +3,15 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
-use skiff_json_path::{entries, has, text};
+use skiff_formats::json::{entries, has, text};
+use skiff_protocol::volume::{
+    Action, BACKUP_KEEP, BACKUP_REPOSITORY, BACKUP_SCHEDULE, Choice, MAX_ABANDONED, REQUEST, RESTORE_FROM,
+    Request, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, Settings, VERIFY_SCHEDULE,
+};
 use skiff_resources::{
     kinds::{cron_job::Schedule, persistent_volume::class},
     local_volume::{PROVISIONER, backup_origin},
     validate::{Errors, Path, names},
-};
-use skiff_volume_protocol::{
-    Action, BACKUP_KEEP, BACKUP_REPOSITORY, BACKUP_SCHEDULE, Choice, MAX_ABANDONED, REQUEST, RESTORE_FROM,
-    Request, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, Settings, VERIFY_SCHEDULE,
 };
 
 use super::attributes::Attributes;
@@ -77,7 +77,7 @@ fn changed<'a>(
     old: &'a Value,
     field: &'static str,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
-    let before = skiff_json_path::get(old, field).unwrap_or(&Value::Null);
+    let before = skiff_formats::json::get(old, field).unwrap_or(&Value::Null);
     entries(new, field)
         .filter(move |(key, value)| before[key] != **value)
         .filter_map(|(key, value)| Some((key, value.as_str()?)))

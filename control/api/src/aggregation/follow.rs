@@ -9,8 +9,8 @@ use http_body_util::BodyExt as _;
 use percent_encoding::utf8_percent_encode;
 use serde_json::{Value, json};
 use skiff_auth::User;
-use skiff_backoff::Backoff;
 use skiff_resources::value::{list, text};
+use skiff_support::Backoff;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::client::{ESCAPED, ExtensionResource, Extensions, read};

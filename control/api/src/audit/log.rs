@@ -13,8 +13,8 @@ use std::{
 };
 
 use serde_json::Value;
-use skiff_shares::{Allowance, Charge};
 use skiff_tasks::Tasks;
+use skiff_tasks::shares::{Allowance, Charge};
 
 /// The bytes of the events that wait. Those beyond a tenant's share are dropped and counted, so that requests never wait for the disk.
 const QUEUE_BYTES: usize = 64 << 20;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
-use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::value::{list, text};
 
 use super::Remote;

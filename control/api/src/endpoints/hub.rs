@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use skiff_endpoint_protocol::Subscription;
+use skiff_protocol::endpoints::Subscription;
 use skiff_store::{Entry, Range, key::prefix};
 use tokio::{
     sync::{mpsc, oneshot},

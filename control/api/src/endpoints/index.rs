@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use skiff_endpoint_protocol::{SliceId, Subscription, address_key, node_key};
+use skiff_protocol::endpoints::{SliceId, Subscription, address_key, node_key};
 use tokio::sync::watch;
 
 /// An agent has one stream. A further one ends the oldest, which bounds the memory that a node can take.

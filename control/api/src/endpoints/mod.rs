@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{Method, Response};
-use skiff_endpoint_protocol::{HEARTBEAT, SliceId, Subscription};
+use skiff_protocol::endpoints::{HEARTBEAT, SliceId, Subscription};
 use tokio::time::timeout;
 
 pub(crate) use self::hub::Hub;

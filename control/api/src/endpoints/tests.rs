@@ -2,7 +2,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::FutureExt as _;
 use serde_json::{Value, json};
-use skiff_endpoint_protocol::{Message, SliceId, Subscription};
+use skiff_protocol::endpoints::{Message, SliceId, Subscription};
 
 use super::{
     chunks,

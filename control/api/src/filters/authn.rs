@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use skiff_auth::{Attributes, User, token::Verified};
-use skiff_shares::Cache;
+use skiff_tasks::shares::Cache;
 
 use crate::{
     app::App,

@@ -67,7 +67,7 @@ pub(super) fn authorize(
     if volume_backups::is_ours(info) {
         return Ok(());
     }
-    let node_paths = [skiff_sleep_protocol::WAKE_PATH, skiff_endpoint_protocol::PATH];
+    let node_paths = [skiff_protocol::sleep::WAKE_PATH, skiff_protocol::endpoints::PATH];
     if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && user.node().is_some() {
         return Ok(());
     }

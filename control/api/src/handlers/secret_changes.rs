@@ -1,4 +1,4 @@
-//! Tells nodes when to read the TLS Secrets of Ingresses again. `skiff_ingress_rules::secret_changes` describes the stream.
+//! Tells nodes when to read the TLS Secrets of Ingresses again. `skiff_protocol::ingress::secret_changes` describes the stream.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Response, header::CONTENT_TYPE};
 use serde_json::json;
-use skiff_ingress_rules::secret_changes::{GROUP, RESOURCE, VERSION, bucket};
+use skiff_protocol::ingress::secret_changes::{GROUP, RESOURCE, VERSION, bucket};
 use skiff_store::{Revision, Watch};
 
 use crate::{

@@ -11,9 +11,9 @@ use skiff_backup_repository::{
     catalog::{Listing, Shape},
     is_name,
 };
-use skiff_json_path::text;
-use skiff_names::local_volume::NODE_LABEL;
-use skiff_volume_protocol::{Origin, PLACEMENT, Placement, RESTORE_FROM};
+use skiff_formats::json::text;
+use skiff_protocol::names::local_volume::NODE_LABEL;
+use skiff_protocol::volume::{Origin, PLACEMENT, Placement, RESTORE_FROM};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,

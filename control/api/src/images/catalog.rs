@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use skiff_image_protocol::Blob;
+use skiff_protocol::image::Blob;
 use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn, Value};
 
 use crate::status::Status;

@@ -8,7 +8,7 @@ use std::{
 
 use http::Method;
 use prometheus_client::metrics::gauge::Gauge;
-use skiff_image_protocol::Pin;
+use skiff_protocol::image::Pin;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

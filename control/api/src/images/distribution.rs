@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use http::{HeaderValue, Method, Response, header, response::Builder};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::json;
-use skiff_image_protocol::{NODES_HEADER, OUTDATED_HEADER};
+use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER};
 
 use super::{
     catalog::{self, Name},

@@ -9,8 +9,8 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use skiff_image_protocol::TENANT_HEADER;
-use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_protocol::image::TENANT_HEADER;
+use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_store::key;
 use tokio::time::{Instant, timeout};
 

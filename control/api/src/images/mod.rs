@@ -12,7 +12,7 @@ mod sources;
 
 use http::Response;
 use rand::seq::SliceRandom as _;
-use skiff_image_protocol::{Listed, Resolution};
+use skiff_protocol::image::{Listed, Resolution};
 
 use self::route::Route;
 pub(crate) use self::{

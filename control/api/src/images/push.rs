@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
-use skiff_image_protocol::{Blob, INDEX_TYPE, MANIFEST_TYPE, Pin, repository};
+use skiff_protocol::image::{Blob, INDEX_TYPE, MANIFEST_TYPE, Pin, repository};
 use skiff_store::Store;
 
 use super::{

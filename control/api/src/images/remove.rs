@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::Method;
-use skiff_image_protocol::{Prune, Pruned, repository};
+use skiff_protocol::image::{Prune, Pruned, repository};
 use skiff_store::{Store, key};
 
 use super::{

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderValue, Request, header};
 use skiff_auth::{Attributes, Decision, User};
-use skiff_image_protocol::{GROUP, IMAGES, REGISTRY, RESOURCE, is_digest, is_id};
+use skiff_protocol::image::{GROUP, IMAGES, REGISTRY, RESOURCE, is_digest, is_id};
 
 use crate::{app::App, status::Status, storage::authz};
 

@@ -1,7 +1,7 @@
 //! Decides which node downloads a blob from its registry, and from which peer each other node reads it.
 
 use serde::{Deserialize, Serialize};
-use skiff_image_protocol::Turn;
+use skiff_protocol::image::Turn;
 
 use super::{
     catalog::{self, Record},

@@ -8,10 +8,10 @@ use std::{
 
 use serde_json::{Value, json};
 use skiff_auth::User;
-use skiff_backoff::Backoff;
-use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
+use skiff_support::Backoff;
 
 use super::{Registry, RequestContext, Target, meta};
 use crate::{AUTHORITIES, status::Status};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_json_path::{flag, list, text};
+use skiff_formats::json::{flag, list, text};
 use skiff_resources::{FieldError, Part, Resource, names};
 use skiff_store::{Compare, Op, Txn};
 

@@ -114,7 +114,7 @@ impl DeleteOptions {
             (None, Value::Bool(false)) => Some(Propagation::Background),
             (None, _) => None,
         };
-        let text = |path: &str| skiff_json_path::get(value, path)?.as_str().map(str::to_owned);
+        let text = |path: &str| skiff_formats::json::get(value, path)?.as_str().map(str::to_owned);
         Ok(Self {
             grace_seconds: value["gracePeriodSeconds"].as_i64(),
             propagation,

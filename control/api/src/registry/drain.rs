@@ -10,12 +10,12 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use skiff_auth::User;
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
+use skiff_protocol::volume::Phase;
 use skiff_resources::{
     Part,
     local_volume::{DRAIN, DRAIN_FINALIZER, NODE_LABEL, placement},
 };
-use skiff_volume_protocol::Phase;
 
 use super::{Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
 use crate::status::Status;

@@ -45,7 +45,7 @@ pub(crate) fn track(
     };
     let converted = old.and_then(|old| resource.strategy.tracked_form(old));
     skiff_schema::track(converted.as_ref().or(old), &mut tracked, ty, &writer).map_err(Status::patch)?;
-    skiff_json_path::carry("metadata.managedFields", &tracked, new);
+    skiff_formats::json::carry("metadata.managedFields", &tracked, new);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use skiff_json_path::{get_mut, text};
+use skiff_formats::json::{get_mut, text};
 
 use super::RequestContext;
 

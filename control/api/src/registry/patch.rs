@@ -90,7 +90,7 @@ pub(super) fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> R
         match meta::text(new, field) {
             given if old[field] == given => {}
             given if format == PatchFormat::Strategic || (field, given) == ("kind", "") => {
-                skiff_json_path::carry(field, old, new)
+                skiff_formats::json::carry(field, old, new)
             }
             "" => return Err(Status::bad_request(format!("a patch may not remove {field}"))),
             given => return Err(invalid(&format!("{field} {given:?} does not match the object"))),

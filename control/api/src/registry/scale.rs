@@ -141,7 +141,7 @@ impl Registry {
             "metadata": {"name": target.name, "namespace": target.namespace},
         });
         for path in ["metadata.resourceVersion", "metadata.uid"] {
-            skiff_json_path::carry(path, &applied, &mut own);
+            skiff_formats::json::carry(path, &applied, &mut own);
         }
         let live = self.get_value(target).await?;
         let old = of(&live, &paths);
@@ -262,7 +262,7 @@ impl Registry {
                     // Zero stops a sleeping workload.
                     crate::storage::sleep::set_annotation(
                         &mut new,
-                        skiff_sleep_protocol::SAVED_REPLICAS,
+                        skiff_protocol::sleep::SAVED_REPLICAS,
                         None,
                     );
                     let version = meta::text(scale, "metadata.resourceVersion");
@@ -285,7 +285,7 @@ impl Registry {
 /// Whether a field manager owns the replicas.
 fn has_owner(object: &Value, paths: &ScalePaths) -> bool {
     let field = paths.spec_replicas.replace('/', "/f:");
-    let entries = skiff_json_path::list(object, "metadata.managedFields");
+    let entries = skiff_formats::json::list(object, "metadata.managedFields");
     entries
         .iter()
         .any(|entry| entry["fieldsV1"].pointer(&field).is_some())

@@ -3,10 +3,10 @@
 use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
+use skiff_protocol::sleep::{CONDITION, FOOTPRINT, Reason, SAVED_REPLICAS, SLEEP_AFTER};
 use skiff_resources::{Part, Resource};
 use skiff_sleep_plan::{RECORD, Record, ServiceChange, Transition, WorkloadRef};
-use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, SAVED_REPLICAS, SLEEP_AFTER};
 use skiff_store::Txn;
 
 use super::{Registry, RequestContext, Target, api_version_of, meta};

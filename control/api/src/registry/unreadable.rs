@@ -1,7 +1,7 @@
 //! Reports and deletes stored objects that cannot be read.
 
 use serde_json::{Value, json};
-use skiff_decode::Undecodable;
+use skiff_formats::decode::Undecodable;
 use skiff_store::{Compare, Entry, Op, Txn};
 
 use super::{

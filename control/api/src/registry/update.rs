@@ -335,7 +335,7 @@ fn check_metadata(
             && resource.kept_metadata(part).contains(&"ownerReferences");
         if !meta::deleting(old)
             && !is_ignored
-            && let Some(value) = skiff_json_path::get(&new["metadata"], field)
+            && let Some(value) = skiff_formats::json::get(&new["metadata"], field)
         {
             return Err(invalid_metadata(target, field, value, "field is immutable"));
         }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
+use skiff_protocol::sleep::ACTIVITY_PATH;
 use skiff_sleep_plan::{Questions, Reports};
-use skiff_sleep_protocol::ACTIVITY_PATH;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{aggregation::Extensions, status::Status};

@@ -8,10 +8,10 @@ use std::time::Duration;
 use http::{Method, Response};
 use serde_json::Value;
 use skiff_auth::User;
-use skiff_json_path::text;
+use skiff_formats::json::text;
+use skiff_protocol::sleep::{Demand, Reason, Settings, Verdict};
 use skiff_resources::validate::names;
 use skiff_sleep_plan::{RECORD, Record, Transition, on_demand};
-use skiff_sleep_protocol::{Demand, Reason, Settings, Verdict};
 
 use crate::{
     dialer::{Backend, resolve},
@@ -152,7 +152,7 @@ pub(crate) async fn endpoint(
 ) -> Result<Backend, Status> {
     let deadline =
         tokio::time::Instant::now() + Settings::parse(|key| annotation(service, key)).0.wake_timeout;
-    let has_port = skiff_json_path::list(service, "spec.ports")
+    let has_port = skiff_formats::json::list(service, "spec.ports")
         .iter()
         .any(|port| text(port, "name") == port_name);
     loop {

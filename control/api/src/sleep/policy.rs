@@ -5,10 +5,10 @@ use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skiff_json_path::{entries, flag, get, int, list, text};
+use skiff_formats::json::{entries, flag, get, int, list, text};
+use skiff_protocol::sleep::{Settings, Verdict};
 use skiff_resources::selector::LabelSelector;
 use skiff_sleep_plan::{PodSample, Record};
-use skiff_sleep_protocol::{Settings, Verdict};
 use skiff_store::{Range, key::prefix};
 
 use crate::{

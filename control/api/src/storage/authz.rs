@@ -10,9 +10,9 @@ use skiff_auth::{
     node::{Graph, VOLUME_NODE_LABEL},
     rbac::Policy,
 };
-use skiff_ingress_rules::nginx;
+use skiff_protocol::ingress::nginx;
+use skiff_protocol::volume::MEMBER_PREFIX;
 use skiff_resources::{kinds::ingress, value::list};
-use skiff_volume_protocol::MEMBER_PREFIX;
 
 use crate::{
     request::RequestInfo,

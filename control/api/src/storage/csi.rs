@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use skiff_json_path::{has, list, text};
+use skiff_formats::json::{has, list, text};
 
 use super::{Storage, meta};
 

@@ -13,7 +13,7 @@ use aes_gcm::{
     aead::{Aead as _, Payload},
 };
 use parking_lot::RwLock;
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 
 /// The file of former keys, beside that of the current key: 32 bytes each, newest first.
 pub const FORMER_SECRETS_KEYS: &str = "former-secrets.keys";

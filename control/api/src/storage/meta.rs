@@ -1,7 +1,7 @@
 //! Helpers for `metadata` and timestamps.
 
 use serde_json::{Map, Value};
-pub(crate) use skiff_json_path::text;
+pub(crate) use skiff_formats::json::text;
 
 /// A new uid: a random UUID, without a system call for each.
 pub(crate) fn new_uid() -> String {

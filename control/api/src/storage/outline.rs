@@ -80,7 +80,7 @@ mod tests {
     fn a_change_of_an_excerpt_gives_the_same_bytes_as_that_of_the_whole_object() {
         let change = |pod: &mut Value| {
             pod["spec"]["m"] = json!([pod["metadata"]["uid"], pod["spec"]["m"]]);
-            skiff_json_path::remove(pod, "status.m");
+            skiff_formats::json::remove(pod, "status.m");
         };
         for part in [
             json!({}),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use skiff_json_path::{list, make_object, remove, set, text};
+use skiff_formats::json::{list, make_object, remove, set, text};
+use skiff_protocol::sleep::{CONDITION, SAVED_REPLICAS};
 use skiff_resources::Resource;
 use skiff_sleep_plan::{Workload, WorkloadRef};
-use skiff_sleep_protocol::{CONDITION, SAVED_REPLICAS};
 use skiff_store::Range;
 
 use super::{Storage, key, meta, prefix};

@@ -202,7 +202,7 @@ pub(crate) fn add_placeholders(resource: &Resource, list: &mut List) {
             let annotations = BTreeMap::<String, String>::deserialize(&stored["metadata"]["annotations"]);
             object["metadata"]["annotations"] = json!(annotations.ok());
         }
-        object[skiff_decode::PLACEHOLDER_FIELD] = true.into();
+        object[skiff_formats::decode::PLACEHOLDER_FIELD] = true.into();
         list.items.push(Object {
             entry: entry.clone(),
             bytes: super::codec::serialize(&object),

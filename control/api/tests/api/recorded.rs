@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use regex::Regex;
 use serde_json::{Value, json};
-use skiff_json_path::{list, list_mut, remove, text};
+use skiff_formats::json::{list, list_mut, remove, text};
 
 use crate::{
     safety::decodable::ensure_decodable,
@@ -39,7 +39,7 @@ fn masked(text: &str) -> String {
 
 /// Removes what depends on timing from an object.
 fn settle(body: &mut Value) {
-    if skiff_json_path::has(body, "spec.matchConstraints") {
+    if skiff_formats::json::has(body, "spec.matchConstraints") {
         remove(body, "status.observedGeneration");
     }
     list_mut(body, "metadata.managedFields").sort_by_key(|entry| {

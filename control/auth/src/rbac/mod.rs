@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_json_path::text;
+use skiff_formats::json::text;
 
 use crate::{Attributes, Decision, User};
 
@@ -349,7 +349,7 @@ fn resolve<'a>(
         return BTreeSet::new();
     };
     let Some(selectors) =
-        skiff_json_path::get(role, "aggregationRule.clusterRoleSelectors").and_then(Value::as_array)
+        skiff_formats::json::get(role, "aggregationRule.clusterRoleSelectors").and_then(Value::as_array)
     else {
         return rules_of(role).into_iter().collect();
     };

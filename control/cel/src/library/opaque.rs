@@ -7,7 +7,7 @@ use cel::ExecutionError;
 use cel::common::types::{Kind, Type};
 use cel::common::value::{CowVal, StaticVal, Val};
 use ipnet::IpNet;
-use skiff_quantity::Quantity;
+use skiff_formats::quantity::Quantity;
 
 use super::network::Url;
 use crate::value::{Outcome, no_overload};

@@ -6,7 +6,7 @@ use cel::ExecutionError;
 use cel::common::types::{CelBool, CelDouble};
 use cel::common::value::{CowVal, Val};
 use semver::{BuildMetadata, Version};
-use skiff_quantity::Quantity;
+use skiff_formats::quantity::Quantity;
 
 use super::opaque::Opaque;
 use super::{Overload, global, method};

@@ -8,9 +8,9 @@ use k8s_openapi::{
 };
 use parking_lot::Mutex;
 use serde_json::json;
-use skiff_decode::Undecodable;
-use skiff_events::{Correlator, Occurrence, Write};
-use skiff_shares::{Backlog, Limits};
+use skiff_formats::decode::Undecodable;
+use skiff_protocol::events::{Correlator, Occurrence, Write};
+use skiff_tasks::shares::{Backlog, Limits};
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, Clock, Object, resource_of, seconds};

@@ -7,7 +7,7 @@ use k8s_openapi::{
     api::core::v1::{Pod, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 use super::{Client, Error, EventType, Object};
 use crate::DeleteOptions;

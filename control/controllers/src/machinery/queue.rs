@@ -1,6 +1,6 @@
 //! A queue of keys: each at most once, never while it is being worked on, again later after a failure.
 //!
-//! Namespaces take turns, and one whose reconciles hang leaves workers for the others. [`skiff_shares`] has the rule.
+//! Namespaces take turns, and one whose reconciles hang leaves workers for the others. [`skiff_tasks::shares`] has the rule.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rand::RngExt;
-use skiff_shares::{Limits, Turns};
+use skiff_tasks::shares::{Limits, Turns};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{Key, metrics::QueueMetrics};
@@ -298,7 +298,7 @@ impl<K: QueueKey> State<K> {
 
 /// The delay after `failures` in a row: doubling from 10 ms to a minute, spread by a fifth to either side.
 pub fn backoff(failures: u32) -> Duration {
-    let delay = skiff_backoff::delay(BACKOFF_START, BACKOFF_CAP, failures.saturating_sub(1));
+    let delay = skiff_support::backoff::delay(BACKOFF_START, BACKOFF_CAP, failures.saturating_sub(1));
     delay.mul_f64(rand::rng().random_range(0.8..1.2))
 }
 

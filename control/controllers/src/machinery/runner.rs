@@ -3,7 +3,7 @@
 use std::{fmt::Display, panic::AssertUnwindSafe, time::Duration};
 
 use futures::{FutureExt as _, StreamExt, stream::FuturesUnordered};
-use skiff_error_chain::chain;
+use skiff_support::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::Instrument as _;
 
@@ -33,7 +33,7 @@ impl Worker {
     /// Reconciles the keys of `queue`, never one key twice at once. The keys that `all` returns are added at the start and on a slow
     /// timer.
     ///
-    /// Up to `parallel` keys run at a time. Unless that is 1, namespaces with no running key get [further workers](skiff_shares::Limits).
+    /// Up to `parallel` keys run at a time. Unless that is 1, namespaces with no running key get [further workers](skiff_tasks::shares::Limits).
     pub async fn process<K, Fut>(
         &self,
         queue: &Queue<K>,

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use rand::seq::IndexedRandom as _;
-use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Footprint, Reason::Waking};
+use skiff_protocol::sleep::{CONDITION, FOOTPRINT, Footprint, Reason::Waking};
 
 use super::{
     filter::{PodContext, Reason, named_nodes},

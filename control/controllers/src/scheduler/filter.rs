@@ -277,5 +277,5 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
 
 fn requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    skiff_placement::requirement_matches(&requirement.operator, values, value)
+    skiff_protocol::placement::requirement_matches(&requirement.operator, values, value)
 }

@@ -179,7 +179,7 @@ impl Pending {
     /// Starts the pod's next back-off.
     fn delay(&mut self, uid: &str, now: Instant) {
         if let Some(waiting) = self.pods.get_mut(uid) {
-            let delay = skiff_backoff::delay(BACKOFF_START, BACKOFF_CAP, waiting.attempts);
+            let delay = skiff_support::backoff::delay(BACKOFF_START, BACKOFF_CAP, waiting.attempts);
             waiting.attempts += 1;
             waiting.deferred = None;
             waiting.back_off = now + delay;

@@ -6,8 +6,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
-use skiff_error_chain::chain;
-use skiff_shares::{Limiter, Limits};
+use skiff_support::chain;
+use skiff_tasks::shares::{Limiter, Limits};
 
 use super::{NAME, nominations::recorded_node, write::modify};
 use crate::{

@@ -34,7 +34,7 @@ const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Labels that tie a volume to nodes with the same value, in their current and deprecated spellings.
 const ZONE_LABELS: [[&str; 2]; 2] = [
     [
-        skiff_names::topology::ZONE,
+        skiff_protocol::names::topology::ZONE,
         "failure-domain.beta.kubernetes.io/zone",
     ],
     [

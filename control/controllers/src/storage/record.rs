@@ -8,13 +8,13 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, VolumeNodeAffinity,
 };
 use serde::{Deserialize, Serialize};
-use skiff_names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
-use skiff_resources::local_volume::DRAIN;
-use skiff_volume_plan::controller;
-use skiff_volume_protocol::{
+use skiff_protocol::names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
+use skiff_protocol::volume::{
     Answer, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin, PLACEMENT,
     Placement, QUIESCE, REPORT_PREFIX, REQUEST, Request, SURVEY, Settings, Status, decode, encode,
 };
+use skiff_resources::local_volume::DRAIN;
+use skiff_volume_plan::controller;
 
 use super::volume::matching::{self, PROVISIONED_BY};
 use crate::machinery::Object;

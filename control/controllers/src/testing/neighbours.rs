@@ -9,8 +9,8 @@ use k8s_openapi::api::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use skiff_gateway::{BUILT_IN_CLASS, GROUP};
-use skiff_ingress_rules::class::BUILT_IN_CONTROLLER;
-use skiff_names::ingress::LISTENERS;
+use skiff_protocol::ingress::class::BUILT_IN_CONTROLLER;
+use skiff_protocol::names::ingress::LISTENERS;
 
 use super::{Cluster, MemoryApi, cluster::deployment, leak, owner};
 use crate::ResourceName;

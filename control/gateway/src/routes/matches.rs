@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use http::{HeaderName, Method};
 use serde_json::Value;
-use skiff_gateway_config::{Match, Text};
-use skiff_pattern::Pattern;
+use skiff_formats::pattern::Pattern;
+use skiff_protocol::gateway::{Match, Text};
 
 use crate::{Fault, Kind, spec};
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use skiff_gateway_config::{Attachment, Item, Route, Rule};
-use skiff_ingress_rules::claims::{self, RouteRecord};
+use skiff_protocol::gateway::{Attachment, Item, Route, Rule};
+use skiff_protocol::ingress::claims::{self, RouteRecord};
 
 pub use self::{
     matches::{Patterns, cost_of_patterns},

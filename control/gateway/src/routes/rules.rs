@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use http::{HeaderName, HeaderValue};
-use skiff_gateway_config::{Backend, Filter, HeaderEdits, Match, Retry, Rule, Target, Text, UrlEdits};
+use skiff_protocol::gateway::{Backend, Filter, HeaderEdits, Match, Retry, Rule, Target, Text, UrlEdits};
 
 use super::{Patterns, Scope, matches};
 use crate::{
@@ -256,19 +256,14 @@ fn is_valid_url(edits: &UrlEdits, matches: &[Match]) -> bool {
         })
 }
 
-/// Parses a duration such as `1m30s` (GEP-2257).
+/// Parses a duration such as `1m30s`. GEP-2257 limits Go's syntax to integers of five digits, and to units of a millisecond or more.
 fn duration(text: Option<&str>) -> Result<Option<Duration>, Fault> {
-    let parse = |mut rest: &str| {
-        let mut total = Duration::ZERO;
-        while !rest.is_empty() {
-            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-            let mut units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)].into_iter();
-            let (unit, millis) = units.find(|(unit, _)| tail.starts_with(unit))?;
-            total += Duration::from_millis(millis) * number.parse().ok().filter(|_| number.len() <= 5)?;
-            rest = &tail[unit.len()..];
-        }
-        Some(total)
+    let Some(text) = text else {
+        return Ok(None);
     };
-    text.map(|text| parse(text).ok_or_else(|| Fault::unsupported(format!("{text:?} is not a duration"))))
-        .transpose()
+    let is_allowed = |number: &str| number.len() <= 5 && number.bytes().all(|byte| byte.is_ascii_digit());
+    match skiff_support::duration::parse(text) {
+        Some(duration) if text != "0" && text.split(['h', 'm', 's']).all(is_allowed) => Ok(Some(duration)),
+        _ => Err(Fault::unsupported(format!("{text:?} is not a duration"))),
+    }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::{Value, json};
-use skiff_gateway_config::{Protocol, Report};
+use skiff_protocol::gateway::{Protocol, Report};
 
 use super::{Condition, Fault, Update, list, merge};
 use crate::{

@@ -6,7 +6,7 @@ use raft::{
     Storage as _,
     eraftpb::{Message, Snapshot},
 };
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 use super::{Checkpointing, Core, LogDisk, Now, Output, Task};
 use crate::{

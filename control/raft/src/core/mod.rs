@@ -31,7 +31,7 @@ use raft::{
     eraftpb::{ConfState, Entry, Message, MessageType},
 };
 use rand::{RngExt, rngs::StdRng};
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 pub use crate::{
     disk::{LogDisk, LogError, Record},

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::Value;
-use skiff_ingress_rules::class as rules;
-pub use skiff_ingress_rules::class::{
+use skiff_protocol::ingress::class as rules;
+pub use skiff_protocol::ingress::class::{
     BUILT_IN_CLASS, BUILT_IN_CONTROLLER, CLASS_ANNOTATION, DEFAULT_ANNOTATION,
 };
 
@@ -52,7 +52,7 @@ impl<'a> Class<'a> {
     }
 }
 
-/// Whether the nodes serve an Ingress that names this class, by [`skiff_ingress_rules::class::is_built_in`].
+/// Whether the nodes serve an Ingress that names this class, by [`skiff_protocol::ingress::class::is_built_in`].
 pub fn is_built_in(named: Option<&str>, classes: &[Class<'_>]) -> bool {
     rules::is_built_in(named, classes.iter().map(|class| (class.name, class.fields)))
 }

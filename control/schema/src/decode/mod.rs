@@ -158,7 +158,7 @@ impl Seed<'_> {
             (Shape::Time | Shape::MicroTime, _) => {
                 format!("json: cannot unmarshal {found} into Go value of type string")
             }
-            (Shape::Quantity, _) => skiff_quantity::FORMAT_ERROR.into(),
+            (Shape::Quantity, _) => skiff_formats::quantity::FORMAT_ERROR.into(),
             (_, Some(field)) => {
                 format!(
                     "json: cannot unmarshal {found} into Go struct field {field} of type {}",
@@ -184,7 +184,7 @@ impl Seed<'_> {
     }
 
     fn quantity(self, text: &str) -> Value {
-        match skiff_quantity::canonical(text.trim()) {
+        match skiff_formats::quantity::canonical(text.trim()) {
             Ok(canonical) => canonical.into(),
             Err(error) => {
                 self.findings.mismatch(|| error.to_string());

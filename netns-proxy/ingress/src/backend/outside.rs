@@ -9,7 +9,7 @@ use std::{
 use lru::LruCache;
 use parking_lot::Mutex;
 use skiff_netns_proxy::Backend;
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 use tokio::time::timeout;
 use tracing::debug;
 

@@ -14,7 +14,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use skiff_netns_proxy::budget::{self, Budget, Holder, Permit};
+use skiff_socket::budget::{self, Budget, Holder, Permit};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Notify,

@@ -7,10 +7,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skiff_netns_proxy::{
-    accept::ShedCounter,
-    budget::{Budget, Holder, OverBudget, Permit, Pool},
-};
+use skiff_netns_proxy::accept::ShedCounter;
+use skiff_socket::budget::{Budget, Holder, OverBudget, Permit, Pool};
 
 use super::Client;
 

@@ -12,7 +12,7 @@ use http::{HeaderMap, Request, Version, header::UPGRADE};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use skiff_netns_proxy::budget::{Holder, OverBudget, Permit};
+use skiff_socket::budget::{Holder, OverBudget, Permit};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 

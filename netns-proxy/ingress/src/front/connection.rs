@@ -3,7 +3,8 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use rustls::server::{Accepted, Acceptor};
-use skiff_netns_proxy::{budget::Permit, relay::abort};
+use skiff_netns_proxy::relay::abort;
+use skiff_socket::budget::Permit;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

@@ -9,7 +9,8 @@ use http::{HeaderMap, Request};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use skiff_netns_proxy::{accept::ShedCounter, budget::Holder};
+use skiff_netns_proxy::accept::ShedCounter;
+use skiff_socket::budget::Holder;
 
 use super::{
     Client,

@@ -13,9 +13,9 @@ use std::{
 use parking_lot::Mutex;
 use skiff_netns_proxy::{
     accept::{SpareDescriptor, accept_all},
-    budget::Holder,
     relay::abort,
 };
+use skiff_socket::budget::Holder;
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Handle,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderName;
 use skiff_netns_proxy::{Backend, hold::Gate};
-use skiff_sleep_protocol::Monitors;
+use skiff_protocol::sleep::Monitors;
 
 use super::{Filter, ValueMatch};
 use crate::tls::BackendTls;

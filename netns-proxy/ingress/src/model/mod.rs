@@ -13,6 +13,6 @@ mod site;
 mod template;
 mod tenancy;
 
-pub use skiff_pattern::{Pattern, PatternError};
+pub use skiff_formats::pattern::{Pattern, PatternError};
 
 pub use self::{backend::*, filter::*, guard::*, route::*, site::*, template::*, tenancy::*};

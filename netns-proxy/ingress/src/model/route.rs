@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderName, Method, StatusCode};
-use skiff_pattern::Steps;
+use skiff_formats::pattern::Steps;
 
 use super::{Affinity, BackendRef, Filter, Guards, Override, Pattern, Tenancy};
 use crate::tls::Certificate;

@@ -6,8 +6,8 @@ use std::{
 };
 
 use http::request::Parts;
-use skiff_netns_proxy::budget::{Holder, Pool};
-use skiff_shares::{Limiter, Limits};
+use skiff_socket::budget::{Holder, Pool};
+use skiff_tasks::shares::{Limiter, Limits};
 use tokio::time::timeout;
 
 use super::{Exchange, Facts, external_auth::fetch};

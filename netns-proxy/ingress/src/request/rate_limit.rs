@@ -10,7 +10,7 @@ use std::{
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use skiff_netns_proxy::budget::Holder;
+use skiff_socket::budget::Holder;
 
 use crate::{RateLimits, peer::is_in, refusal::Refusal};
 

@@ -2,7 +2,7 @@
 
 use http::{Uri, uri::PathAndQuery};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use skiff_pattern::{Captures, Steps};
+use skiff_formats::pattern::{Captures, Steps};
 
 use super::Facts;
 use crate::{

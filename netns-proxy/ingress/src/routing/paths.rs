@@ -4,7 +4,7 @@ use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
-use skiff_pattern::Steps;
+use skiff_formats::pattern::Steps;
 
 use super::{Target, host_map::Map};
 use crate::{

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::HeaderMap;
-use skiff_pattern::Steps;
+use skiff_formats::pattern::Steps;
 
 use super::{Registry, paths::PathKey};
 use crate::{

@@ -4,10 +4,8 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use skiff_ingress::{Config, Connector, IngressPorts, Proxy, Reach};
-use skiff_netns_proxy::{
-    budget::{Budget, Holder, Pool},
-    remote::Connection,
-};
+use skiff_netns_proxy::remote::Connection;
+use skiff_socket::budget::{Budget, Holder, Pool};
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpSocket, TcpStream},

@@ -17,7 +17,7 @@ use skiff_netns_proxy::{
     hold::{Gate, Settings, Verdict},
     netns::Namespace,
 };
-use skiff_sleep_protocol::Monitors;
+use skiff_protocol::sleep::Monitors;
 use tokio::{io::AsyncWriteExt as _, join};
 
 use crate::{

@@ -5,7 +5,7 @@ use std::path::Path;
 use jiff::tz::TimeZone;
 use rustic_core::{BackupOptions, ConfigOptions, KeyOptions, ParentOptions, repofile::SnapshotFile};
 use skiff_backup_repository::catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, VOLUME_TAG};
-use skiff_volume_protocol::{Content, Generation};
+use skiff_protocol::volume::{Content, Generation};
 
 use super::{Engine, Error, ROOT, source::Source};
 use crate::Saved;

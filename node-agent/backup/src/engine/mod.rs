@@ -25,7 +25,7 @@ use rustic_core::{
     RusticError,
 };
 use skiff_backup_repository::{Error as StoreError, Grant, Locks, Permits, Store, catalog};
-use skiff_volume_protocol::{Content, CopyKind, HeldCopy, Lineage};
+use skiff_protocol::volume::{Content, CopyKind, HeldCopy, Lineage};
 
 use self::backend::{Backend, Progress};
 pub(crate) use self::restore::prepare_restore;

@@ -14,7 +14,7 @@ use rustic_core::{
     KeepOptions, LimitOption, PruneOptions,
     repofile::{BlobType, IndexFile, SnapshotFile, SnapshotId},
 };
-use skiff_volume_protocol::Content;
+use skiff_protocol::volume::Content;
 
 use super::{Engine, Error};
 

@@ -16,7 +16,7 @@ use rustic_core::{
     repofile::{Metadata, Node, NodeType},
 };
 use skiff_backup_repository::{Definition, MARKER, Operation, key};
-use skiff_volume_protocol::{Id, MAX_TIMELINES};
+use skiff_protocol::volume::{Id, MAX_TIMELINES};
 use tempfile::TempDir;
 
 use super::*;

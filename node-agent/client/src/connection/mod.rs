@@ -18,8 +18,8 @@ use kube::{
 };
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use skiff_shares::{Limiter, Limits};
 use skiff_streaming::Duplex;
+use skiff_tasks::shares::{Limiter, Limits};
 use tokio::sync::Notify;
 use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
 
@@ -146,6 +146,6 @@ fn is_urgent(uri: &Uri) -> bool {
     let path = uri.path();
     path.starts_with("/apis/coordination.k8s.io/")
         || path.starts_with("/api/v1/nodes/")
-        || [RENEW_PATH, skiff_sleep_protocol::WAKE_PATH].contains(&path)
+        || [RENEW_PATH, skiff_protocol::sleep::WAKE_PATH].contains(&path)
         || uri.query().is_some_and(|query| query.contains("watch=true"))
 }

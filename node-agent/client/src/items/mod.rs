@@ -20,7 +20,7 @@ use kube::{
 };
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
-use skiff_decode::{PLACEHOLDERS_HEADER, Undecodable};
+use skiff_formats::decode::{PLACEHOLDERS_HEADER, Undecodable};
 use tracing::debug;
 
 /// A kind that the agent can watch.
@@ -130,7 +130,7 @@ impl<'de, K: Watched> Deserialize<'de> for Item<K> {
             // They are often the larger half of an object, and no part of the agent reads them.
             metadata.remove("managedFields");
         }
-        Ok(match skiff_decode::from_value(&mut object) {
+        Ok(match skiff_formats::decode::from_value(&mut object) {
             Ok(decoded) => Self::Decoded(decoded),
             Err(error) => Self::Undecodable(Box::new(RawItem {
                 metadata: legible_metadata(&object["metadata"]),

@@ -73,14 +73,14 @@ async fn an_undecodable_item_is_skipped_with_an_event_and_a_count() {
     let event = written.recv().await.unwrap();
     assert_eq!(event["reason"], "Undecodable");
     assert_eq!(event["involvedObject"]["uid"], "u");
-    assert!(skiff_decode::Metric::counts()["Service"] >= 2);
+    assert!(skiff_formats::decode::Metric::counts()["Service"] >= 2);
 }
 
 #[tokio::test]
 async fn an_undecodable_pod_is_not_taken_for_deleted() {
     for pod in [
         odd("spec", json!([])),
-        odd(skiff_decode::PLACEHOLDER_FIELD, json!(true)),
+        odd(skiff_formats::decode::PLACEHOLDER_FIELD, json!(true)),
     ] {
         let (events, _) = read::<Pod>(pod).await;
         assert_eq!(outline(&events), KEPT);

@@ -17,7 +17,7 @@ use futures::{
     FutureExt as _,
     stream::{FuturesUnordered, StreamExt as _},
 };
-use skiff_netns_proxy::budget::{DESCRIPTORS, Holder, Pool};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 use skiff_streaming::Duplex;
 use tokio::net::{TcpListener, TcpStream};
 use tracing::warn;
@@ -164,6 +164,7 @@ mod tests {
             server.local_addr().unwrap().to_string(),
             dir.join("servers"),
             TlsSource::of(tls),
+            Some,
             tasks,
         )
         .unwrap();

@@ -17,8 +17,8 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use skiff_atomic_file::AtomicFile;
-use skiff_names::pki::AUTHORITY;
+use skiff_protocol::names::pki::AUTHORITY;
+use skiff_support::AtomicFile;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -86,7 +86,7 @@ impl NodeIdentity {
                             error = format!("{error:#}"),
                             "failed to renew this node's certificate"
                         );
-                        skiff_backoff::jittered(RETRY_DELAY)
+                        skiff_support::backoff::jittered(RETRY_DELAY)
                     }
                 };
                 tokio::select! {

@@ -29,9 +29,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client, runtime::watcher};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
-use skiff_atomic_file::AtomicFile;
-use skiff_names::pki::AUTHORITIES;
-use skiff_pod_network::virtual_ip;
+use skiff_protocol::names::pki::AUTHORITIES;
+use skiff_support::AtomicFile;
 use skiff_tasks::Tasks;
 use tokio::{
     net::TcpListener,
@@ -55,6 +54,7 @@ pub(crate) struct Servers {
     current: watch::Sender<String>,
     /// The server on this machine.
     local: Option<String>,
+    own_host_address: crate::OwnAddress,
     /// The forwarder's own address, which it must not forward to.
     own_address: String,
     /// By server. Each connection holds a receiver, and is closed when the sender is dropped.
@@ -81,6 +81,7 @@ impl Servers {
         first: String,
         cache: PathBuf,
         tls: TlsSource,
+        own_host_address: crate::OwnAddress,
         tasks: &Tasks,
     ) -> io::Result<(Arc<Self>, Connector)> {
         listener.set_nonblocking(true)?;
@@ -90,7 +91,8 @@ impl Servers {
         known.extend(read(&cache).into_iter().filter(|server| *server != first));
         let servers = Arc::new(Self {
             known: Mutex::new(known),
-            local: is_on_this_host(&first).then(|| first.clone()),
+            local: is_on_this_host(&first, own_host_address).then(|| first.clone()),
+            own_host_address,
             current: watch::Sender::new(first),
             own_address: address.to_string(),
             connections: Mutex::default(),
@@ -195,7 +197,8 @@ impl Servers {
     fn is_local_alias(&self, server: &str) -> bool {
         let port = |server: &str| server.rsplit_once(':').map(|(_, port)| port.to_owned());
         let local = self.local.as_deref();
-        local.is_some_and(|local| port(local) == port(server)) && is_on_this_host(server)
+        local.is_some_and(|local| port(local) == port(server))
+            && is_on_this_host(server, self.own_host_address)
     }
 
     /// Returns all servers, the current one first.
@@ -248,11 +251,11 @@ impl Servers {
 }
 
 /// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves.
-fn is_on_this_host(server: &str) -> bool {
+fn is_on_this_host(server: &str, own_address: crate::OwnAddress) -> bool {
     let addresses = server.to_socket_addrs().into_iter().flatten();
     addresses
         .map(|address| address.ip())
-        .filter(|ip| virtual_ip::own_address(*ip) == Some(*ip))
+        .filter(|ip| own_address(*ip) == Some(*ip))
         .any(|ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
 }
 

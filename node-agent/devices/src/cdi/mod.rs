@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 pub use self::file::is_resource_name;
 pub(crate) use self::physical::Physical;

@@ -7,9 +7,9 @@ mod socket;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use prost::Message;
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
 use skiff_plugins::{CallError, Client, Handler, Plugin, Refusal};
+use skiff_support::Backoff;
+use skiff_support::chain;
 use skiff_tasks::offload;
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::sync::CancellationToken;

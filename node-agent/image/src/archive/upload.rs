@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use skiff_image_protocol::{INDEX_TYPE, MANIFEST_TYPE, is_digest};
+use skiff_protocol::image::{INDEX_TYPE, MANIFEST_TYPE, is_digest};
 
 use super::{Archive, LocalImage, Section, files::blob_path};
 use crate::{

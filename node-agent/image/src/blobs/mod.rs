@@ -21,7 +21,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use sha2::{Digest as _, Sha256};
-use skiff_image_protocol::{is_digest, is_id};
+use skiff_protocol::image::{is_digest, is_id};
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_image_protocol::{Blob, is_id};
+use skiff_protocol::image::{Blob, is_id};
+use skiff_support::AtomicFile;
 
 use super::{BlobKey, PUSHED};
 use crate::{ImageStore, index};

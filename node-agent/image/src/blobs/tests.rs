@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use skiff_image_protocol::Blob;
+use skiff_protocol::image::Blob;
 
 use super::*;
 use crate::{Config, testing};

@@ -161,7 +161,11 @@ pub struct Backoff(u32);
 impl Backoff {
     /// Waits before a retry, for `asked` if the server has asked for a pause. Returns false at once if there is to be no retry.
     pub async fn wait(&mut self, asked: Option<Duration>) -> bool {
-        let pause = asked.unwrap_or(skiff_backoff::delay(FIRST_BACKOFF, MAX_RETRY_AFTER, self.0));
+        let pause = asked.unwrap_or(skiff_support::backoff::delay(
+            FIRST_BACKOFF,
+            MAX_RETRY_AFTER,
+            self.0,
+        ));
         if self.0 == RETRIES || pause > MAX_RETRY_AFTER {
             return false;
         }

@@ -17,11 +17,11 @@ use std::{
 
 use parking_lot::Mutex;
 use skiff_netns_proxy::{
-    budget::Pool,
     netns::Namespace,
     share::{Share, SlotLimiter},
     succession::Task,
 };
+use skiff_socket::budget::Pool;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::task::AbortOnDropHandle;

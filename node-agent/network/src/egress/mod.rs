@@ -153,7 +153,7 @@ impl Egress {
             && let Err(error) = host::grant_access(config, names, node, host).await
         {
             warn!(
-                error = skiff_error_chain::chain(&error),
+                error = skiff_support::chain(&error),
                 "the host's own processes do not reach all pods and services"
             );
         }
@@ -182,7 +182,7 @@ impl Egress {
             && let Err(error) = host::update_ranges(config, names, &self.relay.host, wanted, gone).await
         {
             warn!(
-                error = skiff_error_chain::chain(&error),
+                error = skiff_support::chain(&error),
                 "the host's own processes do not reach the added pod ranges"
             );
         }
@@ -285,7 +285,7 @@ impl Ipv4Egress {
                 Ok(egress) => return Ok((egress, obstacle)),
                 Err(error) => {
                     warn!(
-                        error = skiff_error_chain::chain(&error),
+                        error = skiff_support::chain(&error),
                         "failed to set up egress through {way}"
                     );
                     first.get_or_insert(error);
@@ -351,7 +351,7 @@ impl Relay {
         let echo = icmp::start(family, self).await.inspect_err(|error| {
             // Everything but ping works without it.
             warn!(
-                error = skiff_error_chain::chain(error),
+                error = skiff_support::chain(error),
                 "pods cannot ping external hosts"
             );
         });

@@ -187,7 +187,7 @@ impl Launcher {
 
     /// Restarts pasta whenever it exits.
     async fn keep(self, mut running: PastaProcess) {
-        let mut backoff = skiff_backoff::Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY);
+        let mut backoff = skiff_support::Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY);
         loop {
             let begun = tokio::time::Instant::now();
             running.ended().await;
@@ -203,10 +203,7 @@ impl Launcher {
                 match self.launch().await {
                     Ok(running) => break running,
                     Err(error) => {
-                        warn!(
-                            error = skiff_error_chain::chain(&error),
-                            "failed to restart pasta"
-                        );
+                        warn!(error = skiff_support::chain(&error), "failed to restart pasta");
                     }
                 }
             };

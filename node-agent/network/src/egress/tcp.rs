@@ -6,7 +6,6 @@ use std::{io, net::SocketAddr, sync::Arc};
 use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{
     accept::{ShedCounter, SpareDescriptor, accept_unshared, is_exhaustion},
-    budget::Pool,
     exposition::Exposition,
     netns::{Namespace, listen},
     parking::Parking,
@@ -14,6 +13,7 @@ use skiff_netns_proxy::{
     share::{Share, SlotLimiter},
     succession::{Task, in_runtime},
 };
+use skiff_socket::budget::Pool;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::{
     io::Interest,

@@ -13,12 +13,12 @@ use std::{
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 use parking_lot::Mutex;
 use skiff_netns_proxy::{
-    budget::Pool,
     netns::Namespace,
     share::{Share, SlotLimiter},
     succession::{Task, in_runtime},
     udp::readable,
 };
+use skiff_socket::budget::Pool;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::{
     io::Interest,

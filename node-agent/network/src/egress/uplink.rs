@@ -7,8 +7,8 @@ use std::{
     path::Path,
 };
 
-use skiff_atomic_file::AtomicFile;
 use skiff_netns_proxy::netns::Namespace;
+use skiff_support::AtomicFile;
 
 use crate::{Error, link};
 

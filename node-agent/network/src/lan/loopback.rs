@@ -12,12 +12,12 @@ use std::{
 use ipnet::Ipv4Net;
 use skiff_netns_proxy::{
     accept::{SpareDescriptor, accept_unshared},
-    budget::Pool,
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort, relay},
     share::SlotLimiter,
     succession::{Task, in_runtime},
 };
+use skiff_socket::budget::Pool;
 use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream},

@@ -359,7 +359,8 @@ pub(crate) fn next_delay_s(previous_s: u32) -> u32 {
     const FIRST_S: u32 = 10;
     match previous_s {
         0 => FIRST_S,
-        _ => skiff_backoff::doubled(Duration::from_secs(previous_s.into()), MAX_BACKOFF).as_secs() as u32,
+        _ => skiff_support::backoff::doubled(Duration::from_secs(previous_s.into()), MAX_BACKOFF).as_secs()
+            as u32,
     }
 }
 

@@ -14,7 +14,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioExecutor;
 use k8s_openapi::api::core::v1::HTTPGetAction;
-use skiff_error_chain::chain;
+use skiff_support::chain;
 use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
 

@@ -14,8 +14,8 @@ use k8s_openapi::{
     api::core::v1::{Container, GRPCAction, Pod, Probe},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use skiff_error_chain::chain;
 use skiff_pod_spec::pod;
+use skiff_support::chain;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 

@@ -3,8 +3,8 @@
 use std::{io, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use skiff_error_chain::chain;
-use skiff_volume_protocol::{MAX_PAUSE, QUIESCE};
+use skiff_protocol::volume::{MAX_PAUSE, QUIESCE};
+use skiff_support::chain;
 
 /// A pod could not be paused, or did not stay paused.
 #[derive(Debug, thiserror::Error)]

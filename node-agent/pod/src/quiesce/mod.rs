@@ -20,8 +20,8 @@ use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 use futures::future::{join_all, try_join_all};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{PodDirs, pod};
+use skiff_protocol::volume::Quiesce;
 use skiff_tasks::offload::blocking;
-use skiff_volume_protocol::Quiesce;
 use tokio::{
     sync::{OwnedMutexGuard, OwnedRwLockWriteGuard, oneshot},
     task::JoinHandle,

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use skiff_error_chain::chain;
 use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::{pod, resources::pod_level};
 use skiff_runtime::supervisor::ContainerState;
+use skiff_support::chain;
 use skiff_tasks::offload::in_place;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, info, warn};

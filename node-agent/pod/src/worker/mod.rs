@@ -11,10 +11,10 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::RwLock;
-use skiff_error_chain::chain;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{PodDirs, pod};
 use skiff_runtime::supervisor::ContainerState;
+use skiff_support::chain;
 use skiff_volume::{self as volume, Mounted};
 use tokio::{
     sync::{mpsc, watch},

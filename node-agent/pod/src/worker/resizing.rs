@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_error_chain::chain;
 use skiff_pod_spec::resources::pod_level;
+use skiff_support::chain;
 use tracing::{info, warn};
 
 use super::{Worker, hold};

@@ -7,13 +7,11 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::authentication::v1::UserInfo;
-use skiff_error_chain::chain;
-use skiff_netns_proxy::{
-    budget::{Holder, Pool},
-    share::SlotLimiter,
-};
+use skiff_netns_proxy::share::SlotLimiter;
 use skiff_node_client::NodeContext;
+use skiff_socket::budget::{Holder, Pool};
 use skiff_streaming::monitoring::{Report, UsageFormat};
+use skiff_support::chain;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,

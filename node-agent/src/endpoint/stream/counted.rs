@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use skiff_netns_proxy::budget::{DESCRIPTORS, Holder, Permit, Pool};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use skiff_streaming::{NodeError, SessionControl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -10,7 +10,6 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
-use skiff_error_chain::chain;
 use skiff_node_client::NodeContext;
 use skiff_pod::{
     Handle, PodState, Pods, exec,
@@ -21,6 +20,7 @@ use skiff_runtime::supervisor::Exec;
 use skiff_streaming::{
     Destination, Duplex, ExecRequest, LogFiles, Node, NodeError, Session, monitoring::UsageFormat,
 };
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use skiff_traffic::Traffic;
 use skiff_volume::Volumes;
@@ -299,10 +299,10 @@ impl Node for Streams {
         let mut metrics = self.traffic.metrics().await;
         metrics.gauge("skiff_pods", "Pods of this node", self.pods.list().len() as u64);
         metrics.append(descriptors::metrics());
-        let skipped = skiff_decode::Metric::counts().into_iter();
+        let skipped = skiff_formats::decode::Metric::counts().into_iter();
         metrics.counters(
             "skiff_undecodable_objects_total",
-            skiff_decode::Metric::HELP,
+            skiff_formats::decode::Metric::HELP,
             skipped.map(|(kind, count)| (vec![("kind", kind)], count)),
         );
         metrics.collector(self.volumes.stats().metrics());

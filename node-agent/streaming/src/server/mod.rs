@@ -6,8 +6,8 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use skiff_names::peer::TRANSFER_PROTOCOL;
-use skiff_sleep_protocol::ACTIVITY_PATH;
+use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
+use skiff_protocol::sleep::ACTIVITY_PATH;
 
 use crate::{
     Duplex, Node, NodeError, logs,

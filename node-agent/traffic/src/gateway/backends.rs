@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use skiff_gateway_config::{Route, Rule};
 use skiff_ingress::{BackendGroup, Proxy};
+use skiff_protocol::gateway::{Route, Rule};
 use tokio::sync::watch;
 
 use crate::{

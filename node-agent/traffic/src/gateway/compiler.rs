@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use skiff_gateway_config::{Route, Text};
 use skiff_ingress::Pattern;
-use skiff_shares::Staging;
+use skiff_protocol::gateway::{Route, Text};
+use skiff_tasks::shares::Staging;
 
 /// The expressions of a route by their text. An invalid one is `None`.
 pub(super) type Patterns = HashMap<String, Option<Pattern>>;
@@ -103,7 +103,7 @@ fn expressions(route: &Route) -> impl Iterator<Item = &String> {
 
 #[cfg(test)]
 mod tests {
-    use skiff_gateway_config::{Match, Rule};
+    use skiff_protocol::gateway::{Match, Rule};
 
     use super::*;
 

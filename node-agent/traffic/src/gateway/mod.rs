@@ -16,9 +16,9 @@ mod translate;
 use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
-use skiff_gateway_config::{REPORT_ANNOTATION, Report};
 use skiff_ingress::Proxy;
 use skiff_netns_proxy::succession::{self, Loading, Phase};
+use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
 use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 use self::{backends::Backends, sockets::Sockets, tables::Tables};

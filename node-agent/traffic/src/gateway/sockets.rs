@@ -8,11 +8,9 @@ use std::{
     time::Duration,
 };
 
-use skiff_gateway_config::{Listener, Protocol, Report, Socket};
-use skiff_netns_proxy::{
-    self as proxy, Backend, Claimant, Reserved, WeightedGroup,
-    budget::{DESCRIPTORS, Holder, Permit, Pool},
-};
+use skiff_netns_proxy::{self as proxy, Backend, Claimant, Reserved, WeightedGroup};
+use skiff_protocol::gateway::{Listener, Protocol, Report, Socket};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use tokio::time::Instant;
 use tracing::{info, warn};
 

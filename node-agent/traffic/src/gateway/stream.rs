@@ -8,8 +8,8 @@ use futures::{
 };
 use http::Request;
 use kube::Client;
-use skiff_gateway_config::{Item, Message, PATH};
 use skiff_node_client::retry;
+use skiff_protocol::gateway::{Item, Message, PATH};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 

@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use skiff_gateway_config::{self as config, Item, Listener, Protocol};
 use skiff_ingress::{Host, Mode, Proxy, Route, Site, SiteListener, Table};
+use skiff_protocol::gateway::{self as config, Item, Listener, Protocol};
 
 use super::{
     backends::Uses,

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use skiff_gateway_config::{self as config, Item};
 use skiff_ingress::{
     BackendTls, BackendTlsOptions, Certificate, ClientValidation, Roots, SubjectName, Termination,
 };
+use skiff_protocol::gateway::{self as config, Item};
 use tracing::warn;
 
 /// The cache of backend settings is emptied at this size, because nothing else removes those that are no longer used.

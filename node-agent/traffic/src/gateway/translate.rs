@@ -3,11 +3,11 @@
 use std::{collections::HashMap, sync::Arc};
 
 use http::{HeaderValue, StatusCode};
-use skiff_gateway_config::{self as config, Text};
 use skiff_ingress::{
     BackendRef, Conditions, Cors, Filter, HeaderEdits, Host, Limits, Mirror, PathMatch, PathRewrite,
     Redirect, Retry, Route, Rule, Tenancy, Upstream, ValueMatch,
 };
+use skiff_protocol::gateway::{self as config, Text};
 
 use super::{backends::group_name, compiler::Patterns, tls::Keyring};
 

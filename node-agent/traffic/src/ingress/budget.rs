@@ -9,7 +9,7 @@ use std::{
 
 use k8s_openapi::api::networking::v1::IngressSpec;
 use skiff_ingress::Pattern;
-use skiff_ingress_rules::nginx;
+use skiff_protocol::ingress::nginx;
 
 use super::{
     annotations::{MAX_VALUE_BYTES, Settings},

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::ResourceExt as _;
-use skiff_ingress_rules::{
+use skiff_protocol::ingress::{
     class::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in},
     nginx,
 };

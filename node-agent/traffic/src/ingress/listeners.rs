@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use skiff_ingress::{IngressPorts, Proxy};
-use skiff_names::ingress::LISTENERS;
+use skiff_protocol::names::ingress::LISTENERS;
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 

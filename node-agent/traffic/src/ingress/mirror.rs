@@ -101,7 +101,7 @@ fn waiting_client(client: Client) -> Client {
                 if !std::mem::replace(&mut is_logged, true) {
                     info!(%status, path = head.uri.path(), "the server does not offer Ingresses to this node; waiting for its upgrade");
                 }
-                tokio::time::sleep(skiff_backoff::jittered(UNAVAILABLE_DELAY)).await;
+                tokio::time::sleep(skiff_support::backoff::jittered(UNAVAILABLE_DELAY)).await;
             }
         }
     });

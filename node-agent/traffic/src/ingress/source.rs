@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
 use kube::ResourceExt as _;
 use skiff_ingress::{Host, Namespaces, PathMatch};
-use skiff_ingress_rules::{
+use skiff_protocol::ingress::{
     Size,
     claims::{self, Claim, Record},
     nginx,

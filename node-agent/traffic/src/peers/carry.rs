@@ -40,7 +40,7 @@ impl Streams {
                 Some(attempt) if !attempt.task.is_finished() || attempt.started.elapsed() < attempt.delay => {
                     continue;
                 }
-                Some(attempt) => skiff_backoff::doubled(attempt.delay, MAX_RETRY_DELAY),
+                Some(attempt) => skiff_support::backoff::doubled(attempt.delay, MAX_RETRY_DELAY),
                 None => MIN_RETRY_DELAY,
             };
             let task = tokio::spawn(carry(Arc::clone(context), Arc::clone(network), name.clone()));

@@ -4,14 +4,17 @@ use std::{io, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_pod_network::versioned;
+use skiff_support::AtomicFile;
+use skiff_support::{chain, versioned::Format};
 
 /// The conventional WireGuard port. It is tried first, so that firewall rules can name it.
 const DEFAULT_PORT: u16 = 51820;
 
 /// The format of the file. 0.1.0 writes no version and ignores it.
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "restore it, or delete it to have a new tunnel key generated",
+};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct KeyFile {
@@ -32,14 +35,13 @@ pub(super) struct Key {
 impl Key {
     /// Reads the key from `file`, or generates one and saves it with mode 0600. A corrupt or newer file is an error.
     pub fn load_or_generate(file: &Path) -> io::Result<Self> {
-        let refuse = |problem: String| {
-            let remedy = "run the skiff version that wrote it, restore it, or delete it to have a new tunnel key generated";
-            io::Error::new(io::ErrorKind::InvalidData, format!("{problem}; {remedy}"))
-        };
-        let saved = versioned::read::<KeyFile>(file, VERSION).map_err(|error| refuse(error.to_string()))?;
+        let refuse = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
+        let saved = FORMAT
+            .read::<KeyFile>(file)
+            .map_err(|error| refuse(chain(&error)))?;
         if let Some(saved) = saved {
             let secret = parse(&saved.private_key)
-                .ok_or_else(|| refuse(format!("{file:?} holds no valid private key")))?;
+                .ok_or_else(|| refuse(format!("{file:?} holds no valid private key; {}", FORMAT.remedy)))?;
             return Ok(Self {
                 secret,
                 port: saved.port,
@@ -55,14 +57,14 @@ impl Key {
 
     /// Returns the port in `file`, or the one that a new key gets.
     pub fn port_in(file: &Path) -> u16 {
-        let saved = versioned::read::<KeyFile>(file, VERSION).ok().flatten();
+        let saved = FORMAT.read::<KeyFile>(file).ok().flatten();
         saved.map_or(DEFAULT_PORT, |saved| saved.port)
     }
 
     /// Replaces `file` atomically.
     pub fn save(&self, file: &Path) -> io::Result<()> {
         let saved = KeyFile {
-            version: Some(VERSION),
+            version: Some(FORMAT.version),
             private_key: BASE64_STANDARD.encode(self.secret),
             port: self.port,
         };

@@ -23,16 +23,16 @@ use kube::{
     runtime::watcher,
 };
 use serde_json::json;
-use skiff_names::{
-    peer::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY},
-    pki::NODE_KEY,
-};
 use skiff_netns_proxy::{
     dns::Dns,
     succession::{self, Task, sockets},
 };
 use skiff_node_client::retry;
 use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
+use skiff_protocol::names::{
+    peer::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY},
+    pki::NODE_KEY,
+};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 

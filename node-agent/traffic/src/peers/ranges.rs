@@ -5,8 +5,8 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 use serde::Deserialize;
-use skiff_names::pod_ranges::{ANNOTATION, NAMESPACE};
 use skiff_pod_network::{DualRange, PodNetwork};
+use skiff_protocol::names::pod_ranges::{ANNOTATION, NAMESPACE};
 use tracing::{info, warn};
 
 use super::roster::Roster;

@@ -7,8 +7,8 @@ use std::{
 
 use k8s_openapi::api::core::v1::Node;
 use kube::{ResourceExt as _, runtime::watcher::Event};
-use skiff_names::pki::NODE_KEY;
 use skiff_pod_network::{DualRange, Peer};
+use skiff_protocol::names::pki::NODE_KEY;
 
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
 use crate::relay::{RelayPeer, keys::ByNode};

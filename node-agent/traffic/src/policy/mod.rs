@@ -28,13 +28,13 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use kube::{Api, Client, runtime::watcher::Config};
-use skiff_error_chain::chain;
 use skiff_node_client::{
     readiness::{Obstacle, Readiness},
     retry,
 };
 use skiff_pod_network::{PodAddress, policy::Rules};
 use skiff_pod_spec::pod::{namespace, uid};
+use skiff_support::chain;
 use skiff_tasks::offload::in_place;
 use tokio::{
     sync::{mpsc, oneshot},

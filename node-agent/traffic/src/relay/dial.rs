@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use skiff_netns_proxy::{
     accept::is_local_failure,
-    budget::{DESCRIPTORS, Holder, Permit, Pool},
     netns::Namespace,
     remote::{self, Opener},
     succession,
 };
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use skiff_socket::settle;
 use tokio::{
     sync::mpsc,

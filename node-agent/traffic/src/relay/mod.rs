@@ -9,7 +9,7 @@ mod dial;
 pub(crate) mod keys;
 mod predial;
 #[cfg(test)]
-#[path = "../../../../control/socket/src/testing.rs"]
+#[path = "../../../../lib/socket/src/testing.rs"]
 mod testing;
 mod tls;
 mod transfer;
@@ -29,7 +29,6 @@ pub(crate) use skiff_netns_proxy::hold::{FOREIGN_CLIENT, INGRESS_CLIENT};
 use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
     accept::{ShedCounter, SpareDescriptor, accept_all},
-    budget::{DESCRIPTORS, Holder, Pool},
     exposition::Exposition,
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
@@ -37,6 +36,7 @@ use skiff_netns_proxy::{
     succession::{self, Phase, Task, sockets},
 };
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 use skiff_socket::{BufferedSocket, settle};
 use skiff_streaming::transfer::Transfers;
 use tokio::{

@@ -75,7 +75,7 @@ impl Identity {
         server.alpn_protocols = Version::protocols();
         server
             .alpn_protocols
-            .push(skiff_names::peer::TRANSFER_PROTOCOL.into());
+            .push(skiff_protocol::names::peer::TRANSFER_PROTOCOL.into());
         Ok(Self {
             server: Arc::new(server),
             certificates,

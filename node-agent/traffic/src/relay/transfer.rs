@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use rustls::pki_types::ServerName;
-use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_socket::settle;
 use skiff_streaming::{
     Duplex,

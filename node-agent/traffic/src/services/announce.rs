@@ -28,10 +28,10 @@ use kube::{
     api::{DeleteParams, PostParams, Preconditions},
     runtime::watcher::{self, Event},
 };
-use skiff_error_chain::chain;
-use skiff_names::load_balancer::LEASE_PREFIX;
 use skiff_netns_proxy::succession::{self, Phase};
 use skiff_pod_network::PodNetwork;
+use skiff_protocol::names::load_balancer::LEASE_PREFIX;
+use skiff_support::chain;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,

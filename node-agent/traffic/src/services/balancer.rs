@@ -17,8 +17,8 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_names::load_balancer::{LOWEST_PORT, SERVED};
 use skiff_netns_proxy::{Port, Protocol, Proxy};
+use skiff_protocol::names::load_balancer::{LOWEST_PORT, SERVED};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -119,7 +119,7 @@ pub(super) fn wants_node_addresses(service: &Service) -> bool {
     });
     let is_for_gateway = service
         .annotations()
-        .contains_key(skiff_gateway_config::SERVICE_ANNOTATION);
+        .contains_key(skiff_protocol::gateway::SERVICE_ANNOTATION);
     is_ours && !is_for_gateway && !convert::is_from_pool(service)
 }
 

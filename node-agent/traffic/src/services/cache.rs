@@ -8,9 +8,9 @@ use std::{
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
-use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_netns_proxy::{Fetch, dns::ServiceRecord, hold::Gate};
 use skiff_node_client::endpoints::{Interest, Update};
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 
 use super::convert::{self, NodeLocation};
 

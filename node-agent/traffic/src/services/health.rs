@@ -12,10 +12,8 @@ use std::{
     time::Duration,
 };
 
-use skiff_netns_proxy::{
-    budget::{DESCRIPTORS, Holder, Permit, Pool},
-    succession::{Task, in_runtime, sockets},
-};
+use skiff_netns_proxy::succession::{Task, in_runtime, sockets};
+use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},

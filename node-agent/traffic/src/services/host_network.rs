@@ -17,9 +17,9 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_error_chain::chain;
 use skiff_netns_proxy::dns::{self, Dns, ServiceRecord};
 use skiff_pod_spec::pod;
+use skiff_support::chain;
 use skiff_tasks::offload::{Lane, in_place};
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;

@@ -28,7 +28,6 @@ use kube::{
 };
 use parking_lot::RwLock;
 use serde_json::json;
-use skiff_names::{load_balancer::EXCLUDED, topology::ZONE};
 use skiff_netns_proxy::{
     Claimant, PortGuard as _, PortReport, Protocol, Proxy,
     dns::Dns,
@@ -37,6 +36,7 @@ use skiff_netns_proxy::{
 use skiff_node_client::readiness::Obstacle;
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
+use skiff_protocol::names::{load_balancer::EXCLUDED, topology::ZONE};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
@@ -307,7 +307,7 @@ async fn run(
         selection.release(&cache);
         if changed {
             applied.balancers.publish(&context);
-            let (namespace, name) = skiff_gateway_config::MARKER_SERVICE;
+            let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;
             let has_gateways = cache.services.contains_key(&format!("{namespace}/{name}"));
             table
                 .has_gateways
@@ -371,7 +371,7 @@ async fn apply_service(
     for service in proxied.services {
         applied.proxied.insert(service.name.clone());
         if let Err(error) = outputs.proxy.set(service).await {
-            failures.push(skiff_error_chain::chain(&error));
+            failures.push(skiff_support::chain(&error));
         }
     }
     let obstacle = balancer::obstacle(context, &outputs.proxy, &cache.services, name, &ports).await;

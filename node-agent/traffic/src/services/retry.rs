@@ -27,7 +27,7 @@ impl Retries {
         }
         let delay = match self.waiting.get(name) {
             None => FIRST_DELAY,
-            Some((at, delay)) if *at <= now => skiff_backoff::doubled(*delay, MAX_DELAY),
+            Some((at, delay)) if *at <= now => skiff_support::backoff::doubled(*delay, MAX_DELAY),
             Some((_, delay)) => *delay,
         };
         self.waiting.insert(name.to_owned(), (now + delay, delay));

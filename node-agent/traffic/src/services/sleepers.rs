@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt as _;
 use skiff_pod_spec::pod;
-use skiff_sleep_protocol::{FOOTPRINT, Footprint, Reason};
+use skiff_protocol::sleep::{FOOTPRINT, Footprint, Reason};
 
 use super::Table;
 
@@ -45,7 +45,7 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{from_value, json};
-    use skiff_sleep_protocol::CONDITION;
+    use skiff_protocol::sleep::CONDITION;
 
     use super::*;
 

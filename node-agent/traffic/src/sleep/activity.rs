@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skiff_netns_proxy::Proxy;
-use skiff_sleep_protocol::Activity;
+use skiff_protocol::sleep::Activity;
 use tokio::time::timeout;
 
 use super::{Sleeper, Sleepers};

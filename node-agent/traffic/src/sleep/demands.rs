@@ -15,8 +15,8 @@ use skiff_netns_proxy::{
     Proxy,
     hold::{Demand, Verdict},
 };
-use skiff_shares::{Limiter, Limits};
-use skiff_sleep_protocol::{self as protocol, WAKE_PATH};
+use skiff_protocol::sleep::{self as protocol, WAKE_PATH};
+use skiff_tasks::shares::{Limiter, Limits};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 

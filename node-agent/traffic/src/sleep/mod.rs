@@ -24,7 +24,7 @@ use skiff_netns_proxy::{
     Proxy,
     hold::{self, Gate, Via, Visit},
 };
-use skiff_sleep_protocol::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
+use skiff_protocol::sleep::{CONDITION, FOOTPRINT, Reason, Settings, WITHDRAWAL};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep_until},

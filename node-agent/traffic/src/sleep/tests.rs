@@ -9,7 +9,7 @@ use http::{Request, Response};
 use kube::{Client, client::Body};
 use serde_json::{Value, from_value, json};
 use skiff_netns_proxy::{Config, Dialer, Handover, hold::HoldError, netns::Namespace};
-use skiff_sleep_protocol::{Activity, Demand, IGNORE_NAMESPACES, SLEEP_AFTER, WAKE_TIMEOUT};
+use skiff_protocol::sleep::{Activity, Demand, IGNORE_NAMESPACES, SLEEP_AFTER, WAKE_TIMEOUT};
 
 use super::*;
 

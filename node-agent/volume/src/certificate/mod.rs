@@ -19,8 +19,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{certificates::v1::PodCertificateRequestStatus, core::v1::PodCertificateProjection};
 use parking_lot::Mutex;
 use pem::{EncodeConfig, LineEnding, Pem};
-use skiff_error_chain::chain;
 use skiff_pod_spec::{dirs::SCRATCH, path, pod};
+use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 
 use self::key::Key;
@@ -145,7 +145,7 @@ impl Source {
         }
         let result = self.advance(requester, now).await;
         if let Err(error) = &result {
-            let doubled = |last: &Failure| skiff_backoff::doubled(last.delay, MAX_BACKOFF);
+            let doubled = |last: &Failure| skiff_support::backoff::doubled(last.delay, MAX_BACKOFF);
             self.failure = Some(Failure {
                 at: now,
                 delay: self.failure.as_ref().map_or(FIRST_BACKOFF, doubled),

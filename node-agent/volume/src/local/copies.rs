@@ -17,8 +17,8 @@ use std::{
 };
 
 use jiff::Timestamp;
+use skiff_protocol::volume::{Content, Id, Installed, Seal};
 use skiff_sys::tree;
-use skiff_volume_protocol::{Content, Id, Installed, Seal};
 
 use super::{
     Info, Store, StoreError, Volume,

@@ -14,7 +14,7 @@ use std::{
 
 use rustix::fs::{FileType, Timespec, fstat, readlinkat};
 use skiff_mirror::{has_unmapped_owner, next_extent, xattr};
-use skiff_volume_protocol::Lineage;
+use skiff_protocol::volume::Lineage;
 use tar::{Builder, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{

@@ -7,7 +7,7 @@
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
-use skiff_names::local_volume::CREATED;
+use skiff_protocol::names::local_volume::CREATED;
 
 /// The facts that decide on the deletion of a volume's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,13 @@ use std::{
 };
 
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_pod_network::versioned::{self, ReadError};
+use skiff_support::versioned::{Format, FormatError};
 
 /// The format version of all these files, and of the layout that they describe.
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "restore it",
+};
 
 /// Why the volume store refused or failed.
 #[derive(Debug, thiserror::Error)]
@@ -33,8 +36,8 @@ pub enum StoreError {
     #[error(transparent)]
     Remove(io::Error),
     /// One of the store's own files is corrupt or newer.
-    #[error("{0}; run the skiff version that wrote it, or restore it")]
-    Format(ReadError),
+    #[error(transparent)]
+    Format(FormatError),
     /// A volume directory lacks its marker file.
     #[error(
         "the volume directory {dir:?} is not available; mount its disk, or remove it from {record:?} if it is gone for good"
@@ -135,7 +138,7 @@ impl StoreError {
 
 /// Reads a file. Returns `None` if it does not exist.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreError> {
-    versioned::read(path, VERSION).map_err(StoreError::Format)
+    FORMAT.read(path).map_err(StoreError::Format)
 }
 
 /// Replaces a file atomically and durably.
@@ -157,7 +160,7 @@ pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), Sto
 
 fn stage(path: &Path, content: &impl Serialize) -> io::Result<tempfile::NamedTempFile> {
     let mut json = serde_json::to_value(content)?;
-    json["version"] = VERSION.into();
+    json["version"] = FORMAT.version.into();
     let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
     file.write_all(format!("{json:#}\n").as_bytes())?;
     file.as_file().sync_all()?;

@@ -11,8 +11,8 @@ use std::{
 use jiff::Timestamp;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timestamps};
 use skiff_mirror::xattr;
+use skiff_protocol::volume::{Content, Id, Lineage};
 use skiff_sys::tree;
-use skiff_volume_protocol::{Content, Id, Lineage};
 use tar::EntryType;
 
 use super::{

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skiff_mirror::Replica;
-use skiff_volume_protocol::{
+use skiff_protocol::volume::{
     self as protocol, Content, Generation, HeldCopy, Id, Lineage, MAX_TIMELINES, Seal, VOLUME_ID,
 };
 

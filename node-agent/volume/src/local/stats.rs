@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
-use skiff_shares::{Limiter, Limits, Permit};
+use skiff_tasks::shares::{Limiter, Limits, Permit};
 
 use super::{StoreError, Usage, Volume};
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::json;
-use skiff_error_chain::chain;
+use skiff_support::chain;
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, ResourceExt as _};
-use skiff_error_chain::chain;
-use skiff_volume_protocol::{PLACEMENT, Placement, Status, decode};
+use skiff_protocol::volume::{PLACEMENT, Placement, Status, decode};
+use skiff_support::chain;
 
 use super::is_stored_on;
 use crate::{context::Context, error::Error, fs::unblock, local::StoreError};

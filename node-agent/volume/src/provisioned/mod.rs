@@ -16,7 +16,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_names::local_volume::{CREATED, FINALIZER, NODE_LABEL};
+use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL};
 
 use crate::{
     context::Context,

@@ -14,10 +14,10 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use serde_json::json;
-use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
 use skiff_pod_spec::quantity;
-use skiff_volume_protocol::PLACEMENT;
+use skiff_protocol::volume::PLACEMENT;
+use skiff_support::Backoff;
+use skiff_support::chain;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 

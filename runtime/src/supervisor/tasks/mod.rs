@@ -15,7 +15,7 @@ use rustix::{
     event::epoll::EventFlags,
     process::{WaitOptions, WaitStatus},
 };
-use skiff_atomic_file::AtomicFile;
+use skiff_support::AtomicFile;
 use skiff_sys::process::{Child, pidfd_signal};
 
 use super::{

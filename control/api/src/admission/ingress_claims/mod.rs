@@ -1,6 +1,6 @@
 //! Ranks the new claims of an Ingress behind those that other namespaces already have on the same hosts.
 //!
-//! `skiff_ingress_rules::claims` describes the record. An Ingress that competes with none gets no annotation, and no clock is
+//! `skiff_protocol::ingress::claims` describes the record. An Ingress that competes with none gets no annotation, and no clock is
 //! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
 
 mod routes;
@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::Value;
-use skiff_ingress_rules::{
+use skiff_protocol::ingress::{
     Size,
     claims::{ANNOTATION, Claim, Record},
 };

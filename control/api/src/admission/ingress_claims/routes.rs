@@ -3,7 +3,7 @@
 //! On a port that a Gateway shares with the Ingress, a route would otherwise take every name that it lists.
 
 use serde_json::Value;
-use skiff_ingress_rules::claims::RouteRecord;
+use skiff_protocol::ingress::claims::RouteRecord;
 use skiff_resources::{
     Part, Resource,
     value::{list, text},

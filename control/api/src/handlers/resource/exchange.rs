@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{Response, header};
 use serde_json::Value;
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
 use skiff_resources::{FieldError, Resource};
 
 use crate::{

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use futures::{StreamExt as _, stream};
 use http::Response;
 use skiff_resources::Resource;
-use skiff_shares::{Limiter, Limits};
+use skiff_tasks::shares::{Limiter, Limits};
 
 use super::exchange::{target, view};
 use crate::{
@@ -72,7 +72,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         && call
             .request
             .headers()
-            .contains_key(skiff_decode::PLACEHOLDERS_HEADER)
+            .contains_key(skiff_formats::decode::PLACEHOLDERS_HEADER)
     {
         unreadable::add_placeholders(resource, &mut list);
     }

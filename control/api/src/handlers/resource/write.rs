@@ -1,7 +1,7 @@
 //! Create, update, patch and delete, and the reviews that look like a create.
 
 use http::Response;
-use skiff_json_path::set_default;
+use skiff_formats::json::set_default;
 use skiff_resources::{Part, Resource};
 
 use super::exchange::{Parts, asks_dry_run, context, parse, parse_as, patch_of, split, target, written};

@@ -1,7 +1,7 @@
 //! Reports the selectors of an access review that cannot be evaluated.
 
 use serde_json::Value;
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
 use skiff_resources::selector::{FieldSelector, LabelSelector};
 
 /// Returns `status.evaluationError` for a review's `resourceAttributes`.

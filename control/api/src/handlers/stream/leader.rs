@@ -10,7 +10,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use skiff_auth::User;
-use skiff_shares::Allowance;
+use skiff_tasks::shares::Allowance;
 use tokio::sync::Semaphore;
 
 use super::{forward, require_upgrade};
@@ -98,7 +98,7 @@ pub(crate) fn accept(mut call: Call) -> Result<Response<Body>, Status> {
 /// Whether this is a read of objects on a member that falls behind.
 pub(crate) fn should_relay(app: &App, call: &Call) -> bool {
     let store = app.registry.store();
-    (call.info.is_resource || call.info.path.starts_with(skiff_image_protocol::IMAGES))
+    (call.info.is_resource || call.info.path.starts_with(skiff_protocol::image::IMAGES))
         && call.info.subresource != "proxy"
         && call.request.method() == Method::GET
         && !store.is_alone()

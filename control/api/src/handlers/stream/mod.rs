@@ -84,7 +84,7 @@ pub(crate) async fn answer(
         row.ok_or_else(|| Status::not_found(resource, node))?;
         let to = percent_decode(info.rest.split('/').next().unwrap_or_default(), false);
         if peer::KINDS.contains(&to.as_str())
-            || skiff_sleep_protocol::ACTIVITY_PATH.strip_prefix('/') == Some(info.rest.as_str())
+            || skiff_protocol::sleep::ACTIVITY_PATH.strip_prefix('/') == Some(info.rest.as_str())
         {
             return Err(Status::no_such_path());
         }

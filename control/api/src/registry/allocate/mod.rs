@@ -215,7 +215,7 @@ impl Registry {
             return Err(Status::invalid(resource, &name, &[error]));
         }
         if wants_ports(new) {
-            let ports = skiff_json_path::list_mut(new, "spec.ports");
+            let ports = skiff_formats::json::list_mut(new, "spec.ports");
             let asked = |port: &Value| {
                 u16::try_from(port["nodePort"].as_u64()?)
                     .ok()

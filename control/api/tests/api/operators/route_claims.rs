@@ -1,7 +1,7 @@
 //! The records and refusals with which the API server keeps the Ingresses of a namespace safe from other namespaces.
 
 use serde_json::{Value, json};
-use skiff_ingress_rules::claims::ANNOTATION;
+use skiff_protocol::ingress::claims::ANNOTATION;
 
 use super::{MERGE, cluster, create, definition, establish, version};
 

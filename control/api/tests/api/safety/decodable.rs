@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::{Resource as _, api::*, kube_aggregator::pkg::apis::apiregistration};
 use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::{Value, json};
-use skiff_json_path::{list, text};
+use skiff_formats::json::{list, text};
 use skiff_resources::Resource;
 
 use super::{DEFAULT, MERGE, cluster, create};
@@ -32,7 +32,7 @@ macro_rules! decoders {
         &[$($((
             $group::$version::$kind::API_VERSION,
             $group::$version::$kind::KIND,
-            |json| skiff_decode::from_str::<$group::$version::$kind>(json).map(drop),
+            |json| skiff_formats::decode::from_str::<$group::$version::$kind>(json).map(drop),
         ),)*)*]
     };
 }
@@ -154,7 +154,7 @@ impl Generator {
                     object[field] = value;
                     all.push(object.clone());
                 }
-                skiff_json_path::remove(&mut object, field);
+                skiff_formats::json::remove(&mut object, field);
                 all.push(object);
             }
         }

@@ -40,7 +40,15 @@ fn every_key_in_the_source_code_has_one_rule() -> Result<()> {
     )?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut named = BTreeSet::new();
-    for folder in ["control", "netns-proxy", "node-agent", "runtime", "src"] {
+    for folder in [
+        "control",
+        "dashboard",
+        "lib",
+        "netns-proxy",
+        "node-agent",
+        "runtime",
+        "src",
+    ] {
         collect(&root.join(folder), &literal, &mut named)?;
     }
     for key in KEYS.iter().flat_map(|(_, keys)| *keys) {

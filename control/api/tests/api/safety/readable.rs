@@ -225,7 +225,7 @@ impl Connection {
             "failed to convert new object",
         ]
         .iter()
-        .any(|start| skiff_json_path::text(&answer, "message").starts_with(start));
+        .any(|start| skiff_formats::json::text(&answer, "message").starts_with(start));
         anyhow::ensure!(
             head.status.as_u16() < 500 || is_misfit,
             "{method} {path}: {body:?}"

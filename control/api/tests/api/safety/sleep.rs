@@ -4,11 +4,11 @@ use anyhow::Result;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 use skiff_api::RequestContext;
-use skiff_json_path::text;
-use skiff_sleep_plan::{PodSample, RECORD, Record, ServiceChange, Transition, WorkloadRef};
-use skiff_sleep_protocol::{
+use skiff_formats::json::text;
+use skiff_protocol::sleep::{
     IGNORE_NAMESPACES, IGNORE_SOURCES, Reason, SAVED_REPLICAS, SLEEP_AFTER, WAKE_PATH,
 };
+use skiff_sleep_plan::{PodSample, RECORD, Record, ServiceChange, Transition, WorkloadRef};
 
 use super::{DEFAULT, MERGE, cluster, create, grant, keys::tenant};
 use crate::support::{Client, Cluster, eventually};

@@ -299,11 +299,16 @@ async fn a_node_is_told_of_an_unreadable_pod_and_of_its_deletion() -> anyhow::Re
     damage(&cluster, "core/pods/default/bad", Damage::WrongType).await?;
     let own = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
     let list = node
-        .send("GET", own, &[(skiff_decode::PLACEHOLDERS_HEADER, "true")], "")
+        .send(
+            "GET",
+            own,
+            &[(skiff_formats::decode::PLACEHOLDERS_HEADER, "true")],
+            "",
+        )
         .await?
         .json();
     assert_eq!(list["items"][0]["metadata"]["uid"], pod["metadata"]["uid"]);
-    assert_eq!(list["items"][0][skiff_decode::PLACEHOLDER_FIELD], true);
+    assert_eq!(list["items"][0][skiff_formats::decode::PLACEHOLDER_FIELD], true);
 
     let events = format!("{DEFAULT}/events?fieldSelector=reason%3DUndecodable,involvedObject.name%3Dbad");
     eventually("it has an Event", async || {

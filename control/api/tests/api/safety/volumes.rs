@@ -1,8 +1,8 @@
 //! The guards around volumes that move.
 
 use serde_json::{Value, json};
+use skiff_protocol::volume::*;
 use skiff_resources::local_volume::{CREATED, DRAIN, DRAIN_FINALIZER, DRAIN_SEEN, NODE_LABEL, PROVISIONER};
-use skiff_volume_protocol::*;
 
 use super::{DEFAULT, MERGE, cluster, create};
 

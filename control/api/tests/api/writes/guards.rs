@@ -3,7 +3,7 @@
 use anyhow::Result;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
-use skiff_json_path::text;
+use skiff_formats::json::text;
 
 use crate::support::{Cluster, eventually};
 

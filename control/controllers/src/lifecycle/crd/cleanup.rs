@@ -4,8 +4,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skiff_error_chain::chain;
 use skiff_resources::kinds::custom_resource_definition::CLEANUP_FINALIZER;
+use skiff_support::chain;
 
 use super::Definition;
 use crate::machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, listen};

@@ -18,13 +18,13 @@ pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
 
 /// Whether a toleration covers a taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let toleration = skiff_placement::Toleration {
+    let toleration = skiff_protocol::placement::Toleration {
         key: toleration.key.as_deref().unwrap_or_default(),
         operator: toleration.operator.as_deref().unwrap_or_default(),
         value: toleration.value.as_deref().unwrap_or_default(),
         effect: toleration.effect.as_deref().unwrap_or_default(),
     };
-    toleration.tolerates(skiff_placement::Taint {
+    toleration.tolerates(skiff_protocol::placement::Taint {
         key: &taint.key,
         value: taint.value.as_deref().unwrap_or_default(),
         effect: &taint.effect,

@@ -145,6 +145,9 @@ fn label<'a>(node: &'a Node, key: &str) -> Option<&'a String> {
 }
 
 fn zone(node: &Node) -> ZoneName {
-    ["topology.kubernetes.io/region", skiff_names::topology::ZONE]
-        .map(|key| label(node, key).cloned().unwrap_or_default())
+    [
+        "topology.kubernetes.io/region",
+        skiff_protocol::names::topology::ZONE,
+    ]
+    .map(|key| label(node, key).cloned().unwrap_or_default())
 }

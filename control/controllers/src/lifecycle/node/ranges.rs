@@ -8,7 +8,7 @@ use std::{fmt, ops::RangeInclusive};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Namespace;
 use serde::{Deserialize, Serialize};
-pub use skiff_names::pod_ranges::{ANNOTATION, NAMESPACE};
+pub use skiff_protocol::names::pod_ranges::{ANNOTATION, NAMESPACE};
 
 /// The prefix length of a node's IPv4 range, unless another is chosen.
 pub const DEFAULT_MASK: u8 = 24;

@@ -146,5 +146,5 @@ pub fn decode<T: Object>(json: &[u8], meta: &Meta<'_>) -> Result<Arc<T>, serde_j
         .map(|at| [&json[..at.start], b"null", &json[at.end..]].concat());
     // Checked at once, not string by string.
     let text = str::from_utf8(cut.as_deref().unwrap_or(json)).map_err(serde::de::Error::custom)?;
-    skiff_decode::from_str(text).map(Arc::new)
+    skiff_formats::decode::from_str(text).map(Arc::new)
 }

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::RwLock;
 use serde_json::Value;
-use skiff_decode::Undecodable;
+use skiff_formats::decode::Undecodable;
 use tokio::{sync::watch, time::Instant};
 
 use super::{

@@ -20,7 +20,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::EndpointSlice,
 };
-use skiff_names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
+use skiff_protocol::names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
 
 use crate::{
     DeleteOptions,

@@ -14,7 +14,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 
 use super::backends::{self, Backend, Port};
 use crate::machinery::{Object, selector::Labels};

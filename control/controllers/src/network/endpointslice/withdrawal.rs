@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
-use skiff_sleep_protocol::WITHDRAWAL;
+use skiff_protocol::sleep::WITHDRAWAL;
 
 use super::{
     backends::Backend,

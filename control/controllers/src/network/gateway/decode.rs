@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_decode::Undecodable;
+use skiff_formats::decode::Undecodable;
 use skiff_gateway::{Kind, Resolver};
 
 /// The maps of strings, in which Go reads a null as an empty value and keeps its key.

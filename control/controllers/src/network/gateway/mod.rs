@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_gateway::{BUILT_IN_CLASS, CONTROLLER, GROUP, Kind, NodeState, Resolution, Resolutions};
-use skiff_gateway_config::{REPORT_ANNOTATION, Report};
+use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
 
 pub use self::follow::resolve_gateways;
 use self::writer::Writer;

@@ -9,10 +9,10 @@ use k8s_openapi::{
     api::core::v1::{Service, ServicePort},
     apimachinery::pkg::{apis::meta::v1::OwnerReference, util::intstr::IntOrString},
 };
-use skiff_error_chain::chain;
 use skiff_gateway::{Fault, GROUP, Gateway, Meta, Resolution};
-use skiff_gateway_config::{MARKER_SERVICE, SERVICE_ANNOTATION, Socket};
-use skiff_names::load_balancer::FROM_POOL;
+use skiff_protocol::gateway::{MARKER_SERVICE, SERVICE_ANNOTATION, Socket};
+use skiff_protocol::names::load_balancer::FROM_POOL;
+use skiff_support::chain;
 
 use crate::{
     DeleteOptions, Pool,

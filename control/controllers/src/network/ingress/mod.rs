@@ -18,8 +18,10 @@ use k8s_openapi::api::{
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
-use skiff_ingress_rules::class::{BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in};
-use skiff_names::ingress::LISTENERS;
+use skiff_protocol::ingress::class::{
+    BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in,
+};
+use skiff_protocol::names::ingress::LISTENERS;
 
 use crate::{
     machinery::{self, Client, Key, Object, Outcome, Queue, Worker},

@@ -1,5 +1,5 @@
 use serde_json::{Value, json};
-use skiff_ingress_rules::class::BUILT_IN_CONTROLLER;
+use skiff_protocol::ingress::class::BUILT_IN_CONTROLLER;
 
 use super::*;
 use crate::{DeleteOptions, testing::Cluster};

@@ -23,7 +23,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 use parking_lot::Mutex;
-use skiff_names::{
+use skiff_protocol::names::{
     endpoint_slice::SERVICE_NAME,
     load_balancer::{EXCLUDED, FROM_POOL, LOWEST_PORT, SERVED},
 };
@@ -338,7 +338,7 @@ fn privileged_port(service: &Service, nodes: &[Arc<Node>]) -> Option<i32> {
     // A Gateway reports such a port on its listener, and serves the others.
     if service
         .annotations()
-        .contains_key(skiff_gateway_config::SERVICE_ANNOTATION)
+        .contains_key(skiff_protocol::gateway::SERVICE_ANNOTATION)
     {
         return None;
     }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Service;
+use skiff_protocol::sleep::Reason;
 use skiff_sleep_plan::{Idleness, Record, ServiceChange, Transition, idleness};
-use skiff_sleep_protocol::Reason;
 
 use super::{
     group::{Blocker, Group, Member},

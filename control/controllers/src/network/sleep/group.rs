@@ -7,10 +7,10 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
-use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::sleep::{Footprint, Reason, SLEEP_AFTER};
 use skiff_resources::value::text;
 use skiff_sleep_plan::{PodSample, Record, WorkloadRef};
-use skiff_sleep_protocol::{Footprint, Reason, SLEEP_AFTER};
 
 use super::{
     claims, service,

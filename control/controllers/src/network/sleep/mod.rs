@@ -17,8 +17,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Service;
+use skiff_protocol::sleep::Reason;
 use skiff_sleep_plan::Questions;
-use skiff_sleep_protocol::Reason;
 use tokio::time::Instant;
 
 use crate::machinery::{

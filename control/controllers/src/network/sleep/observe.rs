@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
+use skiff_protocol::sleep::Reason;
 use skiff_sleep_plan::{Facts, Record, Workload};
-use skiff_sleep_protocol::Reason;
 
 use super::{
     claims, service,

@@ -6,8 +6,8 @@ use k8s_openapi::{
     api::core::v1::{Pod, Service},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
+use skiff_protocol::sleep::{CONDITION, Reason, SLEEP_AFTER, Settings};
 use skiff_sleep_plan::{RECORD, Record, unsupported};
-use skiff_sleep_protocol::{CONDITION, Reason, SLEEP_AFTER, Settings};
 
 use crate::machinery::{
     Caches, Object, pods,

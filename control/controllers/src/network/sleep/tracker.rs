@@ -7,8 +7,8 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, Pod, ReplicationController, Service},
 };
 use parking_lot::Mutex;
+use skiff_protocol::sleep::{Reason, SAVED_REPLICAS};
 use skiff_sleep_plan::RECORD;
-use skiff_sleep_protocol::{Reason, SAVED_REPLICAS};
 use tokio::time::Instant;
 
 use super::{claims, service, workload::Scalable};

@@ -7,9 +7,9 @@ use k8s_openapi::api::{
     core::v1::{Pod, PodTemplateSpec, ReplicationController, Service},
 };
 use serde_json::json;
+use skiff_protocol::sleep::SAVED_REPLICAS;
 use skiff_resources::value::{int, list, text};
 use skiff_sleep_plan::{Workload, WorkloadRef};
-use skiff_sleep_protocol::SAVED_REPLICAS;
 
 use super::service;
 use crate::machinery::{Cached, Caches, Client, Object, selector::Labels};

@@ -16,9 +16,9 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
-use skiff_error_chain::chain;
-use skiff_names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
-use skiff_volume_protocol::NODE_VERSION;
+use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
+use skiff_protocol::volume::NODE_VERSION;
+use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
 use crate::{

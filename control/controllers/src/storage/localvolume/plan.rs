@@ -6,11 +6,11 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec},
     storage::v1::StorageClass,
 };
-use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
-use skiff_volume_protocol::{
+use skiff_protocol::volume::{
     BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, INVENTORY_PENDING, InvalidSetting, NODE_LINEAGE, NODE_VERSION,
     Origin, RESTORE_FROM, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, SURVEY, Status, VERIFY_SCHEDULE,
 };
+use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
 
 use crate::{
     machinery::{Caches, Object},

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::{core::v1::Node, storage::v1::StorageClass};
 use serde_json::{Value, json};
-use skiff_names::local_volume::PROVISIONER;
+use skiff_protocol::names::local_volume::PROVISIONER;
 use skiff_resources::value::set;
 
 use super::*;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use skiff_protocol::volume::{BACKUP_SCHEDULE, BackupOrder, Task, VERIFY_SCHEDULE};
 use skiff_resources::kinds::cron_job::Schedule;
-use skiff_volume_protocol::{BACKUP_SCHEDULE, BackupOrder, Task, VERIFY_SCHEDULE};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::storage::record::new_id;

@@ -1,8 +1,8 @@
 //! Retires the copies of a deleted volume, and bounds the list of retired copies.
 
-use skiff_names::local_volume::FINALIZER;
+use skiff_protocol::names::local_volume::FINALIZER;
+use skiff_protocol::volume::{Cause, Id, Retired};
 use skiff_volume_plan::controller;
-use skiff_volume_protocol::{Cause, Id, Retired};
 
 use super::{nodes::LONG_GONE, pass::Pass, volume::has_finalizer};
 use crate::{

@@ -2,8 +2,8 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Placement};
 use skiff_volume_plan::controller;
-use skiff_volume_protocol::{INVENTORY_PENDING, NODE_LINEAGE, Placement};
 
 use super::pass::{Pass, WARNING_PERIOD};
 use crate::{
@@ -109,7 +109,7 @@ impl Pass<'_> {
             );
             format!("{} is disputed by {names:?}", volume.stored.name())
         };
-        if let Some(problem) = skiff_volume_summary::dispute(status, &claim, self.now)
+        if let Some(problem) = skiff_volume_plan::summary::dispute(status, &claim, self.now)
             && !status.is_surveying
             && volume.is_claimed()
             && self.timers.every(condition(), WARNING_PERIOD)
@@ -120,7 +120,7 @@ impl Pass<'_> {
                 format!("The volume is not in use: {}", problem.message),
             ));
         }
-        if let Some(problem) = skiff_volume_summary::left_out(&self.volumes[index].status) {
+        if let Some(problem) = skiff_volume_plan::summary::left_out(&self.volumes[index].status) {
             self.warn(
                 index,
                 problem.reason,

@@ -3,9 +3,9 @@
 use std::{collections::HashSet, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_protocol::volume::Phase;
 use skiff_resources::local_volume::{DRAIN_FINALIZER, DRAIN_SEEN};
 use skiff_volume_plan::controller::Step;
-use skiff_volume_protocol::Phase;
 
 use super::{obstacle::Obstacle, pass::Pass, volume::has_finalizer};
 use crate::machinery::{EventType, Object, pods};
@@ -133,7 +133,7 @@ impl Pass<'_> {
         setback.is_none_or(|setback| {
             self.timers.has_passed(
                 setback.time,
-                skiff_backoff::delay(FIRST_RETRY, LONGEST_RETRY, setback.count - 2),
+                skiff_support::backoff::delay(FIRST_RETRY, LONGEST_RETRY, setback.count - 2),
             )
         }) && self.timers.every(
             format!("{} needs a node in {situation:?}", volume.stored.name()),

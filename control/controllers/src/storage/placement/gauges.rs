@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
-use skiff_volume_protocol::Task;
+use skiff_protocol::volume::Task;
 
 use super::{namespace_of, volume::Volume};
 use crate::{machinery::Client, storage::record};

@@ -33,8 +33,8 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
 };
 use parking_lot::Mutex;
+use skiff_protocol::volume::{REQUEST, SETTING_KEYS, STATUS, SURVEY, encode};
 use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
-use skiff_volume_protocol::{REQUEST, SETTING_KEYS, STATUS, SURVEY, encode};
 
 use self::{
     pass::Pass,

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use skiff_protocol::volume::{Fill, Handover, Id, Origin, Phase, Task};
 use skiff_volume_plan::controller::{self, Step, reachable_step};
-use skiff_volume_protocol::{Fill, Handover, Id, Origin, Phase, Task};
 
 use super::{obstacle::Obstacle, pass::Pass, volume::Volume};
 use crate::{

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Node;
 use sha2::{Digest as _, Sha256};
-use skiff_names::local_volume::VOLUME_DIR;
-use skiff_volume_protocol::{NODE_VERSION, VERSION};
+use skiff_protocol::names::local_volume::VOLUME_DIR;
+use skiff_protocol::volume::{NODE_VERSION, VERSION};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{

@@ -1,7 +1,7 @@
 //! The reasons for which a request is refused, or a move is cancelled.
 
+use skiff_protocol::volume::BACKUP_REPOSITORY;
 use skiff_volume_plan::controller::Refusal;
-use skiff_volume_protocol::BACKUP_REPOSITORY;
 
 use crate::scheduler::trial::Misfit;
 

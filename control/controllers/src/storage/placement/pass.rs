@@ -8,9 +8,9 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_error_chain::chain;
+use skiff_protocol::volume::{NODE_VERSION, Settings, Task};
+use skiff_support::chain;
 use skiff_volume_plan::controller::{self, Step};
-use skiff_volume_protocol::{NODE_VERSION, Settings, Task};
 
 use super::{copies::Inventories, namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
 use crate::{

@@ -1,7 +1,7 @@
 //! Replaces a volume's content with one of its copies or backups, at a user's request.
 
+use skiff_protocol::volume::{Cause, Fill, Id, Origin, Status};
 use skiff_volume_plan::controller::{self, Refusal};
-use skiff_volume_protocol::{Cause, Fill, Id, Origin, Status};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{

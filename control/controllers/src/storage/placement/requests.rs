@@ -1,7 +1,7 @@
 //! Carries out the request on a claim. `handled` is set in the same write as the effect, so that happens once.
 
+use skiff_protocol::volume::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
 use skiff_volume_plan::controller::Refusal;
-use skiff_volume_protocol::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use skiff_protocol::volume::{Id, Task};
 use skiff_volume_plan::controller::{self, Refusal};
-use skiff_volume_protocol::{Id, Task};
 
 use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
 use crate::{

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, PodTemplateSpec},
     policy::v1::PodDisruptionBudget,
 };
-use skiff_volume_protocol::Phase;
+use skiff_protocol::volume::Phase;
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::machinery::{Object, pods, selector};

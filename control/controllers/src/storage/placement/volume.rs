@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use skiff_protocol::volume::{Failure, Handover, Id, InvalidRecord, SURVEY, Status, Task};
 use skiff_resources::local_volume::{CREATED, DRAIN};
 use skiff_volume_plan::controller;
-use skiff_volume_protocol::{Failure, Handover, Id, InvalidRecord, SURVEY, Status, Task};
 
 use crate::{
     machinery::{Caches, EventType, Object},

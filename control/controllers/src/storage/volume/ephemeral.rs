@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 use super::matching;
 use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, pods};

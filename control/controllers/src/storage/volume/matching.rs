@@ -210,7 +210,7 @@ pub fn best_match<'a>(
     // No existing volume has the content that such a claim asks for.
     let is_snapshot = claim
         .annotations()
-        .get(skiff_volume_protocol::SNAPSHOT)
+        .get(skiff_protocol::volume::SNAPSHOT)
         .is_some_and(|value| value == "true");
     if is_snapshot || is_restore(claim) {
         return None;
@@ -272,5 +272,5 @@ pub fn claim_keys(pod: &Pod) -> Vec<Key> {
 pub fn is_restore(claim: &PersistentVolumeClaim) -> bool {
     claim
         .annotations()
-        .contains_key(skiff_volume_protocol::RESTORE_FROM)
+        .contains_key(skiff_protocol::volume::RESTORE_FROM)
 }

@@ -32,7 +32,7 @@ impl Backoff {
         let delay = self
             .nodes
             .get(node)
-            .map_or(INITIAL, |(_, delay)| skiff_backoff::doubled(*delay, MAX));
+            .map_or(INITIAL, |(_, delay)| skiff_support::backoff::doubled(*delay, MAX));
         self.nodes.insert(node.to_owned(), (now, delay));
     }
 }

@@ -10,7 +10,7 @@ mod tests;
 use std::{collections::HashSet, sync::Arc};
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use skiff_error_chain::chain;
+use skiff_support::chain;
 
 use crate::{
     DeleteOptions,

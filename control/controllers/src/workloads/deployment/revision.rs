@@ -33,7 +33,7 @@ const MAX_NAME: usize = 253;
 
 /// Annotations that are not copied from a Deployment to its ReplicaSets.
 const OWN: [&str; 7] = [
-    skiff_sleep_protocol::SAVED_REPLICAS,
+    skiff_protocol::sleep::SAVED_REPLICAS,
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,

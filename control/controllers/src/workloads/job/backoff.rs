@@ -16,7 +16,7 @@ const MAX_FAILURES: usize = 7;
 /// The time left to wait after `failures` in a row, the last of them at `last`.
 pub fn delay(failures: usize, last: Timestamp, now: Timestamp) -> Option<Duration> {
     let doublings = failures.min(MAX_FAILURES).checked_sub(1)?;
-    let delay = skiff_backoff::delay(FIRST_DELAY, MAX_DELAY, doublings as u32);
+    let delay = skiff_support::backoff::delay(FIRST_DELAY, MAX_DELAY, doublings as u32);
     remaining(last, delay.as_secs().cast_signed(), now)
 }
 

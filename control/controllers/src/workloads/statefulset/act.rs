@@ -150,7 +150,7 @@ impl Writer<'_> {
     fn is_sleeping(&self, pod: &Pod) -> bool {
         self.set
             .annotations()
-            .contains_key(skiff_sleep_protocol::SAVED_REPLICAS)
+            .contains_key(skiff_protocol::sleep::SAVED_REPLICAS)
             || sleep::service::is_sleeping(&self.client.caches, pod)
     }
 

@@ -452,7 +452,7 @@ async fn sleep_deletes_no_claim_whatever_the_retention_policy() {
     let before = claims(&cluster);
     assert!(!before.is_empty());
     cluster.api.change::<StatefulSet>("default", "db", |set| {
-        set["metadata"]["annotations"][skiff_sleep_protocol::SAVED_REPLICAS] = json!("3");
+        set["metadata"]["annotations"][skiff_protocol::sleep::SAVED_REPLICAS] = json!("3");
         set["spec"]["replicas"] = json!(0);
     });
     cluster.settle(LIMIT).await;

@@ -57,8 +57,9 @@ const FIELDS: [(RangeInclusive<usize>, &str); 5] = [
 
 pub(super) fn parse(schedule: &str) -> Result<Rule, ScheduleError> {
     if let Some(duration) = schedule.strip_prefix("@every ") {
-        let seconds = go_duration(duration).ok_or_else(|| ScheduleError::Duration(duration.into()))?;
-        return Ok(Rule::Every(seconds.max(1)));
+        let nanos = skiff_support::duration::parse_nanos(duration)
+            .ok_or_else(|| ScheduleError::Duration(duration.into()))?;
+        return Ok(Rule::Every((nanos / 1_000_000_000).max(1)));
     }
     let schedule = match schedule {
         "@yearly" | "@annually" => "0 0 1 1 *",
@@ -129,34 +130,4 @@ fn normalize(field: &str, bounds: &RangeInclusive<usize>, names: &str) -> Result
     }
     let values: Vec<String> = values.iter().map(usize::to_string).collect();
     Ok(if is_wildcard { "*".into() } else { values.join(",") })
-}
-
-/// Parses a duration in Go's syntax, such as `1h30m` or `1.5h`, into whole seconds.
-fn go_duration(text: &str) -> Option<i64> {
-    const NANOSECONDS: f64 = 1e9;
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let mut total = 0.0;
-    if rest == "0" {
-        return Some(0);
-    }
-    loop {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit = match unit {
-            "ns" => 1.0,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1e3,
-            "ms" => 1e6,
-            "s" => NANOSECONDS,
-            "m" => 60.0 * NANOSECONDS,
-            "h" => 3600.0 * NANOSECONDS,
-            _ => return None,
-        };
-        total += (number.parse::<f64>().ok()? * unit).round();
-        rest = tail;
-        if rest.is_empty() {
-            let sign = if text.starts_with('-') { -1 } else { 1 };
-            return (total < i64::MAX as f64).then(|| sign * (total / NANOSECONDS) as i64);
-        }
-    }
 }

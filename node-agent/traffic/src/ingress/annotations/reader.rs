@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Display, net::IpAddr, str::FromStr, time::
 use http::{HeaderName, HeaderValue};
 use ipnet::IpNet;
 use skiff_ingress::{PatternError, TemplateError};
-use skiff_ingress_rules::nginx;
+use skiff_protocol::ingress::nginx;
 
 /// For all but lists of addresses. Each route of the Ingress may hold a copy.
 pub(in crate::ingress) const MAX_VALUE_BYTES: usize = 4096;

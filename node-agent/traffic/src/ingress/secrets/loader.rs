@@ -12,10 +12,10 @@ use futures::{
 };
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, api::ListParams};
-use skiff_backoff::jittered;
-use skiff_error_chain::chain;
 use skiff_ingress::Certificate;
-use skiff_ingress_rules::secret_changes::bucket;
+use skiff_protocol::ingress::secret_changes::bucket;
+use skiff_support::backoff::jittered;
+use skiff_support::chain;
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},

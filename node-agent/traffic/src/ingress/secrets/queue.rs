@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use skiff_shares::{Limits, Turns};
+use skiff_tasks::shares::{Limits, Turns};
 
 /// Holds each `namespace/name` at most once.
 pub(super) struct Queue {

@@ -1,4 +1,4 @@
-//! Follows the server's stream of changed Secrets (`skiff_ingress_rules::secret_changes`).
+//! Follows the server's stream of changed Secrets (`skiff_protocol::ingress::secret_changes`).
 
 use std::{collections::HashSet, io, time::Duration};
 
@@ -9,9 +9,9 @@ use futures::{
 use http::Request;
 use kube::Client;
 use serde::Deserialize;
-use skiff_backoff::{Backoff, jittered};
-use skiff_ingress_rules::secret_changes::{GROUP, RESOURCE, VERSION};
 use skiff_node_client::retry;
+use skiff_protocol::ingress::secret_changes::{GROUP, RESOURCE, VERSION};
+use skiff_support::backoff::{Backoff, jittered};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 

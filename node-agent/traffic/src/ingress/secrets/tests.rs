@@ -10,7 +10,7 @@ use hyper::body::Frame;
 use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skiff_ingress_rules::secret_changes::bucket;
+use skiff_protocol::ingress::secret_changes::bucket;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},

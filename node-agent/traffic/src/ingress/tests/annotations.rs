@@ -1,7 +1,7 @@
 //! Tests of the annotations of ingress-nginx.
 
 use skiff_ingress::{AuthServer, Filter, PathMatch, Route};
-use skiff_ingress_rules::nginx;
+use skiff_protocol::ingress::nginx;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of the memory budget of a namespace.
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
-use skiff_ingress_rules::nginx::PREFIX;
+use skiff_protocol::ingress::nginx::PREFIX;
 
 use super::{shards::update, *};
 use crate::ingress::budget::{self, NAMESPACE_BYTES};

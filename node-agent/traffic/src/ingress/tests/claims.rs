@@ -1,6 +1,6 @@
 //! Tests of conflicts between namespaces.
 
-use skiff_ingress_rules::claims::{ANNOTATION, Claim, Record, SHARED_WITH_ANNOTATION};
+use skiff_protocol::ingress::claims::{ANNOTATION, Claim, Record, SHARED_WITH_ANNOTATION};
 
 use super::*;
 

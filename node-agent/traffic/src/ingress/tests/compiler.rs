@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use skiff_ingress::Pattern;
-use skiff_ingress_rules::nginx::PREFIX;
+use skiff_protocol::ingress::nginx::PREFIX;
 
 use super::{shards::update, *};
 

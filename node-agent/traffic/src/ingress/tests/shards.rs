@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use skiff_ingress::RouteTable;
-use skiff_ingress_rules::claims::{ANNOTATION, Claim, Record};
+use skiff_protocol::ingress::claims::{ANNOTATION, Claim, Record};
 
 use super::*;
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use skiff_ingress::{Certificate, Host};
-use skiff_ingress_rules::claims::Claim;
+use skiff_protocol::ingress::claims::Claim;
 
 use super::{Translator, describe, owners::wildcard_of};
 use crate::ingress::{

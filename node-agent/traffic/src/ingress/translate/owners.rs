@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use skiff_ingress::Host;
-use skiff_ingress_rules::claims::Claim;
+use skiff_protocol::ingress::claims::Claim;
 
 use crate::ingress::source::{Source, Standing};
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use skiff_ingress::{Filter, Host, PathMatch, Rule, Upstream};
-use skiff_ingress_rules::claims::Claim;
+use skiff_protocol::ingress::claims::Claim;
 
 use super::{
     Translator, describe,

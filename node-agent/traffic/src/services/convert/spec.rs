@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
-use skiff_names::load_balancer::FROM_POOL;
 use skiff_netns_proxy::Protocol;
+use skiff_protocol::names::load_balancer::FROM_POOL;
 
 /// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
 /// no node port.

@@ -1,7 +1,7 @@
 use k8s_openapi::api::discovery::v1::Endpoint;
 use serde_json::json;
-use skiff_names::load_balancer::FROM_POOL;
 use skiff_netns_proxy::dns;
+use skiff_protocol::names::load_balancer::FROM_POOL;
 
 use super::{endpoints::usable, *};
 
@@ -86,7 +86,7 @@ fn addresses_of_two_families_lead_to_the_endpoints_of_their_own() {
 
 #[test]
 fn external_addresses_without_backends_are_kept_only_after_a_sleep() {
-    for (annotation, kept) in [("other", 0), (skiff_sleep_protocol::FOOTPRINT, 1)] {
+    for (annotation, kept) in [("other", 0), (skiff_protocol::sleep::FOOTPRINT, 1)] {
         let object: Service = parse(json!({
                 "metadata": {"annotations": {"skiff.dev/sleep-after": "1m", annotation: "{}"}},
                 "spec": {"clusterIP": "10.96.0.5", "externalIPs": ["192.0.2.10"], "ports": [{"port": 80}]}}));

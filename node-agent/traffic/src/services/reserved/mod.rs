@@ -17,11 +17,11 @@ use std::{
 use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
-use skiff_atomic_file::AtomicFile;
-use skiff_gateway_config::{REPORT_ANNOTATION, Report, Socket};
-use skiff_names::ingress::LISTENERS;
 use skiff_netns_proxy::{Claimant, Handover, PortGuard as _, Protocol, Proxy};
-use skiff_pod_network::versioned;
+use skiff_protocol::gateway::{REPORT_ANNOTATION, Report, Socket};
+use skiff_protocol::names::ingress::LISTENERS;
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 use tracing::warn;
 
 use self::rules::{Claims, OwnPort, Purpose, Rules};
@@ -33,7 +33,10 @@ const DEFAULT_API_PORT: u16 = 6443;
 
 /// The file of [`Observed`] in the agent's data directory, and its format version.
 const FILE: &str = "reserved-ports.json";
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "the agent replaces it",
+};
 
 /// The listeners of the Ingress; `None` for one that it is still trying to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,14 +60,14 @@ struct Observed {
 impl Observed {
     /// Reads the file. An unreadable one is replaced as soon as the API has answered.
     fn load(path: &Path) -> Option<Self> {
-        let read = versioned::read(path, VERSION);
+        let read = FORMAT.read(path);
         read.inspect_err(|error| warn!(%error, "ignoring the saved port reservations"))
             .ok()?
     }
 
     fn save(&self, path: &Path) -> io::Result<()> {
         let mut value = serde_json::to_value(self)?;
-        value["version"] = VERSION.into();
+        value["version"] = FORMAT.version.into();
         AtomicFile::new(path).private().write(serde_json::to_vec(&value)?)
     }
 

@@ -3,8 +3,8 @@
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
-use skiff_endpoint_protocol::address_key;
 use skiff_netns_proxy::Fetch;
+use skiff_protocol::endpoints::address_key;
 use tokio::sync::Notify;
 
 /// The addresses whose PTR records are followed. From then on all headless Services are, so that clients cannot ask forever.

@@ -12,9 +12,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::BoxStream};
 use k8s_openapi::api::core::v1::Service;
-use skiff_endpoint_protocol::node_key;
 use skiff_netns_proxy::{Fetch, Proxy, dns::AddressFetcher};
 use skiff_node_client::endpoints::{self, Interest, LARGE_CLUSTER, Update};
+use skiff_protocol::endpoints::node_key;
 use tokio::sync::watch;
 use tracing::info;
 

@@ -8,14 +8,17 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::json;
-use skiff_atomic_file::AtomicFile;
 use skiff_node_client::endpoints::Interest;
-use skiff_pod_network::versioned;
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
 use tokio::sync::watch;
 use tracing::warn;
 
 pub(super) const FILE: &str = "followed-services.json";
-const VERSION: u64 = 1;
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "the agent replaces it",
+};
 /// The pause between writes, per key.
 const PACE: Duration = Duration::from_millis(1);
 
@@ -25,7 +28,8 @@ pub(super) fn load(path: &Path) -> Option<BTreeSet<String>> {
     struct Saved {
         keys: BTreeSet<String>,
     }
-    let read = versioned::read::<Saved>(path, VERSION)
+    let read = FORMAT
+        .read::<Saved>(path)
         .inspect_err(|error| warn!(%error, "ignoring the saved list of Services in use"));
     read.ok().flatten().map(|saved| saved.keys)
 }
@@ -39,7 +43,7 @@ pub(super) async fn keep(path: PathBuf, mut selections: watch::Receiver<Interest
         };
         let (file, text) = (
             path.clone(),
-            json!({"version": VERSION, "keys": keys}).to_string(),
+            json!({"version": FORMAT.version, "keys": keys}).to_string(),
         );
         if let Ok(Err(error)) =
             tokio::task::spawn_blocking(move || AtomicFile::new(&file).private().write(text)).await

@@ -15,7 +15,7 @@ use std::{
 
 use rustix::fs::Timespec;
 use skiff_mirror::xattr::Xattrs;
-use skiff_volume_protocol::Lineage;
+use skiff_protocol::volume::Lineage;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use self::pax::{Records, number};

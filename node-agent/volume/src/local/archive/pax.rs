@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::fs::Timespec;
 use skiff_mirror::xattr::{Xattrs, is_portable};
-use skiff_volume_protocol::Lineage;
+use skiff_protocol::volume::Lineage;
 
 use super::invalid;
 

@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use skiff_error_chain::chain;
+use skiff_support::chain;
 use tar::{Builder, Header};
 use tempfile::TempDir;
 

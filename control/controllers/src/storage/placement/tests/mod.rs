@@ -5,8 +5,8 @@ mod world;
 
 use k8s_openapi::api::{apps::v1::StatefulSet, storage::v1::StorageClass};
 use serde_json::{Value, json};
+use skiff_protocol::volume::*;
 use skiff_resources::local_volume::*;
-use skiff_volume_protocol::*;
 
 use self::world::{World, pod_spec};
 use super::{matching::SELECTED_NODE, record::COPIES_FINALIZER, *};

@@ -170,7 +170,7 @@ fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
         let message = format!("no volume plugin matched name: {provisioner}");
         return Event::warning("ProvisioningFailed", message).into();
     }
-    if matching::is_restore(claim) && provisioner != skiff_names::local_volume::PROVISIONER {
+    if matching::is_restore(claim) && provisioner != skiff_protocol::names::local_volume::PROVISIONER {
         return Event::warning(
             "ProvisioningFailed",
             format!("{provisioner} cannot restore a backup of skiff"),

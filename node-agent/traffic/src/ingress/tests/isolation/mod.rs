@@ -7,7 +7,7 @@ mod node;
 mod objects;
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
-use skiff_ingress_rules::{claims::ANNOTATION, nginx};
+use skiff_protocol::ingress::{claims::ANNOTATION, nginx};
 
 use self::{
     node::{Node, Outcome, Request},

@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 use skiff_ingress::{BackendRef, PathMatch, Route, Rule, Tenancy, Upstream};
-use skiff_ingress_rules::{
+use skiff_protocol::ingress::{
     claims::{ANNOTATION, Claim, Record, RouteRecord, SHARED_WITH_ANNOTATION},
     nginx,
 };

@@ -1,0 +1,252 @@
+//! Requests to the API server, and the paths of its resources.
+
+use std::{borrow::Cow, error::Error as _, pin::Pin, time::Duration};
+
+use futures::AsyncBufRead;
+use http::{Method, Request, StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+pub const JSON: &str = "application/json";
+pub const MERGE_PATCH: &str = "application/merge-patch+json";
+/// Asks for the columns that `kubectl get` prints.
+pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub type Socket = tokio_tungstenite::WebSocketStream<TokioIo<Upgraded>>;
+
+/// Why a request failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    #[error("{0}")]
+    Forbidden(String),
+    #[error("{0}")]
+    NotFound(String),
+    /// Any other error status.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+impl Failure {
+    fn of_status(code: u16, message: String) -> Self {
+        match code {
+            403 => Self::Forbidden(message),
+            404 => Self::NotFound(message),
+            _ => Self::Refused(message),
+        }
+    }
+}
+
+impl From<kube::Error> for Failure {
+    fn from(error: kube::Error) -> Self {
+        if let kube::Error::Api(status) = error {
+            return Self::of_status(status.code, status.message);
+        }
+        let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
+        Self::Unreachable(cause.map_or_else(|| error.to_string(), ToString::to_string))
+    }
+}
+
+/// Percent-encodes a path segment or a query value.
+pub fn escape(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// A group, version and resource. The core group is empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resource {
+    pub group: Cow<'static, str>,
+    pub version: Cow<'static, str>,
+    pub plural: Cow<'static, str>,
+}
+
+const fn built_in(group: &'static str, version: &'static str, plural: &'static str) -> Resource {
+    Resource {
+        group: Cow::Borrowed(group),
+        version: Cow::Borrowed(version),
+        plural: Cow::Borrowed(plural),
+    }
+}
+
+pub static AUTOSCALERS: Resource = built_in("autoscaling", "v2", "horizontalpodautoscalers");
+pub static CLAIMS: Resource = built_in("", "v1", "persistentvolumeclaims");
+pub static CONFIG_MAPS: Resource = built_in("", "v1", "configmaps");
+pub static CRON_JOBS: Resource = built_in("batch", "v1", "cronjobs");
+pub static DAEMON_SETS: Resource = built_in("apps", "v1", "daemonsets");
+pub static DEPLOYMENTS: Resource = built_in("apps", "v1", "deployments");
+pub static EVENTS: Resource = built_in("", "v1", "events");
+pub static INGRESSES: Resource = built_in("networking.k8s.io", "v1", "ingresses");
+pub static JOBS: Resource = built_in("batch", "v1", "jobs");
+pub static NAMESPACES: Resource = built_in("", "v1", "namespaces");
+pub static NODES: Resource = built_in("", "v1", "nodes");
+pub static NODE_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "nodes");
+pub static PODS: Resource = built_in("", "v1", "pods");
+pub static POD_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "pods");
+pub static REPLICA_SETS: Resource = built_in("apps", "v1", "replicasets");
+pub static REVISIONS: Resource = built_in("apps", "v1", "controllerrevisions");
+pub static SECRETS: Resource = built_in("", "v1", "secrets");
+pub static SERVICES: Resource = built_in("", "v1", "services");
+pub static SLICES: Resource = built_in("discovery.k8s.io", "v1", "endpointslices");
+pub static STATEFUL_SETS: Resource = built_in("apps", "v1", "statefulsets");
+
+impl Resource {
+    pub fn new(api_version: &str, plural: &str) -> Self {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        Self {
+            group: group.to_owned().into(),
+            version: version.to_owned().into(),
+            plural: plural.to_owned().into(),
+        }
+    }
+
+    /// Returns the path of the group version's discovery document.
+    pub fn discovery(&self) -> String {
+        match &*self.group {
+            "" => format!("/api/{}", escape(&self.version)),
+            group => format!("/apis/{}/{}", escape(group), escape(&self.version)),
+        }
+    }
+
+    /// Returns the path of the collection in one namespace, or in all for an empty one.
+    pub fn collection(&self, namespace: &str) -> String {
+        let (base, plural) = (self.discovery(), escape(&self.plural));
+        match namespace {
+            "" => format!("{base}/{plural}"),
+            _ => format!("{base}/namespaces/{}/{plural}", escape(namespace)),
+        }
+    }
+
+    pub fn object(&self, namespace: &str, name: &str) -> String {
+        format!("{}/{}", self.collection(namespace), escape(name))
+    }
+}
+
+/// The response to a write.
+pub struct Reply {
+    pub status: StatusCode,
+    pub body: Value,
+    pub warnings: Vec<String>,
+}
+
+impl Reply {
+    pub fn checked(self) -> Result<Self, Failure> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let message = self.body["message"]
+            .as_str()
+            .map_or(self.status.to_string(), Into::into);
+        Err(Failure::of_status(self.status.as_u16(), message))
+    }
+}
+
+#[derive(Clone)]
+pub struct Api(kube::Client);
+
+impl Api {
+    pub fn new(client: kube::Client) -> Self {
+        Self(client)
+    }
+
+    /// Returns the namespace of the kubeconfig context.
+    pub fn default_namespace(&self) -> &str {
+        self.0.default_namespace()
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
+        self.get_as(path, JSON).await
+    }
+
+    pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value, Failure> {
+        let request = Request::get(path).header(header::ACCEPT, accept);
+        in_time(self.0.request(build(request, Vec::new())?)).await
+    }
+
+    /// Gets the object that the user saw, identified by `uid`.
+    pub async fn get_same(&self, path: &str, uid: &str) -> Result<Value, Failure> {
+        let object = self.get(path).await?;
+        let [found, name] =
+            ["metadata.uid", "metadata.name"].map(|field| skiff_formats::json::text(&object, field));
+        if found != uid {
+            return Err(Failure::Refused(format!(
+                "{name} was replaced by another object of the same name"
+            )));
+        }
+        Ok(object)
+    }
+
+    pub async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: &Value,
+    ) -> Result<Value, Failure> {
+        Ok(self.send(method, path, media, body).await?.checked()?.body)
+    }
+
+    /// Writes, and leaves an error status to the caller.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: &Value,
+    ) -> Result<Reply, Failure> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, media);
+        let request = build(request, body.to_string().into())?.map(Into::into);
+        in_time(async {
+            let (head, body) = self.0.send(request).await?.into_parts();
+            let warnings = head.headers.get_all(header::WARNING).iter().map(|value| {
+                let text = String::from_utf8_lossy(value.as_bytes());
+                serde_json::from_str(text.trim_start_matches("299 - ")).unwrap_or_else(|_| text.into_owned())
+            });
+            Ok(Reply {
+                status: head.status,
+                warnings: warnings.collect(),
+                body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
+            })
+        })
+        .await
+    }
+
+    /// Opens an exec session.
+    pub async fn connect(&self, path: &str) -> Result<Socket, Failure> {
+        Ok(in_time(self.0.connect(build(Request::get(path), Vec::new())?))
+            .await?
+            .into_stream())
+    }
+
+    /// Opens a watch or a log.
+    pub async fn stream(
+        &self,
+        path: &str,
+        accept: &str,
+    ) -> Result<Pin<Box<dyn AsyncBufRead + Send>>, Failure> {
+        let request = Request::get(path).header(header::ACCEPT, accept);
+        Ok(Box::pin(
+            self.0.request_stream(build(request, Vec::new())?).await?,
+        ))
+    }
+}
+
+fn build(request: http::request::Builder, body: Vec<u8>) -> Result<Request<Vec<u8>>, Failure> {
+    request
+        .body(body)
+        .map_err(|error| Failure::Refused(error.to_string()))
+}
+
+async fn in_time<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Failure> {
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(result) => Ok(result?),
+        Err(_) => Err(Failure::Unreachable("the request timed out".into())),
+    }
+}

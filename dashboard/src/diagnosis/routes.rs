@@ -1,0 +1,192 @@
+//! Ingresses, Gateways and their routes: references, conditions and recent errors.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde_json::Value;
+use skiff_protocol::sleep::Reason;
+
+use super::{Case, Report, Subject, is_recent};
+use crate::{
+    api::{INGRESSES, SERVICES},
+    format,
+    object::{
+        GATEWAY_GROUP, Object as _, ROUTE_KINDS, Tone, failed_condition, ingress_rules, is_service_reference,
+        namespace_of, plain, sleep_state,
+    },
+};
+
+/// A smaller share of errors is no problem.
+const MIN_ERROR_SHARE: f64 = 0.05;
+
+pub fn is_route(subject: &Subject) -> bool {
+    subject.resource == INGRESSES
+        || (subject.resource.group == GATEWAY_GROUP && ROUTE_KINDS.contains(&&*subject.kind))
+}
+
+/// Returns the namespace and name of each Service of an Ingress or a route.
+pub fn backends(route: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let references = route
+        .items("spec.rules")
+        .iter()
+        .flat_map(|rule| rule.items("backendRefs"));
+    let of_route = references
+        .filter(|to| is_service_reference(to))
+        .map(|to| (namespace_of(route, to), to.text("name")));
+    of_route.chain(ingress_rules(route).map(|rule| (route.namespace(), rule.service)))
+}
+
+/// A Service is not blamed for the rules that lead to others.
+fn concerns(case: &Case, service: &str) -> bool {
+    case.root
+        .is_none_or(|root| root.resource != SERVICES || root.object.key() == service)
+}
+
+pub fn check(case: &Case, report: &mut Report) {
+    errors(case, report);
+    for subject in &case.subjects {
+        if subject.resource == INGRESSES {
+            references(case, subject, report);
+        } else if subject.resource.group == GATEWAY_GROUP {
+            conditions(case, subject, report);
+        }
+    }
+}
+
+fn references(case: &Case, subject: &Subject, report: &mut Report) {
+    let (ingress, namespace) = (&*subject.object, subject.object.namespace());
+    let Some(services) = case.evidence.list(&SERVICES, namespace) else {
+        return;
+    };
+    let mut rules =
+        ingress_rules(ingress).filter(|rule| concerns(case, &format!("{namespace}/{}", rule.service)));
+    let fault = rules.find_map(|rule| {
+        let Some(service) = services.get(namespace, rule.service) else {
+            return Some((
+                "MissingService",
+                format!("Service {} does not exist.", rule.service),
+            ));
+        };
+        let wanted = rule.port.get("number").unwrap_or(&rule.port["name"]);
+        let has_port = service
+            .items("spec.ports")
+            .iter()
+            .any(|port| port["port"] == *wanted || port["name"] == *wanted);
+        (!has_port && service.at("spec.type") != "ExternalName").then(|| {
+            (
+                "MissingPort",
+                format!("Service {} has no port {}.", rule.service, plain(wanted)),
+            )
+        })
+    });
+    if let Some((reason, why)) = fault {
+        report.add(subject, Tone::Bad, reason, why);
+    } else if case.root.is_some() && ingress.items("status.loadBalancer.ingress").is_empty() {
+        // Not every controller publishes one.
+        report.notes.push(format!(
+            "Ingress {} has no address. Check its class and its events.",
+            ingress.name()
+        ));
+    }
+}
+
+fn conditions(case: &Case, subject: &Subject, report: &mut Report) {
+    let (object, parents) = (&*subject.object, subject.object.items("status.parents"));
+    let is_waiting = case.root.is_none() && is_recent(object.time("metadata.creationTimestamp"));
+    let mut statuses = object
+        .items("status.listeners")
+        .iter()
+        .chain(parents)
+        .chain([&object["status"]]);
+    match statuses.find_map(|status| Some((status, failed_condition(status)?))) {
+        Some((_, condition)) if is_waiting && condition["reason"] == "Pending" => {}
+        Some((status, condition)) => {
+            let place = match (status.text("name"), status.text("parentRef.name")) {
+                ("", "") => String::new(),
+                ("", parent) => format!("On {parent}: "),
+                (listener, _) => format!("Listener {listener}: "),
+            };
+            report.add(
+                subject,
+                Tone::Bad,
+                condition.text("reason"),
+                place + condition.text("message"),
+            );
+        }
+        None if is_route(subject) && parents.is_empty() && !is_waiting => {
+            report.add(
+                subject,
+                Tone::Warn,
+                "NotAttached",
+                "No Gateway has accepted it. Check its parentRefs.",
+            );
+        }
+        None => {}
+    }
+}
+
+fn errors(case: &Case, report: &mut Report) {
+    const WHAT: &str = "route errors";
+    let routes = case.subjects.iter().filter(|subject| is_route(subject));
+    let routes: HashMap<_, _> = routes
+        .map(|route| ((&*route.kind, route.object.key()), route))
+        .collect();
+    if routes.is_empty() {
+        return;
+    }
+    let nodes = case
+        .evidence
+        .read("route errors from nodes", case.evidence.cache.nodes())
+        .unwrap_or_default();
+    let ready = nodes
+        .iter()
+        .filter(|node| node.condition("Ready", "True").is_some());
+    let answers = case
+        .evidence
+        .ask_nodes(WHAT, ready.map(|node| (node.name(), "ingress".into())).collect());
+    let mut sums = BTreeMap::<_, (f64, f64)>::new();
+    for entry in answers.iter().flat_map(|answer| answer.items("routes")) {
+        if entry["recentErrors"].is_null() {
+            case.evidence.skip(WHAT, "a node's version is too old");
+        }
+        let key = ["ingress", "service", "host", "path"].map(|field| entry.text(field));
+        let sum = sums
+            .entry((entry["kind"].as_str().unwrap_or("Ingress"), key))
+            .or_default();
+        *sum = (
+            sum.0 + entry.int("recentErrors") as f64,
+            sum.1 + entry.int("recentResponses") as f64,
+        );
+    }
+    // The monitors of a sleeping Service get errors by design.
+    let sleeping = case
+        .of(&SERVICES)
+        .filter(|service| matches!(sleep_state(&service.object), Some((Reason::Asleep, _))));
+    let sleeping: BTreeSet<_> = sleeping.map(|service| service.object.key()).collect();
+    for ((kind, [owner, service, host, path]), (errors, responses)) in sums {
+        let total = responses.max(errors).max(1.0);
+        if errors / total >= MIN_ERROR_SHARE
+            && concerns(case, service)
+            && !sleeping.contains(service)
+            && let Some(route) = routes.get(&(kind, owner.into()))
+        {
+            let host = if host.is_empty() { "*" } else { host };
+            let to = service
+                .split_once('/')
+                .map_or(String::new(), |(_, name)| format!(" to Service {name}"));
+            let why = format!(
+                "{errors} of {} for {host}{path}{to} failed in the last 30 s.",
+                format::count(total as usize, "request")
+            );
+            report.add(
+                route,
+                if errors * 2.0 >= total {
+                    Tone::Bad
+                } else {
+                    Tone::Warn
+                },
+                "RouteErrors",
+                why,
+            );
+        }
+    }
+}

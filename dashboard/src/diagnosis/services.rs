@@ -1,0 +1,112 @@
+//! Services without endpoints, and those that cannot sleep or wake.
+
+use serde_json::Value;
+use skiff_protocol::sleep::Reason;
+
+use super::{Case, Report, Subject, scope};
+use crate::{
+    api::{PODS, SERVICES},
+    format,
+    object::{
+        Object as _, Tone, is_asleep, needs_endpoints, plain, ready_endpoints, service_selects, sleep_state,
+    },
+};
+
+pub fn check(case: &Case, report: &mut Report) {
+    for subject in case.of(&SERVICES) {
+        match sleep_state(&subject.object) {
+            Some((Reason::Asleep, _)) if case.root.is_some() => {
+                report.notes.push(format!(
+                    "Service {} is asleep. The next connection wakes it.",
+                    subject.object.name()
+                ));
+            }
+            Some((Reason::Asleep | Reason::Draining | Reason::Waking, _)) => {}
+            Some((Reason::WakeFailed, why)) => _ = report.add(subject, Tone::Bad, "CannotWake", why),
+            Some((Reason::Stopped, why)) => _ = report.add(subject, Tone::Warn, "CannotWake", why),
+            // That ends by itself, or is the problem of a pod.
+            Some((Reason::Blocked, _)) if is_rolling_out(case, &subject.object) => {
+                endpoints(case, subject, report)
+            }
+            Some((Reason::Blocked | Reason::Unsupported, why)) => {
+                report.add(subject, Tone::Warn, "CannotSleep", why);
+                endpoints(case, subject, report);
+            }
+            Some((Reason::Awake, _)) | None => endpoints(case, subject, report),
+        }
+    }
+}
+
+fn is_rolling_out(case: &Case, service: &Value) -> bool {
+    scope::workloads_of(&case.evidence, service)
+        .iter()
+        .any(|workload| {
+            let counts = [
+                "status.replicas",
+                "status.updatedReplicas",
+                "status.availableReplicas",
+            ]
+            .map(|field| workload.object.int(field));
+            workload.kind != "DaemonSet" && counts != [workload.object.int("spec.replicas"); 3]
+        })
+}
+
+fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
+    let service = &*subject.object;
+    let Some(slices) = case.evidence.slices(service).filter(|_| needs_endpoints(service)) else {
+        return;
+    };
+    let serving = Vec::from_iter(slices.iter().filter(|slice| ready_endpoints(slice) > 0));
+    let is_unresolved = |port: &&Value| {
+        let mut resolved = serving.iter().flat_map(|slice| slice.items("ports"));
+        port["targetPort"].is_string() && resolved.all(|other| other.text("name") != port.text("name"))
+    };
+    if serving.is_empty() {
+        if let Some(why) = explain(case, service) {
+            report.add(subject, Tone::Warn, "NoEndpoints", why);
+        }
+    } else if let Some(port) = service.items("spec.ports").iter().find(is_unresolved) {
+        let why = format!(
+            "No ready pod has a container port named {}.",
+            port.text("targetPort")
+        );
+        report.add(subject, Tone::Warn, "MissingPort", why);
+    }
+}
+
+/// Explains the lack of endpoints, unless it is expected.
+fn explain(case: &Case, service: &Value) -> Option<String> {
+    let terms = Vec::from_iter(
+        service
+            .entries("spec.selector")
+            .map(|(key, value)| format!("{key}={}", plain(value))),
+    )
+    .join(",");
+    if terms.is_empty() {
+        return Some("It has no selector, and no EndpointSlice with a ready address.".into());
+    }
+    let Some(pods) = case.evidence.list(&PODS, service.namespace()) else {
+        return Some(format!("No ready pod matches its selector {terms}."));
+    };
+    let pods = Vec::from_iter(
+        pods.within(service.namespace())
+            .filter(|pod| service_selects(service, pod)),
+    );
+    let workloads = scope::workloads_of(&case.evidence, service);
+    let is_stopped = workloads
+        .iter()
+        .all(|workload| workload.object.at("spec.replicas") == 0);
+    Some(match workloads.first().filter(|_| is_stopped) {
+        // The headless Service of a StatefulSet that sleeps behind another.
+        Some(workload) if is_asleep(&workload.object) && service.at("spec.clusterIP") == "None" => {
+            return None;
+        }
+        Some(workload) => format!("{} {} is scaled to 0.", workload.kind, workload.object.name()),
+        None if pods.is_empty() => format!("No pod matches its selector {terms}."),
+        None if pods.iter().all(|pod| case.excuses(pod)) => return None,
+        None => format!(
+            "Its selector {terms} matches {}, but none is ready.",
+            format::count(pods.len(), "pod")
+        ),
+    })
+}

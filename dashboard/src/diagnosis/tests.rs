@@ -1,0 +1,189 @@
+//! States that a real cluster takes long to reach, from a server with fixed answers.
+
+use kube::client::Body;
+use serde_json::{Value, json};
+use skiff_protocol::sleep::{CONDITION, SAVED_REPLICAS};
+
+/// `answers` has lists, documents and texts by the last segment of their path.
+async fn diagnose(mut answers: Value) -> Vec<String> {
+    let group = |name, version, kinds: &[&str]| {
+        let entry = |kind: &&str| json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind}, "scope": "Namespaced"});
+        json!({"metadata": {"name": name}, "versions": [{"version": version, "resources": Value::from_iter(kinds.iter().map(entry))}]})
+    };
+    answers["api"] = json!([group("", "v1", &["Pod", "Service"])]);
+    answers["apis"] = json!([
+        group("batch", "v1", &["Job"]),
+        group("apps", "v1", &["Deployment"]),
+        group("autoscaling", "v2", &["HorizontalPodAutoscaler"])
+    ]);
+    let server = tower::service_fn(move |request: http::Request<Body>| {
+        let body = match &answers[request.uri().path().rsplit('/').next().unwrap()] {
+            Value::Array(items) => json!({"items": items}).to_string(),
+            Value::String(text) => text.clone(),
+            document => document.to_string(),
+        };
+        async { http::Response::builder().body(Body::from(body.into_bytes())) }
+    });
+    super::once::diagnose(kube::Client::new(server, ""), "", None)
+        .await
+        .unwrap()
+        .lines
+}
+
+fn pod(name: &str, owner: &str, status: &Value) -> Value {
+    let metadata = json!({"name": name, "uid": name, "labels": {"app": owner}, "ownerReferences": [{"controller": true, "uid": owner}]});
+    json!({"metadata": metadata, "status": status})
+}
+
+fn service(app: &str) -> Value {
+    json!({"metadata": {"name": app}, "spec": {"selector": {"app": app}}})
+}
+
+fn condition(kind: &str, reason: &str) -> Value {
+    json!({"conditions": [{"type": kind, "status": "False", "reason": reason, "message": "the cause"}]})
+}
+
+fn crashing() -> Value {
+    json!({"containerStatuses": [{
+        "name": "main", "restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+        "lastState": {"terminated": {"reason": "OOMKilled", "exitCode": 137}},
+    }]})
+}
+
+#[tokio::test]
+async fn problems_are_explained_grouped_and_ranked() {
+    let pending = condition("PodScheduled", "Unschedulable");
+    let mut starting = pod("c", "c", &json!({"phase": "Pending"}));
+    starting["metadata"]["creationTimestamp"] = json!(jiff::Timestamp::now());
+    let pods = [
+        pod("a1", "a", &pending),
+        pod("a2", "a", &pending),
+        pod("b", "b", &crashing()),
+        starting,
+    ];
+    let due = jiff::Timestamp::now().as_second() - 3 * 3600;
+    let metrics = format!("skiff_backup_failed 0\nskiff_backup_due_timestamp_seconds {due}\n");
+    assert_eq!(
+        diagnose(json!({"pods": pods, "services": [service("a"), service("z")], "log": "up\n\x1b[1;31mfull\n\x1b[0m\n", "metrics": metrics})).await,
+        [
+            "Pod b: CrashLoopBackOff",
+            "  Container main ran out of memory (3 restarts).",
+            "  Last log line: full",
+            "Pod a1 and 1 more: Unschedulable",
+            "  the cause",
+            "Service a: NoEndpoints",
+            "  Its selector app=a matches 2 pods, but none is ready.",
+            "Service z: NoEndpoints",
+            "  No pod matches its selector app=z.",
+            "Control plane: BackupLate",
+            "  A scheduled backup was due 3h ago, and none has succeeded. Run `skiff status` on the server.",
+            "Still starting: 1 pod.",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn only_the_first_logs_are_read() {
+    let pods = Value::from_iter((0..30).map(|n| pod(&n.to_string(), &n.to_string(), &crashing())));
+    let lines = diagnose(json!({"pods": pods, "log": "full"})).await;
+    assert_eq!(lines.iter().filter(|line| line.ends_with("full")).count(), 20);
+    assert_eq!(lines.last().unwrap(), "Not checked: pods/log (beyond 20 pods).");
+}
+
+#[tokio::test]
+async fn sleep_is_a_problem_only_when_it_fails() {
+    let workload = json!({"metadata": {"name": "a", "annotations": {SAVED_REPLICAS: "1"}},
+        "spec": {"replicas": 0, "template": {"metadata": {"labels": {"app": "a"}}}}});
+    let autoscaler = json!({"spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"}},
+        "status": condition("ScalingActive", "FailedGetResourceMetric")});
+    let headless =
+        json!({"metadata": {"name": "peers"}, "spec": {"clusterIP": "None", "selector": {"app": "a"}}});
+    for (reason, expected) in [
+        ("Asleep", "No problems"),
+        ("Waking", "No problems"),
+        ("WakeFailed", "Service a: CannotWake"),
+        ("Blocked", "Service a: CannotSleep"),
+    ] {
+        let mut service = service("a");
+        service["status"] = condition(CONDITION, reason);
+        let lines = diagnose(json!({"services": [service, headless], "deployments": [workload], "horizontalpodautoscalers": [autoscaler]})).await;
+        assert!(lines[0].starts_with(expected), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_port_is_blamed_only_on_evidence() {
+    let mut pod = pod("a", "a", &json!({"phase": "Running"}));
+    pod["spec"] = json!({"containers": [{"ports": [{"name": "web", "containerPort": 80}], "readinessProbe": {"httpGet": {"port": "web"}}}]});
+    for (sockets, reason) in [
+        (json!(["[::1]:80"]), "LoopbackOnly"),
+        (json!(["0.0.0.0:81"]), "WrongPort"),
+        (json!([]), "NotListening"),
+        (json!(["127.0.0.1:80", "10.42.0.2:80"]), "NotReady"),
+        (Value::Null, "NotReady"),
+    ] {
+        assert_eq!(
+            diagnose(json!({"pods": [pod], "listeners": {"a": sockets}})).await[0],
+            format!("Pod a: {reason}")
+        );
+    }
+}
+
+fn ago(seconds: i64) -> Value {
+    json!(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(seconds))
+}
+
+#[tokio::test]
+async fn a_failure_counts_until_a_success_replaces_it() {
+    let job = |(name, outcome, age)| {
+        let owners = json!([{"controller": true, "kind": "CronJob", "name": "cron"}]);
+        json!({"metadata": {"name": name, "uid": name, "creationTimestamp": ago(age), "ownerReferences": owners},
+            "status": {"conditions": [{"type": outcome, "status": "True", "reason": outcome}]}})
+    };
+    let runs = [
+        ("old", "Failed", 300),
+        ("retried", "Complete", 200),
+        ("new", "Failed", 100),
+    ];
+    let status = json!({"phase": "Failed", "reason": "Evicted", "message": "no disk", "containerStatuses": [{"state": {"terminated": {"exitCode": 137}}}]});
+    let cron = json!({"metadata": {"name": "cron"}, "status": {"lastSuccessfulTime": ago(190)}});
+    let lines = diagnose(json!({"cronjobs": [cron], "jobs": runs.map(job), "pods": runs.map(|run| pod(run.0, run.0, &status))})).await;
+    assert_eq!(lines, ["Pod new: Evicted", "  no disk", "Job new: Failed", "  "]);
+}
+
+#[tokio::test]
+async fn a_slow_start_is_no_problem_and_a_stuck_deletion_is() {
+    let mut slow = pod(
+        "a",
+        "a",
+        &json!({"phase": "Running", "containerStatuses": [{"state": {"running": {"startedAt": ago(60)}}}]}),
+    );
+    slow["metadata"]["creationTimestamp"] = ago(60);
+    slow["spec"] = json!({"containers": [{"startupProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 10, "failureThreshold": 30}}]});
+    let stuck =
+        json!({"metadata": {"name": "b", "deletionTimestamp": ago(7200), "finalizers": ["a.test/hold"]}});
+    assert_eq!(
+        diagnose(json!({"pods": [slow, stuck], "services": [service("a")], "listeners": {"a": []}})).await,
+        [
+            "Pod b: Terminating",
+            "  Its deletion was due 2h ago. Its finalizers: a.test/hold.",
+            "Still starting: 1 pod."
+        ]
+    );
+}
+
+#[tokio::test]
+async fn unused_ports_are_tolerated_and_bounded() {
+    let pod = pod(
+        "a",
+        "a",
+        &json!({"conditions": [{"type": "Ready", "status": "True"}]}),
+    );
+    let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "a"}}, "endpoints": vec![json!({"targetRef": {"name": "a"}}); 1000],
+        "ports": Value::from_iter((80..3000).map(|port| json!({"port": port, "protocol": "TCP"})))});
+    let lines = diagnose(json!({"pods": [pod], "services": [service("a")], "endpointslices": [slice], "listeners": {"a": ["0.0.0.0:80"]}})).await;
+    assert!(
+        lines[0].starts_with("No problems") && lines[1].contains("beyond 32 Services"),
+        "{lines:?}"
+    );
+}

@@ -1,0 +1,92 @@
+//! Edits one object. The edit is merged into the current version, and written on condition that this is still current.
+
+use http::{Method, StatusCode};
+use serde::Deserialize;
+
+use super::{Change, digest, merge, parse, secret, shown, to_yaml, without_server_fields, write_url};
+use crate::{
+    api::{Api, Failure, MERGE_PATCH},
+    object::Object as _,
+};
+
+/// A controller may write the status between the read and the write.
+const MAX_ATTEMPTS: usize = 10;
+
+#[derive(Deserialize)]
+pub struct Edit {
+    /// The text with which the editor was opened.
+    base: String,
+    text: String,
+    save: bool,
+    receipts: Vec<String>,
+}
+
+/// Returns the text to edit.
+pub async fn open(api: &Api, path: &str, uid: &str) -> Result<String, Failure> {
+    Ok(to_yaml(&shown(&api.get_same(path, uid).await?)))
+}
+
+impl Edit {
+    /// Saves the edit if that is asked for and the user has seen its conflicts. Otherwise this is a dry run.
+    pub async fn apply(&self, api: &Api, path: &str, uid: &str) -> Result<Change, Failure> {
+        let (Ok([base]), Ok([ours])) = (
+            <[_; 1]>::try_from(parse(&self.base)?),
+            <[_; 1]>::try_from(parse(&self.text)?),
+        ) else {
+            return Err(Failure::Refused(
+                "the text has several objects; use Create for new ones".into(),
+            ));
+        };
+        for field in ["apiVersion", "kind", "metadata.name", "metadata.namespace"] {
+            if ours.at(field) != base.at(field) {
+                return Err(Failure::Refused(format!(
+                    "{field} must stay {}; use Create for a new object",
+                    base.at(field)
+                )));
+            }
+        }
+        let status = ours.get("status").map(|_| "status is not saved.".to_owned());
+        let mut ours = without_server_fields(ours);
+        secret::encode_string_data(&mut ours);
+        for _ in 0..MAX_ATTEMPTS {
+            let live = api.get_same(path, uid).await?;
+            let (theirs, mut conflicts) = (shown(&live), Vec::new());
+            let mut merged =
+                merge::merge("", [&base, &ours, &theirs].map(Some), &mut conflicts).unwrap_or_default();
+            secret::unmask(&mut merged, &live)?;
+            let mut patch = merge::patch(&without_server_fields(live.clone()), &merged);
+            skiff_formats::json::set(
+                &mut patch,
+                "metadata.resourceVersion",
+                live.text("metadata.resourceVersion"),
+            );
+
+            let receipt = (!conflicts.is_empty()).then(|| digest(&format!("{conflicts:?}")));
+            let is_saved = self.save && receipt.iter().all(|receipt| self.receipts.contains(receipt));
+            let reply = api
+                .send(Method::PATCH, &write_url(path, !is_saved), MERGE_PATCH, &patch)
+                .await?;
+            if reply.status == StatusCode::CONFLICT {
+                continue;
+            }
+            let mut reply = reply.checked()?;
+            reply.warnings.extend(status);
+            if theirs != base && conflicts.is_empty() {
+                reply.warnings.push(
+                    "Others have changed this object since you opened it. Their changes are kept.".into(),
+                );
+            }
+            return Ok(Change {
+                title: format!("{} {}", live.text("kind"), live.name()),
+                before: to_yaml(&theirs),
+                after: to_yaml(&shown(&reply.body)),
+                warnings: reply.warnings,
+                conflicts,
+                failure: None,
+                is_saved,
+                receipt,
+            });
+        }
+        Err(Failure::Refused("the object keeps changing; try again".into()))
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads Helm's record of a revision: a Secret with gzipped JSON in base64. Any tenant can write one.
+
+use std::io::Read as _;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use flate2::read::GzDecoder;
+use serde::Deserialize;
+use serde_json::{Value, json, value::RawValue};
+use tokio::sync::Semaphore;
+
+use crate::{
+    api::{Api, Failure},
+    object::Object as _,
+};
+
+/// The field selector of these Secrets.
+pub const RECORDS: &str = "type=helm.sh/release.v1";
+pub const MAX_OBJECTS: usize = 500;
+const MAX_RECORD_BYTES: u64 = 32 << 20;
+/// Larger values stay JSON, because indentation can multiply their size.
+const MAX_YAML_BYTES: usize = 64 << 10;
+const MAX_REVEALED_BYTES: usize = 1 << 20;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    chart: Head,
+    info: Info,
+    config: Option<Box<RawValue>>,
+    manifest: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Info {
+    description: String,
+    notes: String,
+}
+
+/// The identifying fields of a chart or an object.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Head {
+    api_version: String,
+    kind: String,
+    metadata: Metadata,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    namespace: Option<String>,
+    version: String,
+    app_version: String,
+}
+
+/// Fetches the Secret at `path`, and keeps only what `extract` returns.
+pub async fn read<T: Send + 'static>(
+    api: Api,
+    path: String,
+    extract: impl FnOnce(Release) -> T + Send + 'static,
+) -> Result<T, Failure> {
+    static DECODERS: Semaphore = Semaphore::const_new(2);
+    let permit = DECODERS.acquire().await;
+    let secret = api.get(&path).await?;
+    let decoded = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        Release::decode(secret.text("data.release")).map(extract)
+    });
+    // A parser's own message could quote a value.
+    let refusal = || {
+        Failure::Refused(format!(
+            "the record is damaged, or larger than {} MiB",
+            MAX_RECORD_BYTES >> 20
+        ))
+    };
+    decoded.await.ok().flatten().ok_or_else(refusal)
+}
+
+fn clip(text: &str) -> String {
+    format!("{text:.253}")
+}
+
+impl Release {
+    fn decode(data: &str) -> Option<Self> {
+        let packed = BASE64_STANDARD.decode(BASE64_STANDARD.decode(data).ok()?).ok()?;
+        let mut json = Vec::new();
+        GzDecoder::new(&*packed)
+            .take(MAX_RECORD_BYTES)
+            .read_to_end(&mut json)
+            .ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+
+    pub fn chart(self) -> Value {
+        let Metadata {
+            name,
+            version,
+            app_version,
+            ..
+        } = self.chart.metadata;
+        json!({"chart": clip(&format!("{name}-{version}")), "appVersion": clip(&app_version)})
+    }
+
+    /// Returns references to the first [`MAX_OBJECTS`] objects of the manifest.
+    pub fn objects(self) -> Value {
+        let documents = self.manifest.split("\n---").take(MAX_OBJECTS);
+        let heads =
+            documents.filter_map(|text| Some(skiff_formats::yaml::parse::<Head>(text.as_bytes()).ok()?.0));
+        Value::from_iter(heads.filter(|head| !head.kind.is_empty()).map(|head| {
+            let (name, namespace) = (clip(&head.metadata.name), head.metadata.namespace.as_deref().map(clip));
+            json!({"apiVersion": clip(&head.api_version), "kind": clip(&head.kind), "name": name, "namespace": namespace})
+        }))
+    }
+
+    /// Returns a part that may hold passwords. The description of a failed upgrade can quote a Secret.
+    pub fn reveal(self, part: &str) -> String {
+        let text = match (part, self.config) {
+            ("Notes", _) => self.info.notes,
+            ("Description", _) => self.info.description,
+            ("Values", Some(values)) => {
+                let json = Some(values.get()).filter(|json| json.len() <= MAX_YAML_BYTES);
+                let yaml = json.and_then(|json| serde_saphyr::to_string(&json.parse::<Value>().ok()?).ok());
+                yaml.unwrap_or_else(|| values.get().into())
+            }
+            _ => String::new(),
+        };
+        match text.len() {
+            0 => "(none)".into(),
+            1..MAX_REVEALED_BYTES => text,
+            _ => "(too large; use helm get)".into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::{Compression, read::GzEncoder};
+
+    use super::*;
+
+    #[test]
+    fn a_record_is_inflated_only_up_to_the_limit() {
+        let decode = |length| {
+            let (json, mut packed) = (format!(r#"{{"manifest": "{}"}}"#, "x".repeat(length)), Vec::new());
+            GzEncoder::new(json.as_bytes(), Compression::fast())
+                .read_to_end(&mut packed)
+                .unwrap();
+            Release::decode(&BASE64_STANDARD.encode(BASE64_STANDARD.encode(packed)))
+        };
+        assert!(decode(1000).is_some() && decode(MAX_RECORD_BYTES as usize).is_none());
+    }
+}

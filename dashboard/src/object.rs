@@ -1,0 +1,339 @@
+//! Reading API objects as JSON. A missing or mistyped field reads as empty, so no object can break a page.
+
+use jiff::Timestamp;
+use serde_json::Value;
+use skiff_formats::quantity::Quantity;
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
+use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
+
+pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+pub const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
+
+/// Field access by dotted path.
+pub trait Object {
+    fn at(&self, path: &str) -> &Value;
+
+    fn text(&self, path: &str) -> &str {
+        self.at(path).as_str().unwrap_or_default()
+    }
+
+    fn int(&self, path: &str) -> i64 {
+        self.at(path).as_i64().unwrap_or_default()
+    }
+
+    fn is(&self, path: &str) -> bool {
+        self.at(path) == true
+    }
+
+    fn items(&self, path: &str) -> &[Value] {
+        self.at(path).as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn entries(&self, path: &str) -> impl Iterator<Item = (&String, &Value)> {
+        self.at(path).as_object().into_iter().flatten()
+    }
+
+    fn time(&self, path: &str) -> Option<Timestamp> {
+        self.at(path).as_str()?.parse().ok()
+    }
+
+    /// Reads a quantity in base units: cores or bytes.
+    fn quantity(&self, path: &str) -> f64 {
+        Quantity::from_value(self.at(path)).map_or(0.0, |quantity| quantity.ratio(Quantity::units(1)))
+    }
+
+    fn name(&self) -> &str {
+        self.text("metadata.name")
+    }
+
+    fn namespace(&self) -> &str {
+        self.text("metadata.namespace")
+    }
+
+    fn uid(&self) -> &str {
+        self.text("metadata.uid")
+    }
+
+    /// Returns `namespace/name`.
+    fn key(&self) -> String {
+        format!("{}/{}", self.namespace(), self.name())
+    }
+
+    fn is_deleting(&self) -> bool {
+        !self.at("metadata.deletionTimestamp").is_null()
+    }
+
+    /// Returns the condition of this type if it has this status.
+    fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
+        let conditions = self.items("status.conditions");
+        conditions
+            .iter()
+            .find(|c| c["type"] == kind && c["status"] == status)
+    }
+
+    /// Returns the owner reference of the controller.
+    fn controller(&self) -> Option<&Value> {
+        let owners = self.items("metadata.ownerReferences");
+        owners.iter().find(|owner| owner.is("controller"))
+    }
+}
+
+impl Object for Value {
+    fn at(&self, path: &str) -> &Value {
+        skiff_formats::json::get(self, path).unwrap_or(&Value::Null)
+    }
+}
+
+/// Returns a string as it is, null as nothing and anything else as JSON.
+pub fn plain(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => String::new(),
+        other => other.to_string(),
+    }
+}
+
+/// Whether a `LabelSelector` matches. A missing selector matches nothing.
+pub fn selects(selector: &Value, labels: &Value) -> bool {
+    let holds = |term: &Value| {
+        let value = &labels[term.text("key")];
+        match term.text("operator") {
+            "In" => term.items("values").contains(value),
+            "NotIn" => !term.items("values").contains(value),
+            "Exists" => !value.is_null(),
+            _ => value.is_null(),
+        }
+    };
+    selector.is_object()
+        && selector
+            .entries("matchLabels")
+            .all(|(key, value)| labels[key] == *value)
+        && selector.items("matchExpressions").iter().all(holds)
+}
+
+/// Returns the field selector for one name.
+pub fn name_selector(name: &str) -> String {
+    format!(
+        "metadata.name={}",
+        name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=")
+    )
+}
+
+/// How a state is coloured, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    Bad,
+    Warn,
+    Good,
+    Idle,
+}
+
+impl Tone {
+    pub fn class(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+            Self::Good => "good",
+            Self::Idle => "idle",
+        }
+    }
+}
+
+/// Returns the statuses of a pod's init containers, then of its other containers.
+pub fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = pod.items("status.initContainerStatuses");
+    init.iter().chain(pod.items("status.containerStatuses"))
+}
+
+/// Returns a pod's init containers, then its other containers.
+pub fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    pod.items("spec.initContainers")
+        .iter()
+        .chain(pod.items("spec.containers"))
+}
+
+/// Returns why a container cannot run, unless it runs or is starting normally.
+pub fn container_failure(status: &Value) -> Option<&str> {
+    if status.int("state.terminated.exitCode") != 0 {
+        return Some(status.at("state.terminated.reason").as_str().unwrap_or("Error"));
+    }
+    Some(status.text("state.waiting.reason"))
+        .filter(|reason| !matches!(*reason, "" | "ContainerCreating" | "PodInitializing"))
+}
+
+/// Summarises a pod in one word.
+pub fn pod_state(pod: &Value) -> (Tone, &str) {
+    let phase = pod.text("status.phase");
+    if pod.is_deleting() {
+        (Tone::Idle, "Terminating")
+    } else if phase == "Succeeded" {
+        (Tone::Idle, "Completed")
+    } else if let Some(reason) = container_statuses(pod).find_map(container_failure) {
+        (Tone::Bad, reason)
+    } else if phase == "Failed" {
+        (Tone::Bad, pod.at("status.reason").as_str().unwrap_or(phase))
+    } else if let Some(condition) = pod.condition("PodScheduled", "False") {
+        (Tone::Warn, condition.at("reason").as_str().unwrap_or("Pending"))
+    } else if pod.condition("Ready", "True").is_some() {
+        (Tone::Good, "Running")
+    } else if phase == "Running" {
+        (Tone::Warn, "NotReady")
+    } else {
+        (Tone::Warn, "Pending")
+    }
+}
+
+/// When an event last happened.
+pub fn event_time(event: &Value) -> Option<Timestamp> {
+    let fields = [
+        "series.lastObservedTime",
+        "lastTimestamp",
+        "eventTime",
+        "metadata.creationTimestamp",
+    ];
+    fields.iter().find_map(|field| event.time(field))
+}
+
+/// Returns `namespace/name` of the Service that an EndpointSlice belongs to.
+pub fn slice_service(slice: &Value) -> String {
+    let name = plain(&slice.at("metadata.labels")[SERVICE_NAME]);
+    format!("{}/{name}", slice.namespace())
+}
+
+/// Whether this is skiff's cluster DNS, which each node answers itself: it has no endpoints.
+pub fn is_built_in_dns(service: &Value) -> bool {
+    (service.namespace(), service.name()) == ("kube-system", "kube-dns")
+        && service.at("spec.selector").is_null()
+}
+
+pub fn needs_endpoints(service: &Value) -> bool {
+    service.at("spec.type") != "ExternalName" && !is_built_in_dns(service)
+}
+
+pub fn ready_endpoints(slice: &Value) -> usize {
+    slice
+        .items("endpoints")
+        .iter()
+        .filter(|endpoint| endpoint.at("conditions.ready") != false)
+        .count()
+}
+
+/// Whether a Service selects a pod or a pod template of its namespace.
+pub fn service_selects(service: &Value, pod: &Value) -> bool {
+    let mut terms = service.entries("spec.selector").peekable();
+    terms.peek().is_some() && terms.all(|(key, value)| pod.at("metadata.labels")[key] == *value)
+}
+
+/// Returns the state and the message of a Service that may sleep.
+pub fn sleep_state(service: &Value) -> Option<(Reason, &str)> {
+    let condition = service
+        .items("status.conditions")
+        .iter()
+        .find(|c| c["type"] == CONDITION)?;
+    Some((
+        Reason::parse(condition.text("reason"))?,
+        condition.text("message"),
+    ))
+}
+
+/// Whether the sleep of its Service has scaled a workload to zero.
+pub fn is_asleep(workload: &Value) -> bool {
+    workload.at("spec.replicas") == 0 && workload.at("metadata.annotations")[SAVED_REPLICAS].is_string()
+}
+
+/// Returns the namespace that a reference of a Gateway API route points to.
+pub fn namespace_of<'a>(route: &'a Value, reference: &'a Value) -> &'a str {
+    match reference.text("namespace") {
+        "" => route.namespace(),
+        other => other,
+    }
+}
+
+pub fn is_service_reference(backend: &Value) -> bool {
+    matches!(
+        (backend.text("group"), backend.text("kind")),
+        ("", "" | "Service")
+    )
+}
+
+/// Returns the first condition of a Gateway API status that should be true and is not.
+pub fn failed_condition(status: &Value) -> Option<&Value> {
+    let find = |kind| {
+        status
+            .items("conditions")
+            .iter()
+            .find(|c| c["type"] == kind && c["status"] != "True")
+    };
+    ["Accepted", "ResolvedRefs", "Programmed"]
+        .into_iter()
+        .find_map(find)
+}
+
+/// Whether a host matches a name, a wildcard or the empty pattern.
+pub fn covers(pattern: &str, host: &str) -> bool {
+    ["", host].contains(&pattern)
+        || pattern
+            .strip_prefix('*')
+            .is_some_and(|suffix| host.ends_with(suffix))
+}
+
+/// One rule of an Ingress. The default backend has an empty host and path.
+pub struct IngressRule<'a> {
+    pub host: &'a str,
+    pub path: &'a str,
+    pub service: &'a str,
+    pub port: &'a Value,
+}
+
+impl IngressRule<'_> {
+    pub fn has_tls(&self, ingress: &Value) -> bool {
+        let mut lists = ingress.items("spec.tls").iter().map(|tls| tls.items("hosts"));
+        lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|host| covers(&plain(host), self.host)))
+    }
+
+    /// Returns host and path, with `*` for any host.
+    pub fn address(&self) -> String {
+        format!(
+            "{}{}",
+            if self.host.is_empty() { "*" } else { self.host },
+            self.path
+        )
+    }
+}
+
+/// Returns the rules of an Ingress that lead to a Service.
+pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
+    let default = IngressRule {
+        host: "",
+        path: "",
+        service: ingress.text("spec.defaultBackend.service.name"),
+        port: ingress.at("spec.defaultBackend.service.port"),
+    };
+    let rules = ingress.items("spec.rules").iter().flat_map(|rule| {
+        rule.items("http.paths").iter().map(|path| IngressRule {
+            host: rule.text("host"),
+            path: path.text("path"),
+            service: path.text("backend.service.name"),
+            port: path.at("backend.service.port"),
+        })
+    });
+    rules.chain([default]).filter(|rule| !rule.service.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn selectors_match_by_labels_and_expressions() {
+        let labels = json!({"app": "web"});
+        let term =
+            |operator| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["web"]}]});
+        assert!(selects(&json!({"matchLabels": labels}), &labels));
+        assert!(selects(&term("In"), &labels) && selects(&term("Exists"), &labels));
+        assert!(!selects(&term("NotIn"), &labels) && !selects(&term("DoesNotExist"), &labels));
+        assert!(!selects(&Value::Null, &labels));
+    }
+}

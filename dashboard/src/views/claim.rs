@@ -1,0 +1,179 @@
+//! Volume claims: their usage, copies and backups.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use maud::{Markup, html};
+use serde_json::Value;
+use skiff_volume_plan::summary::{Summary, age, claim_status};
+
+use super::{
+    Context, kinds,
+    table::{Table, by_amount},
+    widgets::{self, badge, fact},
+};
+use crate::{
+    api::{CLAIMS, NODES, Resource},
+    format,
+    object::{Object as _, Tone},
+};
+
+const USAGE_POLL: Duration = Duration::from_secs(10);
+
+pub struct Claim<'a> {
+    object: &'a Value,
+    summary: Summary,
+    now: Timestamp,
+}
+
+impl<'a> Claim<'a> {
+    pub fn new(object: &'a Value) -> Self {
+        let now = Timestamp::now();
+        Self {
+            object,
+            summary: Summary::of(&claim_status(object), &object.key(), now),
+            now,
+        }
+    }
+
+    pub fn state(&self) -> (Tone, &'a str) {
+        match (self.object.text("status.phase"), self.summary.problems.first()) {
+            _ if self.object.is_deleting() => (Tone::Idle, "Terminating"),
+            ("Lost", _) => (Tone::Bad, "Lost"),
+            (_, Some(problem)) => (Tone::Warn, problem.reason),
+            ("Bound", _) if self.summary.is_snapshot => (Tone::Good, "Snapshot"),
+            ("Bound", _) => (Tone::Good, "Bound"),
+            (phase, _) => (Tone::Idle, phase),
+        }
+    }
+
+    fn node(&self) -> &str {
+        self.summary.node.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the bytes that its node has measured, which it does while a pod uses the volume.
+    fn used(&self, cx: &Context) -> Option<f64> {
+        // A tenant can write any name into the status, so only a real node is asked.
+        cx.list_in(&NODES, "", "")
+            .data
+            .get("", self.node())?
+            .condition("Ready", "True")?;
+        let stats = cx.document(
+            &format!("{}/proxy/stats/summary", NODES.object("", self.node())),
+            USAGE_POLL,
+        );
+        let mut volumes = stats
+            .data
+            .items("pods")
+            .iter()
+            .flat_map(|pod| pod.items("volume"));
+        let own = (self.object.namespace(), self.object.name());
+        volumes.find(|volume| (volume.text("pvcRef.namespace"), volume.text("pvcRef.name")) == own)?["usedBytes"].as_f64()
+    }
+
+    fn usage(&self, cx: &Context) -> Markup {
+        let capacity = self.object.quantity("status.capacity.storage");
+        match self.used(cx) {
+            Some(used) => widgets::gauge(used, capacity, format::bytes),
+            None => html! { @if capacity > 0.0 { span.muted { "– of " (format::bytes(capacity)) } } },
+        }
+    }
+
+    fn copies(&self, cx: &Context) -> Markup {
+        html! {
+            (cx.link(&NODES, "", self.node()))
+            @for standby in &self.summary.standbys { div {
+                (cx.link(&NODES, "", &standby.node))
+                span.muted { " standby, " @if let Some(time) = standby.time { (age(time, self.now)) " old" } @else { "incomplete" } }
+            } }
+            @if let Some(activity) = &self.summary.activity { div { span.gauge {
+                (activity.to_string())
+                @if activity.total_bytes > 0 {
+                    @let share = (activity.bytes as f64 / activity.total_bytes as f64).min(1.0);
+                    (widgets::bar(Tone::Idle, share, 1.0)) span.muted { (format::percent(share)) }
+                }
+            } } }
+        }
+    }
+
+    fn backup_time(&self) -> Option<Timestamp> {
+        self.summary.last_backup.as_ref().map(|backup| backup.time)
+    }
+
+    fn last_backup(&self) -> Markup {
+        html! { @if let Some(time) = self.backup_time() { span title=(time.to_string()) { (age(time, self.now)) " ago" } } @else { "–" } }
+    }
+
+    /// Returns the facts of its page.
+    pub fn facts(&self, cx: &Context) -> Markup {
+        let Self { object, summary, .. } = self;
+        html! {
+            (fact("Usage", self.usage(cx)))
+            (fact("Copies", self.copies(cx)))
+            (fact("Last backup", self.last_backup()))
+            @if let Some(verified) = &summary.last_verified { (fact("Last verified", format!("{} ago", age(verified.time, self.now)))) }
+            @if let Some(time) = summary.snapshot_time { (fact("Taken at", format!("{time:.0}"))) }
+            @if let Some(millis) = summary.pause_millis { (fact("Last pause", format!("{millis} ms"))) }
+            @if let Some(outcome) = &summary.last_outcome { (fact("Last outcome", outcome)) }
+            @if object.at("spec.dataSource").is_object() { (fact("Source", cx.link_reference(object.namespace(), object.at("spec.dataSource")))) }
+            (fact("Volume", cx.link(&Resource::new("v1", "persistentvolumes"), "", object.text("spec.volumeName"))))
+            (fact("Class", object.text("spec.storageClassName")))
+            (fact("Volume mode", object.text("spec.volumeMode")))
+            (fact("Access modes", html! { @for mode in object.items("spec.accessModes") { span.chip { (mode.as_str().unwrap_or_default()) } } }))
+        }
+    }
+}
+
+pub fn page(cx: &Context) -> Markup {
+    let objects = cx.list(&CLAIMS);
+    let claims: Vec<_> = objects.data.iter().map(Claim::new).collect();
+    let matches = |claim: &&Claim| {
+        let object = claim.object;
+        let (class, volume) = (
+            object.text("spec.storageClassName"),
+            object.text("spec.volumeName"),
+        );
+        cx.matches(&[
+            &object.key(),
+            claim.state().1,
+            claim.node(),
+            class,
+            volume,
+            &kinds::label_text(object),
+        ])
+    };
+    let table = Table::<&Claim>::new(cx, |claim| claim.object)
+        .name(|claim| cx.link_to(&CLAIMS, claim.object))
+        .when(cx.namespace.is_empty(), Table::namespace)
+        .column(
+            "Status",
+            |claim| (claim.state().0 as i64, claim.state().1.into()),
+            |claim| badge(claim.state()),
+        )
+        .column(
+            "Usage",
+            |claim| by_amount(claim.used(cx)),
+            |claim| claim.usage(cx),
+        )
+        .column(
+            "Copies",
+            |claim| (0, claim.node().into()),
+            |claim| claim.copies(cx),
+        )
+        .column(
+            "Last backup",
+            |claim| {
+                (
+                    claim.backup_time().map_or(0, |time| -time.as_second()),
+                    String::new(),
+                )
+            },
+            Claim::last_backup,
+        )
+        .text("Class", |claim| claim.object.text("spec.storageClassName").into())
+        .age();
+    html! {
+        (widgets::heading("Volume claims", "Usage, copies and backups"))
+        section.card { (widgets::unavailable(&objects).unwrap_or_else(|| table.render(claims.iter().filter(matches).collect(), "volume claims"))) }
+    }
+}

@@ -1,0 +1,227 @@
+//! Links that open an application, at the port on which it is really served.
+
+use std::net::{IpAddr, SocketAddr};
+
+use maud::{Markup, html};
+use serde_json::Value;
+use skiff_protocol::names::ingress::LISTENERS;
+use url::{Host, Url};
+
+use super::{Context, SLOW_POLL};
+use crate::{
+    api::{INGRESSES, NODES, Resource, SERVICES},
+    object::{GATEWAY_GROUP, IngressRule, Object as _, covers, ingress_rules, namespace_of, plain},
+};
+
+const MAX_LINKS: usize = 8;
+
+/// The only constructor of these URLs. Tenants write their parts, so no part can spill into another.
+fn build(is_tls: bool, host: &str, port: i64, path: &str) -> Option<Url> {
+    let host = match host.parse() {
+        Ok(ip) => Host::Ipv6(ip),
+        Err(_) => Host::parse(host).ok().filter(|_| !host.contains('*'))?,
+    };
+    let mut url = Url::parse(&format!(
+        "{}://{host}:{port}",
+        if is_tls { "https" } else { "http" }
+    ))
+    .ok()?;
+    // Of a regular expression, the literal start.
+    url.set_path(path.split(['(', '[', '*', '$']).next()?.trim_end_matches('.'));
+    Some(url).filter(|_| port > 0)
+}
+
+pub fn link(url: &Url, text: &str) -> Markup {
+    html! { a.open href=(url.as_str()) title=(url.as_str()) target="_blank" rel="noopener noreferrer" { (text) } }
+}
+
+pub fn has_links(resource: &Resource) -> bool {
+    [&SERVICES, &INGRESSES].contains(&resource)
+        || (resource.group == GATEWAY_GROUP && resource.plural == "httproutes")
+}
+
+pub fn links(cx: &Context, resource: &Resource, object: &Value) -> Markup {
+    let mut urls = match &*resource.plural {
+        _ if !has_links(resource) => Vec::new(),
+        "services" => of_service(cx, object),
+        "ingresses" => ingress_rules(object)
+            .filter_map(|rule| of_rule(cx, object, &rule))
+            .take(MAX_LINKS)
+            .collect(),
+        _ => object
+            .items("spec.rules")
+            .iter()
+            .take(MAX_LINKS)
+            .filter_map(|rule| of_route(cx, object, rule))
+            .collect(),
+    };
+    urls.dedup();
+    html! { @for url in urls { div { (link(&url, url.as_str())) } } }
+}
+
+fn balancer_host(object: &Value) -> Option<&str> {
+    let point = &object.at("status.loadBalancer.ingress")[0];
+    point["ip"].as_str().or(point["hostname"].as_str())
+}
+
+pub fn of_service(cx: &Context, service: &Value) -> Vec<Url> {
+    let of_port = |port: &Value| {
+        let is_tls = [port.text("name"), port.text("appProtocol")]
+            .iter()
+            .any(|name| name.contains("https"))
+            || port.int("port") % 1000 == 443;
+        if let Some(host) = balancer_host(service).filter(|_| cx.cache.forwarded.is_none()) {
+            return build(is_tls, host, port.int("port"), "");
+        }
+        let number = port["nodePort"].as_i64()?;
+        build(is_tls, &node_port_host(cx)?, number, "")
+    };
+    let ports = service
+        .items("spec.ports")
+        .iter()
+        .filter(|port| port["protocol"] == "TCP");
+    ports.take(MAX_LINKS).filter_map(of_port).collect()
+}
+
+fn node_port_host(cx: &Context) -> Option<String> {
+    if let Some(forwarded) = cx.cache.forwarded {
+        return Some(forwarded.node_ports.to_string());
+    }
+    let nodes = cx.track(cx.cache.nodes());
+    let node = nodes
+        .data
+        .iter()
+        .find(|node| node.condition("Ready", "True").is_some())?;
+    let settings = cx.document(
+        &format!("{}/proxy/configz", NODES.object("", node.name())),
+        SLOW_POLL,
+    );
+    let mut narrowed = settings.data.items("skiff.nodePortAddresses").iter().map(plain);
+    let of_type = |kind| {
+        Some(plain(
+            &node
+                .items("status.addresses")
+                .iter()
+                .find(|address| address["type"] == kind)?["address"],
+        ))
+    };
+    let host = narrowed.find(|ip| ip.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified()));
+    host.or(of_type("ExternalIP"))
+        .or(of_type("InternalIP"))
+        .filter(|_| !settings.is_loading())
+}
+
+/// Returns the host name of a rule, or for a rule without one the address at which this machine reaches it.
+fn host(cx: &Context, name: &str, address: &str) -> String {
+    match (name, cx.cache.forwarded) {
+        ("", Some(forwarded)) => forwarded.ingress.to_string(),
+        ("", None) => address.into(),
+        _ => name.into(),
+    }
+}
+
+pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url> {
+    let (address, is_tls) = (balancer_host(ingress)?, rule.has_tls(ingress));
+    let ports = Vec::from_iter(
+        ingress.at("status.loadBalancer.ingress")[0]
+            .items("ports")
+            .iter()
+            .map(|port| port.int("port")),
+    );
+    // The status does not say which port has TLS. The nodes do, and without them it is taken to be the higher one.
+    let (scheme, guess) = match is_tls {
+        true => ("https", ports.iter().max().unwrap_or(&443)),
+        false => ("http", ports.iter().min().unwrap_or(&80)),
+    };
+    let of_node = |node: &Value| {
+        let listeners: Value = node.at("metadata.annotations")[LISTENERS]
+            .as_str()?
+            .parse()
+            .ok()?;
+        Some(listeners.text(scheme).parse::<SocketAddr>().ok()?.port().into())
+            .filter(|port| ports.contains(port))
+    };
+    let port = cx
+        .track(cx.cache.nodes())
+        .data
+        .iter()
+        .take_while(|_| !ports.is_empty())
+        .find_map(of_node);
+    build(
+        is_tls,
+        &host(cx, rule.host, address),
+        port.unwrap_or(*guess),
+        rule.path,
+    )
+}
+
+/// Returns the URL of an HTTPRoute's rule on the first Gateway that accepted it. HTTPS is preferred.
+pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
+    let is_accepted = |parent: &&Value| {
+        parent
+            .items("conditions")
+            .iter()
+            .any(|c| c["type"] == "Accepted" && c["status"] == "True")
+    };
+    let parent = &route.items("status.parents").iter().find(is_accepted)?["parentRef"];
+    let (kinds, namespace) = (cx.track(cx.cache.kinds()), namespace_of(route, parent));
+    let kind = kinds
+        .data
+        .get(GATEWAY_GROUP, parent["kind"].as_str().unwrap_or("Gateway"))?;
+    let gateways = cx.list_in(&kind.resource, namespace, "");
+    let gateway = gateways.data.get(namespace, parent.text("name"))?;
+    let of_listener = |listener: &Value| {
+        let allows = |field, own: &str| parent.get(field).is_none_or(|wanted| *wanted == listener[own]);
+        let (protocol, own) = (listener.text("protocol"), listener.text("hostname"));
+        if !(matches!(protocol, "HTTP" | "HTTPS") && allows("sectionName", "name") && allows("port", "port"))
+        {
+            return None;
+        }
+        let name = match route.items("spec.hostnames") {
+            [] => own,
+            names => names.iter().filter_map(Value::as_str).find_map(|name| {
+                (covers(own, name).then_some(name))
+                    .or(covers(name, own).then_some(own))
+                    .filter(|name| !name.starts_with('*'))
+            })?,
+        };
+        let host = host(cx, name, gateway.at("status.addresses")[0].text("value"));
+        build(
+            protocol == "HTTPS",
+            &host,
+            listener.int("port"),
+            rule["matches"][0].text("path.value"),
+        )
+    };
+    gateway
+        .items("spec.listeners")
+        .iter()
+        .filter_map(of_listener)
+        .min_by_key(|url| url.scheme() != "https")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_link_spills_into_another() {
+        for (host, port, path, expected) in [
+            ("shop.test", 80, "/api(/|$)(.*)", Some("http://shop.test/api")),
+            ("fd00::1", 8080, "", Some("http://[fd00::1]:8080/")),
+            (
+                "a.test",
+                81,
+                "@b.test/?#token=x",
+                Some("http://a.test:81/@b.test/%3F%23token=x"),
+            ),
+            ("javascript:alert(1)//", 80, "", None),
+            ("a.test@b.test", 80, "", None),
+            ("*.test", 80, "", None),
+            ("", 80, "", None),
+            ("a.test", 70_000, "", None),
+        ] {
+            assert_eq!(build(false, host, port, path).as_ref().map(Url::as_str), expected);
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Lists the backups in a repository, and chooses the one to restore.
+
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skiff_protocol::volume::{Ancestry, Candidate, Generation, Lineage};
+
+use crate::{ClaimKey, Definition, Error, MAX_RECORD_BYTES, Store, is_name};
+
+/// Starts the tag of a snapshot that has [`Backup::volume`].
+pub const VOLUME_TAG: &str = "volume=";
+/// Starts the tag that has [`Backup::capacity`].
+pub const CAPACITY_TAG: &str = "capacity=";
+/// Starts the tag that has [`Backup::bytes`].
+pub const BYTES_TAG: &str = "bytes=";
+
+const PARALLEL_READS: usize = 16;
+const MAX_LISTED: usize = 20_000;
+const MAX_PROBLEMS: usize = 20;
+/// A listing starts on no further claim after this time.
+const LIST_TIME: Duration = Duration::from_secs(40);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
+
+/// A restic snapshot.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Backup {
+    /// The name of the repository, in a [`Listing`].
+    pub repository: String,
+    /// `NAMESPACE/CLAIM`.
+    pub claim: String,
+    /// 64 hexadecimal digits.
+    pub id: String,
+    /// It has every write before this time.
+    pub time: Timestamp,
+    /// The PersistentVolume, which tells apart the claims that had the same name.
+    pub volume: String,
+    /// The volume's capacity.
+    pub capacity: String,
+    /// The size of its files without their holes.
+    pub bytes: u64,
+    /// The settings of its claim. Release 0.3.0 recorded none.
+    #[serde(flatten)]
+    pub shape: Shape,
+    /// The history of its files. A [`Listing`] of several claims leaves it out for a backup that is superseded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
+    /// Another backup of the same volume continues this one.
+    #[serde(default)]
+    pub superseded: bool,
+    /// See [`Description::earlier`].
+    #[serde(skip)]
+    pub earlier: Vec<Generation>,
+}
+
+/// The settings that a claim which is restored from a backup should have again.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Shape {
+    /// The name of the StorageClass.
+    pub storage_class: String,
+    /// The access modes of the claim.
+    pub access_modes: Vec<String>,
+    /// The reclaim policy of the volume.
+    pub reclaim_policy: String,
+}
+
+/// The JSON in a snapshot's field `description`, which restic does not show.
+#[derive(Serialize, Deserialize)]
+pub struct Description {
+    /// See [`Backup::lineage`].
+    pub lineage: Lineage,
+    /// The generations of earlier backups that this one continues, and that are further back than its lineage reaches.
+    pub earlier: Vec<Generation>,
+    /// See [`Backup::shape`].
+    pub shape: Shape,
+}
+
+impl Backup {
+    /// Returns it for a comparison with other copies.
+    pub fn candidate(&self) -> Candidate {
+        Candidate::of_backup(&self.id, self.lineage.clone(), self.time)
+    }
+
+    fn add_to(&self, ancestry: &mut Ancestry) {
+        ancestry.add_lineage(&self.candidate().lineage);
+        ancestry.add(self.earlier.iter().copied());
+    }
+}
+
+/// Returns those of one volume's backups that content with this lineage provably continues, the latest first.
+pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineage) -> Vec<&'a Backup> {
+    let (mut backups, mut ancestry) = (Vec::from_iter(backups), Ancestry::default());
+    backups.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    ancestry.add_lineage(lineage);
+    backups.retain(|backup| {
+        let is_ancestor = ancestry.covers(&backup.candidate().lineage);
+        if is_ancestor {
+            backup.add_to(&mut ancestry);
+        }
+        is_ancestor
+    });
+    backups
+}
+
+fn mark_superseded(backups: &mut [Backup]) {
+    let mut latest_first = Vec::from_iter(backups.iter_mut().rev());
+    latest_first.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    let mut by_volume = HashMap::<String, Ancestry>::new();
+    for backup in latest_first {
+        let ancestry = by_volume.entry(backup.volume.clone()).or_default();
+        backup.superseded = ancestry.covers(&backup.candidate().lineage);
+        backup.add_to(ancestry);
+    }
+}
+
+/// The backups that could be read.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Listing {
+    /// By repository and claim, oldest first.
+    pub backups: Vec<Backup>,
+    /// The name of a repository, and the reason why some of its backups are left out.
+    pub problems: Vec<(String, String)>,
+}
+
+impl Listing {
+    /// Adds the backups of a repository. An empty `namespace` or `claim` means all.
+    pub fn add(&mut self, repository: &str, definition: &Definition, namespace: &str, claim: &str) {
+        if let Err(error) = self.try_add(repository, definition, namespace, claim) {
+            self.note(repository, &error);
+        }
+    }
+
+    fn note(&mut self, repository: &str, error: &Error) {
+        if self.problems.len() < MAX_PROBLEMS {
+            self.problems
+                .push((repository.into(), skiff_support::chain(error)));
+        }
+    }
+
+    fn try_add(
+        &mut self,
+        repository: &str,
+        definition: &Definition,
+        namespace: &str,
+        claim: &str,
+    ) -> Result<(), Error> {
+        let (root, store, start) = (definition.root_key()?, definition.store()?, Instant::now());
+        store.check_marker(&root.marker())?;
+        let is_one_claim = !claim.is_empty();
+        let names = |dir: &str, only: &str| {
+            let mut found = if only.is_empty() {
+                store.list(dir, false)?
+            } else {
+                vec![(only.into(), 0)]
+            };
+            found.sort();
+            Ok::<_, Error>(
+                found
+                    .into_iter()
+                    .map(|(name, _)| name)
+                    .filter(|name| is_name(name)),
+            )
+        };
+        for namespace in names("", namespace)?.filter(|name| name != crate::MARKER && definition.admits(name))
+        {
+            for claim in names(&namespace, claim)? {
+                if self.backups.len() > MAX_LISTED || start.elapsed() > LIST_TIME {
+                    return Err(Error::TooMany);
+                }
+                let dir = format!("{namespace}/{claim}");
+                let (backups, corrupt) = backups(&store, &dir, &root.claim_key(&dir))?;
+                self.backups.extend(backups.into_iter().map(|backup| Backup {
+                    repository: repository.into(),
+                    lineage: backup.lineage.filter(|_| is_one_claim || !backup.superseded),
+                    earlier: Vec::new(),
+                    ..backup
+                }));
+                corrupt.inspect(|error| self.note(repository, error));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the backups of a claim, oldest first, and the error of a corrupt one.
+pub fn backups(
+    store: &Store,
+    claim_dir: &str,
+    key: &ClaimKey,
+) -> Result<(Vec<Backup>, Option<Error>), Error> {
+    #[derive(Deserialize)]
+    struct Snapshot {
+        time: Timestamp,
+        tags: Option<Vec<String>>,
+        description: Option<String>,
+    }
+    let mut backups = Vec::new();
+    let corrupt = read_records(
+        store,
+        &format!("{claim_dir}/snapshots"),
+        key,
+        |id,
+         Snapshot {
+             time,
+             tags,
+             description,
+         }| {
+            let (lineage, earlier, shape) =
+                match description.and_then(|text| serde_json::from_str(&text).ok()) {
+                    Some(Description {
+                        lineage,
+                        earlier,
+                        shape,
+                    }) => (Some(lineage), earlier, shape),
+                    None => Default::default(),
+                };
+            // Nodes write the tags, and terminals show them.
+            let tags = tags
+                .iter()
+                .flatten()
+                .filter(|tag| tag.len() < 300 && !tag.contains(char::is_control));
+            let tag = |start| {
+                tags.clone()
+                    .find_map(|tag| tag.strip_prefix(start))
+                    .unwrap_or_default()
+            };
+            backups.push(Backup {
+                repository: String::new(),
+                claim: claim_dir.into(),
+                id: id.into(),
+                time,
+                volume: tag(VOLUME_TAG).into(),
+                capacity: tag(CAPACITY_TAG).into(),
+                bytes: tag(BYTES_TAG).parse().unwrap_or(0),
+                shape,
+                lineage,
+                superseded: false,
+                earlier,
+            });
+        },
+    )?;
+    backups.sort_by_key(|backup| backup.time);
+    mark_superseded(&mut backups);
+    Ok((backups, corrupt))
+}
+
+/// Passes each file of a directory to `found`, and returns the error of a corrupt one.
+pub(crate) fn read_records<T: DeserializeOwned>(
+    store: &Store,
+    dir: &str,
+    key: &ClaimKey,
+    mut found: impl FnMut(&str, T),
+) -> Result<Option<Error>, Error> {
+    let mut files = store.list(dir, false)?;
+    files.retain(|(id, _)| id.len() == 64 && is_name(id));
+    let mut corrupt = None;
+    for batch in files.chunks(PARALLEL_READS) {
+        let contents = in_parallel(batch, |(id, size)| match size {
+            1..=MAX_RECORD_BYTES => store.read(&format!("{dir}/{id}"), MAX_RECORD_BYTES),
+            _ => Ok(Default::default()),
+        });
+        for ((id, _), content) in batch.iter().zip(contents) {
+            match content.map(|bytes| key.open(&bytes)) {
+                Ok(Some(record)) => found(id, record),
+                Ok(None) => corrupt = Some(Error::UnreadableRecord(format!("{dir}/{id}"))),
+                // It expired after the list was made.
+                Err(Error::Missing(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(corrupt)
+}
+
+/// Maps a few items, each on a thread of its own, to overlap the latency of reads.
+pub fn in_parallel<T: Sync, U: Send>(items: &[T], map: impl Fn(&T) -> U + Sync) -> Vec<U> {
+    std::thread::scope(|scope| {
+        let others: Vec<_> = items
+            .iter()
+            .skip(1)
+            .map(|item| scope.spawn(|| map(item)))
+            .collect();
+        let others = others.into_iter().map(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+        items.first().map(&map).into_iter().chain(others).collect()
+    })
+}
+
+/// Returns the backup whose ID starts with `id`, or else the latest. There is no latest among the backups of several volumes, because
+/// the newer claim of that name may be an empty replacement. Times decide only between backups whose lineages do not.
+pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup, Error> {
+    let mut matching = backups
+        .iter()
+        .filter(|backup| id.is_none_or(|id| backup.id.starts_with(id)));
+    let latest = matching
+        .clone()
+        .max_by_key(|backup| (!backup.superseded, backup.time))
+        .ok_or(Error::NoBackup)?;
+    let is_proven =
+        latest.lineage.is_some() && matching.clone().filter(|backup| !backup.superseded).count() == 1;
+    match id {
+        Some(_) if matching.any(|other| other.id != latest.id) => Err(Error::Ambiguous("several backups")),
+        None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
+            "the backups of several claims that had this name",
+        )),
+        // Either clock may be the wrong one, so the one before it is no safer.
+        None if !is_proven && latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
+            Err(Error::Future(format!("{}/snapshots/{}", latest.claim, latest.id)))
+        }
+        _ => Ok(latest),
+    }
+}

@@ -1,0 +1,293 @@
+//! Sends signed requests, and repeats those that fail for a passing reason.
+
+use std::{
+    fs::File,
+    io,
+    ops::Range,
+    os::unix::fs::FileExt as _,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use base64::prelude::*;
+use bytes::Bytes;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use md5::{Digest as _, Md5};
+use reqwest::{
+    Body, RequestBuilder, StatusCode,
+    header::{CONTENT_LENGTH, RANGE},
+    redirect::Policy,
+};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use skiff_support::Backoff;
+
+use super::{is_loopback, xml};
+use crate::{Error, Operation, Permits, key, max_entries};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a request that carries little data.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(480);
+const FILE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a request is repeated while a user may be waiting for the answer.
+const SHORT_RETRY_TIME: Duration = Duration::from_secs(5);
+const FIRST_RETRY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
+const MAX_XML_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 256 << 10;
+/// The codes by which services refuse a signature for another region than the bucket's.
+const REGION_CODES: [&str; 4] = [
+    "AuthorizationHeaderMalformed",
+    "AuthorizationQueryParametersError",
+    "InvalidRegion",
+    "PermanentRedirect",
+];
+
+/// The connections to one bucket. Its methods block, and it must not be used or dropped in an async task.
+pub struct Client {
+    client: reqwest::Client,
+    runtime: tokio::runtime::Runtime,
+    retry_time: Duration,
+}
+
+/// The content of an object. It is sent in one request, so that an interruption leaves nothing in the bucket.
+pub enum Upload {
+    /// Content in memory.
+    Bytes(Bytes),
+    /// A whole file, which must not change.
+    File(Arc<File>),
+}
+
+impl Upload {
+    /// Returns the length and the value of `Content-MD5`, without which a bucket with Object Lock refuses an upload.
+    fn measure(&self) -> io::Result<(u64, String)> {
+        let (mut digest, mut length) = (Md5::new(), 0);
+        for chunk in self.chunks()? {
+            let chunk = chunk?;
+            digest.update(&chunk);
+            length += chunk.len() as u64;
+        }
+        Ok((length, BASE64_STANDARD.encode(digest.finalize())))
+    }
+
+    fn chunks(&self) -> io::Result<Box<dyn Iterator<Item = io::Result<Bytes>> + Send + Sync>> {
+        let file = match self {
+            Self::Bytes(bytes) => return Ok(Box::new([Ok(bytes.clone())].into_iter())),
+            Self::File(file) => Arc::clone(file),
+        };
+        let length = file.metadata()?.len();
+        Ok(Box::new((0..length).step_by(CHUNK_BYTES as usize).map(
+            move |offset| {
+                let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
+                file.read_exact_at(&mut chunk, offset).map(|()| chunk.into())
+            },
+        )))
+    }
+}
+
+impl Client {
+    /// Prepares for the bucket at `url`. It trusts the CAs in `ca`, or else the host's.
+    pub fn open(url: &str, ca: Option<&str>) -> Result<Self, Error> {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(match ca {
+            Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        if ca.is_some() && roots.is_empty() {
+            return Err(Error::Invalid {
+                key: key::CA,
+                expected: "certificates in PEM",
+            });
+        }
+        let tls =
+            rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()
+                .map_err(|error| Error::Client(io::Error::other(error)))?
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+        let mut client = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(Policy::none());
+        if url.parse().is_ok_and(|url| is_loopback(&url)) {
+            client = client.no_proxy();
+        }
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build();
+        Ok(Self {
+            client: client
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(REQUEST_TIMEOUT)
+                .build()
+                .map_err(Error::Send)?,
+            runtime: runtime.map_err(Error::Client)?,
+            retry_time: SHORT_RETRY_TIME,
+        })
+    }
+
+    /// Sets for how long each request is repeated. Providers throttle for minutes, which a long job should sit out.
+    pub fn retry_for(&mut self, time: Duration) {
+        self.retry_time = time;
+    }
+
+    /// Reads a range that is not empty. Returns `None` if there is no such object.
+    pub fn read(&self, permits: &Permits, path: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
+        let (length, range) = (
+            range.end - range.start,
+            format!("bytes={}-{}", range.start, range.end - 1),
+        );
+        let timeout = if length < 1 << 20 {
+            REQUEST_TIMEOUT
+        } else {
+            TRANSFER_TIMEOUT
+        };
+        let request = |url| Ok(self.client.get(url).header(RANGE, &range).timeout(timeout));
+        optional(self.send(permits, (&Operation::Read(path.into()), None), length, &request))
+    }
+
+    /// Creates or replaces an object.
+    pub fn write(&self, permits: &Permits, path: &str, upload: &Upload) -> Result<(), Error> {
+        let (length, checksum) = upload.measure().map_err(Error::Client)?;
+        let timeout = if matches!(upload, Upload::File(_)) {
+            FILE_TIMEOUT
+        } else {
+            TRANSFER_TIMEOUT
+        };
+        let request = |url| {
+            let frames = upload.chunks()?.map(|chunk| chunk.map(Frame::data));
+            let request = self
+                .client
+                .put(url)
+                .header(CONTENT_LENGTH, length)
+                .header("content-md5", &checksum);
+            Ok(request
+                .body(Body::wrap(StreamBody::new(futures::stream::iter(frames))))
+                .timeout(timeout))
+        };
+        self.send(
+            permits,
+            (&Operation::Write(path.into()), Some(&checksum)),
+            MAX_XML_BYTES,
+            &request,
+        )
+        .map(drop)
+    }
+
+    /// Deletes an object, if it exists.
+    pub fn delete(&self, permits: &Permits, path: &str) -> Result<(), Error> {
+        let operation = Operation::Delete(path.into());
+        match self.send(permits, (&operation, None), MAX_XML_BYTES, &|url| {
+            Ok(self.client.delete(url))
+        }) {
+            Err(Error::Refused {
+                status: StatusCode::NOT_FOUND,
+                ..
+            }) => Ok(()),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    /// Returns the names and sizes below a prefix. With `deep`, subdirectories are replaced by their files.
+    pub fn list(&self, permits: &Permits, dir: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+        let (mut found, mut token) = (Vec::new(), None);
+        // A page may be empty.
+        for _ in 0..max_entries(deep) / 100 {
+            let operation = Operation::List {
+                dir: dir.into(),
+                deep,
+                token,
+            };
+            let page = self.send(permits, (&operation, None), MAX_XML_BYTES, &|url| {
+                Ok(self.client.get(url))
+            })?;
+            token = xml::parse_page(&page, &mut found).ok_or(Error::InvalidListing)?;
+            match token {
+                None => return Ok(found),
+                Some(_) if found.len() > max_entries(deep) => break,
+                Some(_) => {}
+            }
+        }
+        Err(Error::TooLarge(dir.into()))
+    }
+
+    fn send(
+        &self,
+        permits: &Permits,
+        (operation, checksum): (&Operation, Option<&str>),
+        limit: u64,
+        request: &dyn Fn(String) -> io::Result<RequestBuilder>,
+    ) -> Result<Bytes, Error> {
+        let (mut backoff, mut first_failure) = (Backoff::new(FIRST_RETRY, LONGEST_RETRY), None);
+        loop {
+            // A signature expires, so each attempt gets its own.
+            let request = request(permits(operation, checksum)?).map_err(Error::Client)?;
+            let error = match self.runtime.block_on(exchange(request, limit)) {
+                Err(error) if !error.is_permanent() => error,
+                result => return result,
+            };
+            let delay = backoff.next_delay();
+            if first_failure.get_or_insert_with(Instant::now).elapsed() + delay >= self.retry_time {
+                return Err(error);
+            }
+            std::thread::sleep(delay);
+        }
+    }
+}
+
+async fn exchange(request: RequestBuilder, limit: u64) -> Result<Bytes, Error> {
+    // The URL contains the signature.
+    let failed = |error: reqwest::Error| Error::Send(error.without_url());
+    let mut response = request.send().await.map_err(failed)?;
+    let status = response.status();
+    let limit = if status.is_success() { limit } else { MAX_XML_BYTES };
+    let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(limit) as usize);
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        body.extend_from_slice(&chunk);
+        if body.len() as u64 > limit {
+            return Err(Error::TooLarge("the answer of S3".into()));
+        }
+    }
+    if status.is_success() {
+        return Ok(body.into());
+    }
+    let (code, named) = xml::parse_error(&body);
+    let header = response
+        .headers()
+        .get("x-amz-bucket-region")
+        .and_then(|value| value.to_str().ok());
+    let credential = response
+        .url()
+        .query_pairs()
+        .find(|(name, _)| name == "X-Amz-Credential");
+    // The value is `KEY/DATE/REGION/s3/aws4_request`.
+    let used = credential
+        .and_then(|(_, value)| value.rsplit('/').nth(2).map(xml::word))
+        .unwrap_or_default();
+    let expected = named
+        .or(header.map(xml::word))
+        .filter(|expected| !expected.is_empty());
+    let is_wrong_region = match &expected {
+        Some(expected) => *expected != used && matches!(status.as_u16(), 301 | 307 | 400 | 403),
+        None => REGION_CODES.contains(&code.as_str()),
+    };
+    Err(match is_wrong_region {
+        true => Error::WrongRegion {
+            code,
+            used,
+            expected: expected.unwrap_or_else(|| "another".into()),
+        },
+        false => Error::Refused { status, code },
+    })
+}
+
+fn optional(answer: Result<Bytes, Error>) -> Result<Option<Bytes>, Error> {
+    match answer {
+        Err(Error::Refused {
+            status: StatusCode::NOT_FOUND,
+            code,
+        }) if code == "NoSuchKey" => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,174 @@
+//! A repository in a directory. Other machines write to it too, so no symlink below the base is followed.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Seek as _},
+    ops::Range,
+    os::fd::AsRawFd as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use rustix::{
+    fs::{AtFlags, Mode, OFlags},
+    io::Errno,
+};
+use skiff_support::AtomicFile;
+
+use super::max_entries;
+use crate::Error;
+
+pub(super) struct Directory {
+    path: PathBuf,
+    /// Held open, so that an unmount cannot divert writes to the disk below.
+    base: File,
+}
+
+impl Directory {
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        let base = File::open(path.join(".")).map_err(|source| Error::File {
+            action: "open the directory",
+            path: path.into(),
+            source,
+        })?;
+        Ok(Self {
+            path: path.into(),
+            base,
+        })
+    }
+
+    fn failed(&self, action: &'static str, path: &str, source: io::Error) -> Error {
+        Error::File {
+            action,
+            path: self.path.join(path),
+            source,
+        }
+    }
+
+    fn resolve(&self, path: &str, creates_dirs: bool) -> io::Result<File> {
+        let mut at = self.base.try_clone()?;
+        for name in path.split_terminator('/') {
+            let parent = at;
+            at = if creates_dirs {
+                self.create_dir(&parent, name)?
+            } else {
+                open(&parent, name)?
+            };
+            if creates_dirs {
+                parent.sync_all()?;
+            }
+        }
+        Ok(at)
+    }
+
+    fn create_dir(&self, parent: &File, name: &str) -> io::Result<File> {
+        match rustix::fs::mkdirat(parent, name, Mode::from(0o777)) {
+            Err(Errno::EXIST) => return open(parent, name),
+            created => created?,
+        }
+        let dir = open(parent, name)?;
+        // The volume's next owner may run as another user. Some shares have no modes.
+        rustix::fs::fchmod(
+            &dir,
+            (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),
+        )
+        .ok();
+        Ok(dir)
+    }
+
+    /// Creates the directories that are missing, and replaces an empty one that another user has left.
+    pub fn create_dirs(&self, parent: &str, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        let create = |at: &File, name: &str| match self.create_dir(at, name) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                rustix::fs::unlinkat(at, name, AtFlags::REMOVEDIR).map_err(|_| error)?;
+                self.create_dir(at, name)
+            }
+            dir => dir,
+        };
+        let at = self
+            .resolve(parent, true)
+            .map_err(|error| self.failed("write to", parent, error))?;
+        for name in names {
+            create(&at, &name).map_err(|error| self.failed("create", &format!("{parent}/{name}"), error))?;
+        }
+        Ok(())
+    }
+
+    pub fn read(&self, path: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
+        let read = self.resolve(path, false).and_then(|mut file| {
+            let length = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+            let mut bytes = Vec::with_capacity(length as usize);
+            file.seek(io::SeekFrom::Start(range.start))?;
+            file.take(length).read_to_end(&mut bytes)?;
+            Ok(bytes.into())
+        });
+        optional(read).map_err(|error| self.failed("read", path, error))
+    }
+
+    pub fn write(&self, path: &str, bytes: &[u8]) -> Result<(), Error> {
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let written = self
+            .resolve(dir, true)
+            .and_then(|dir| AtomicFile::new(&path_of(&dir).join(name)).write(bytes));
+        written.map_err(|error| self.failed("write to", dir, error))
+    }
+
+    pub fn delete(&self, path: &str) -> Result<(), Error> {
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let deleted = self
+            .resolve(dir, false)
+            .and_then(|dir| fs::remove_file(path_of(&dir).join(name)).and_then(|()| dir.sync_all()));
+        optional(deleted)
+            .map(drop)
+            .map_err(|error| self.failed("delete", path, error))
+    }
+
+    pub fn list(&self, path: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+        let failed = |error| self.failed("list", path, error);
+        let mut found = Vec::new();
+        let Some(dir) = optional(self.resolve(path, false)).map_err(failed)? else {
+            return Ok(found);
+        };
+        for entry in optional(fs::read_dir(path_of(&dir)))
+            .map_err(failed)?
+            .into_iter()
+            .flatten()
+        {
+            let entry = entry.map_err(failed)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            match optional(entry.metadata()).map_err(failed)? {
+                Some(metadata) if deep && metadata.is_dir() => {
+                    found.extend(self.list(&format!("{path}/{name}"), false)?)
+                }
+                metadata => found.extend(metadata.map(|metadata| (name, metadata.len()))),
+            }
+            if found.len() > max_entries(deep) {
+                return Err(Error::TooLarge(path.into()));
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn open(parent: &File, name: &str) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
+}
+
+fn path_of(dir: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", dir.as_raw_fd()).into()
+}
+
+fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,172 @@
+//! The controller's instructions to the nodes of a volume.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::volume::{Answer, Id, Seal, Settings, Verification};
+
+/// The most entries of [`Placement::abandoned`].
+pub const MAX_ABANDONED: usize = 128;
+
+/// Where the copies of a volume belong. The owner is the label `skiff.dev/node`, which changes in the same write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Placement {
+    /// The number of times that the owner has changed.
+    pub epoch: u64,
+    /// The settings of the claim and its class.
+    pub settings: Settings,
+    /// The change of owner in progress.
+    pub handover: Option<Handover>,
+    /// The last one is kept up to date. An earlier one stays until that is complete.
+    pub standbys: Vec<Standby>,
+    /// Copies that their nodes have yet to dispose of.
+    pub retired: Vec<Retired>,
+    /// Other nodes that have a copy, such as one that was set aside.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<String>,
+    /// The tenures and backups whose later writes a user has given up, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<Id>,
+    /// Joins [`Self::abandoned`] when the failover or recovery in progress succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoning: Vec<Id>,
+    /// Changes when all nodes must look at their copies again, as after a restore. A report with another value is stale.
+    pub survey: Option<Id>,
+    /// The data that the owner has yet to create the volume from.
+    pub fill: Option<Fill>,
+    /// Pods get it read-only.
+    pub is_snapshot: bool,
+    /// The latest backup that was ordered.
+    pub backup: Option<BackupOrder>,
+    /// The next scheduled backup counts as late after this time.
+    pub backup_deadline: Option<Timestamp>,
+    /// The latest verification of a backup that was ordered.
+    pub verify: Option<BackupOrder>,
+    /// The latest verification that succeeded.
+    pub verified: Option<Verification>,
+    /// The answer to the claim's latest request, or the outcome of the latest handover.
+    pub answer: Option<Answer>,
+    /// The latest request that was handled.
+    pub handled: Option<Id>,
+}
+
+impl Placement {
+    /// Whether a fill or the last step of a handover is about to provide the volume's content.
+    pub fn is_replacing(&self) -> bool {
+        self.fill.is_some()
+            || self
+                .handover
+                .as_ref()
+                .is_some_and(|handover| handover.phase == Phase::Install)
+    }
+
+    /// Whether pods may be scheduled and started with the volume.
+    pub fn admits_pods(&self) -> bool {
+        self.fill.is_none()
+            && self
+                .handover
+                .as_ref()
+                .is_none_or(|handover| handover.phase == Phase::Copy)
+    }
+}
+
+/// A move or a failover.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Handover {
+    /// Chosen by the controller. It also names the incoming copy of a move.
+    pub id: Id,
+    /// The next owner.
+    pub to: String,
+    /// The current step.
+    pub phase: Phase,
+    /// In a failover, the copy that becomes the volume. A user can choose any on a node, also on the owner.
+    pub standby: Option<Id>,
+    /// The request that it serves; `None` if a pod or a taint caused it.
+    pub request: Option<Id>,
+    /// Shared by the moves of volumes that one pod uses.
+    pub group: Option<Id>,
+}
+
+/// A step of a [`Handover`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    /// The owner copies while pods run.
+    Copy,
+    /// Pods stop. The owner then closes the volume and copies the rest.
+    Stop,
+    /// The next owner makes its copy the volume.
+    Install,
+}
+
+/// A standby copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Standby {
+    /// Names its directory.
+    pub id: Id,
+    /// The node that stores it.
+    pub node: String,
+}
+
+/// Tells a node that a handover or standby copy has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Retired {
+    /// The handover or standby copy.
+    pub id: Id,
+    /// The node that is to clean up.
+    pub node: String,
+    /// The reason, which decides what it may delete.
+    pub cause: Cause,
+}
+
+/// The reason for a [`Retired`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// The incoming or standby copy is no longer needed.
+    Unneeded,
+    /// The volume has moved away, as it was when it was closed with this seal.
+    Moved(Seal),
+    /// The volume has failed over, so this node may have writes that no other has.
+    Fenced,
+}
+
+/// The order to create a volume with content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Fill {
+    /// Names the order.
+    pub id: Id,
+    /// The source of the content.
+    pub origin: Origin,
+    /// The owner sets a volume that it has aside. Otherwise that volume ends the order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
+}
+
+/// The source of a [`Fill`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Origin {
+    /// The PersistentVolume of this name, which has the same owner.
+    Volume(String),
+    /// A backup in the repository of the [`Settings`].
+    Backup {
+        /// The claim that was backed up, in the namespace of this volume's claim.
+        claim: String,
+        /// The ID of a restic snapshot; the latest if `None`.
+        backup: Option<String>,
+    },
+}
+
+/// The order to take or verify a backup. The owner retries until it reports success for this ID, or the order is replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupOrder {
+    /// Names the order.
+    pub id: Id,
+    /// When it was given.
+    pub time: Timestamp,
+}

@@ -1,0 +1,144 @@
+//! The whole replicated state of a volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::volume::{
+    Backup, CopyKind, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report, SURVEY, Seal,
+    Standby, decode,
+};
+
+/// The records of a PersistentVolume. The controller copies them to the claim, for users who may not read volumes. A tenant can edit
+/// that copy, so only displays may rely on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The node on which pods use the volume.
+    pub owner: String,
+    /// The controller's instructions.
+    pub placement: Placement,
+    /// By node.
+    pub reports: BTreeMap<String, Report>,
+    /// The volume has the annotation [`SURVEY`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_surveying: bool,
+    /// Those of [`Self::nodes`] that are not ready, or cannot read their disk. The controller adds them for the commands, whose users may not read nodes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub down: BTreeSet<String>,
+}
+
+impl Status {
+    /// Reads the annotations of a PersistentVolume. An invalid report counts as none.
+    pub fn of_volume(owner: &str, annotations: &BTreeMap<String, String>) -> Result<Self, InvalidRecord> {
+        let report = |key: &String| {
+            Some((
+                key.strip_prefix(REPORT_PREFIX)?.to_owned(),
+                decode(annotations, key).ok()??,
+            ))
+        };
+        Ok(Self {
+            owner: owner.into(),
+            placement: decode(annotations, PLACEMENT)?.unwrap_or_default(),
+            reports: annotations.keys().filter_map(report).collect(),
+            is_surveying: annotations.contains_key(SURVEY),
+            down: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the nodes that have a part in the volume.
+    pub fn nodes(&self) -> BTreeSet<&str> {
+        let mut nodes = self.assigned_nodes();
+        nodes.extend(self.placement.holders.iter().map(String::as_str));
+        nodes
+    }
+
+    /// Like [`Self::nodes`], without those that only hold a copy.
+    pub fn assigned_nodes(&self) -> BTreeSet<&str> {
+        let Placement {
+            handover,
+            standbys,
+            retired,
+            ..
+        } = &self.placement;
+        let nodes = handover.iter().map(|handover| &handover.to).chain([&self.owner]);
+        let nodes = nodes.chain(standbys.iter().map(|standby| &standby.node));
+        nodes
+            .chain(retired.iter().map(|retired| &retired.node))
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Returns the state of a standby copy; `None` until its first update is complete.
+    pub fn seal(&self, standby: &Standby) -> Option<Seal> {
+        self.reports.get(&standby.node)?.sealed.get(&standby.id).copied()
+    }
+
+    /// Returns the complete standby copy with the newest data. Only the last one of the list is updated.
+    pub fn newest_standby(&self) -> Option<(&Standby, Seal)> {
+        let mut standbys = self.placement.standbys.iter().rev();
+        standbys.find_map(|standby| Some((standby, self.seal(standby)?)))
+    }
+
+    /// Whether a node's report lists its copies, which that of release 0.3.0 does not.
+    pub fn reports_copies(&self, node: &str) -> bool {
+        self.reports
+            .get(node)
+            .is_some_and(|report| report.copies.is_some())
+    }
+
+    /// Whether a node's report is from before the latest [`Placement::survey`].
+    pub fn is_stale(&self, node: &str) -> bool {
+        self.reports_copies(node) && self.reports[node].survey != self.placement.survey
+    }
+
+    /// Whether a node has reported that it cannot read its disk.
+    pub fn is_unreadable(&self, node: &str) -> bool {
+        self.reports.get(node).is_some_and(|report| report.is_unreadable)
+    }
+
+    /// Whether the owner's report shows its disk as it is, as far as anyone can know. Only then may a copy be deleted in its favour.
+    pub fn is_owner_current(&self) -> bool {
+        !self.is_stale(&self.owner) && !self.is_unreadable(&self.owner)
+    }
+
+    /// Returns the lineage that the owner has reported for its volume, if it has one. The count of the latest timeline may lag.
+    pub fn lineage(&self) -> Option<Lineage> {
+        let Some(copies) = self
+            .reports
+            .get(&self.owner)
+            .and_then(|report| report.copies.as_ref())
+        else {
+            return Some(Lineage::of_old_volume());
+        };
+        let volume = copies.iter().find(|copy| copy.kind == CopyKind::Volume)?;
+        Some(volume.content.as_ref()?.lineage.clone())
+    }
+
+    /// Whether pods wait for the nodes to look at their copies after a restore. An owner that was down then still has to.
+    pub fn awaits_survey(&self) -> bool {
+        let has_reported = self.reports.contains_key(&self.owner) && !self.is_stale(&self.owner);
+        self.is_surveying || (self.placement.survey.is_some() && !has_reported)
+    }
+
+    /// Whether the owner has reported a volume that no other copy disputes.
+    pub fn is_intact(&self) -> bool {
+        self.reports_copies(&self.owner)
+            && !self.is_unreadable(&self.owner)
+            && self.lineage().is_some()
+            && !self.is_disputed()
+    }
+
+    /// Whether pods and backups wait until a user has chosen among the copies.
+    pub fn is_disputed(&self) -> bool {
+        self.reports
+            .get(&self.owner)
+            .is_some_and(|report| report.is_disputed)
+            && !self.placement.is_replacing()
+    }
+
+    /// Returns the latest backup that succeeded.
+    pub fn last_backup(&self) -> Option<&Backup> {
+        self.reports.get(&self.owner)?.backup.as_ref()
+    }
+}

@@ -1,0 +1,168 @@
+//! Keeps calls that can block off the runtime's two threads, which renew the lease and run probes and DNS.
+//!
+//! A call on a hung filesystem cannot be cancelled, and keeps its thread. So a caller either awaits [`blocking`] to its end, or, if it
+//! gives up and comes back, uses a [`Lane`] or [`on_path`]: later calls then wait as tasks, not as threads.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use crate::shares::{Limiter, Limits};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Semaphore,
+    time::timeout,
+};
+
+/// The size of the blocking pool, whose threads exist only while they are used. It leaves room for several hung calls of every pod.
+pub const MAX_THREADS: usize = 4096;
+
+/// Limits the calls that run at once, and so the threads and memory of a burst of pod starts.
+static SLOTS: Semaphore = Semaphore::const_new(32);
+/// A call that takes longer gives its slot up, so hung calls do not keep others from running.
+const SLOT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Limits the threads of [`on_host_path`], which can outlast their pods.
+static HOST_PATH_THREADS: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(512)));
+const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The lanes of [`on_path`].
+static LANES: Mutex<BTreeMap<PathBuf, Lane>> = Mutex::new(BTreeMap::new());
+
+/// Runs `work` on a blocking thread.
+///
+/// During shutdown the runtime cancels such work, and this never returns: an error would be recorded as a failure, which the next
+/// agent would trust.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    run(work).await
+}
+
+/// Like [`blocking`], for work with any result.
+async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let slot = SLOTS.acquire().await;
+    let mut task = tokio::task::spawn_blocking(work);
+    let quick = timeout(SLOT_TIMEOUT, &mut task).await;
+    drop(slot);
+    let joined = match quick {
+        Ok(joined) => joined,
+        Err(_) => task.await,
+    };
+    match joined {
+        Ok(done) => done,
+        Err(error) if error.is_cancelled() => std::future::pending().await,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}
+
+/// Runs blocking calls one at a time, in the order of their arrival.
+#[derive(Clone, Debug, Default)]
+pub struct Lane(Arc<tokio::sync::Mutex<()>>);
+
+impl Lane {
+    /// Runs `work` on a blocking thread once earlier work has ended, also work whose caller was cancelled.
+    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = Arc::clone(&self.0).lock_owned().await;
+        run(move || {
+            let _turn = turn;
+            work()
+        })
+        .await
+    }
+
+    fn of(path: &Path) -> Self {
+        let mut lanes = LANES.lock();
+        lanes.retain(|_, lane| Arc::strong_count(&lane.0) > 1);
+        lanes.entry(path.to_owned()).or_default().clone()
+    }
+}
+
+/// Runs `work` in the [`Lane`] of `path`.
+pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + Send + 'static) -> T {
+    Lane::of(path).run(work).await
+}
+
+/// A filesystem has not responded in time.
+#[derive(Debug, thiserror::Error)]
+#[error("the filesystem of {0:?} has not responded for {HOST_PATH_TIMEOUT:?}")]
+pub struct Unresponsive(PathBuf);
+
+/// Like [`on_path`] with a timeout, for a path that a user has named. `work` may go on after its pod is gone, so it must not touch
+/// the pod's directories. Its thread counts against `namespace`, which is empty for the node's own work.
+pub async fn on_host_path<T: Send + 'static>(
+    namespace: &str,
+    path: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Unresponsive> {
+    let done = timeout(HOST_PATH_TIMEOUT, async {
+        let turn = Lane::of(path).0.lock_owned().await;
+        let thread = HOST_PATH_THREADS.acquire(namespace).await;
+        run(move || {
+            let _held = (turn, thread);
+            work()
+        })
+        .await
+    });
+    done.await.map_err(|_| Unresponsive(path.to_owned()))
+}
+
+/// Runs `work` in synchronous code, after handing this thread's other tasks to another thread. The calling task does block.
+pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    };
+
+    use futures::FutureExt as _;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// Starts work that hangs until the result is dropped.
+    async fn hang(path: PathBuf) -> (mpsc::Sender<()>, tokio::task::JoinHandle<()>) {
+        let ((release, released), (started, has_started)) = (mpsc::channel(), oneshot::channel());
+        let work = move || {
+            started.send(()).unwrap();
+            let _ = released.recv();
+        };
+        let caller = tokio::spawn(async move { on_path(&path, work).await });
+        has_started.await.unwrap();
+        (release, caller)
+    }
+
+    #[tokio::test]
+    async fn work_waits_for_earlier_work_on_its_path_although_that_was_cancelled() {
+        static RUNS: AtomicUsize = AtomicUsize::new(0);
+        let path = Path::new("/cancelled");
+        let (release, caller) = hang(path.into()).await;
+        caller.abort();
+        assert!(caller.await.is_err());
+        let count = || RUNS.fetch_add(1, Ordering::Relaxed);
+        for _ in 0..100 {
+            assert!(on_path(path, count).now_or_never().is_none());
+        }
+        drop(release);
+        assert_eq!(on_path(path, count).await, 0, "no retry has had a thread");
+    }
+
+    #[tokio::test]
+    async fn more_hung_calls_than_slots_do_not_stop_other_work() {
+        let hung = (0..40).map(|number| hang(format!("/hung/{number}").into()));
+        let _hung = futures::future::join_all(hung).await;
+        assert_eq!(blocking(|| Ok(7)).await.unwrap(), 7);
+    }
+}

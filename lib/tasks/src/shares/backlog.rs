@@ -1,0 +1,61 @@
+//! A bounded queue of work that may be lost, such as Events.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::shares::{Limits, Turns};
+
+/// A queue with one consumer, which serves tenants by the rule of [`Turns`]. A flood costs only its own tenant's items.
+#[derive(Debug)]
+pub struct Backlog<T> {
+    turns: Mutex<Turns<T>>,
+    capacity: usize,
+    pushed: Notify,
+}
+
+impl<T> Backlog<T> {
+    /// Creates a queue in which at most `capacity` items wait.
+    pub fn new(capacity: usize, limits: Limits) -> Self {
+        Self {
+            turns: Mutex::new(Turns::new(limits)),
+            capacity,
+            pushed: Notify::new(),
+        }
+    }
+
+    /// Queues an item, and never waits. A full queue gives up the newest item of the tenant that has the most, and returns it.
+    pub fn push(&self, tenant: &str, item: T) -> Option<T> {
+        let mut turns = self.turns.lock();
+        turns.push(tenant, item);
+        self.pushed.notify_one();
+        if turns.waiting() > self.capacity {
+            return turns.shed();
+        }
+        None
+    }
+
+    /// Passes each item to `work`, until the future is dropped. Call it once.
+    pub async fn run<F: Future<Output = ()>>(&self, work: impl Fn(T) -> F) {
+        let mut running = FuturesUnordered::new();
+        loop {
+            while let Some((tenant, item)) = self.start() {
+                let done = work(item);
+                running.push(async move {
+                    done.await;
+                    tenant
+                });
+            }
+            tokio::select! {
+                Some(tenant) = running.next() => self.turns.lock().finish(&tenant),
+                () = self.pushed.notified() => {}
+            }
+        }
+    }
+
+    fn start(&self) -> Option<(Arc<str>, T)> {
+        self.turns.lock().start()
+    }
+}

@@ -1,0 +1,463 @@
+//! The controller's transitions. Its caller chooses the nodes, and stops the pods.
+
+use skiff_protocol::volume::{
+    Answer, Cause, CopyKind, Fill, Handover, Id, Installed, MAX_ABANDONED, Phase, Placement, Report, Retired,
+    Standby, Status, Task,
+};
+
+/// No move starts and no standby copy is added while this many retired copies wait for their nodes.
+const MAX_RETIRED: usize = 16;
+
+/// Why a transition is not possible.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Refusal {
+    #[error("the volume is already on node {0}")]
+    AlreadyThere(String),
+    #[error("the volume is moving to node {0}; wait for that, or cancel it")]
+    Moving(String),
+    #[error("the volume is still being filled")]
+    Filling,
+    #[error("the volume has no complete standby copy")]
+    NoStandby,
+    #[error(
+        "the copy {0} may have writes that this would lose; `skiff volume recover` compares all copies and backups, and its --from chooses one"
+    )]
+    MayLose(String),
+    #[error("the volume is waiting for a choice among its copies; `skiff volume recover` shows them")]
+    Disputed,
+    #[error("node {0} has no such complete copy; see `skiff volume status`")]
+    NoCopy(String),
+    #[error("the volume is not moving")]
+    NotMoving,
+    #[error(
+        "{MAX_RETIRED} earlier copies of the volume are still to be removed; start or delete their nodes"
+    )]
+    TooManyRetired,
+}
+
+/// Begins a move. `id` must be new.
+pub fn start_move(
+    status: &mut Status,
+    id: Id,
+    to: &str,
+    request: Option<Id>,
+    group: Option<Id>,
+) -> Result<(), Refusal> {
+    let is_disputed = status.is_disputed();
+    let placement = &mut status.placement;
+    match &placement.handover {
+        Some(handover) => return Err(Refusal::Moving(handover.to.clone())),
+        None if is_disputed => return Err(Refusal::Disputed),
+        None if status.owner == to => return Err(Refusal::AlreadyThere(to.into())),
+        None if placement.fill.is_some() => return Err(Refusal::Filling),
+        None if placement.retired.len() >= MAX_RETIRED => return Err(Refusal::TooManyRetired),
+        None => {}
+    }
+    placement.handover = Some(Handover {
+        id,
+        to: to.into(),
+        phase: Phase::Copy,
+        standby: None,
+        request,
+        group,
+    });
+    Ok(())
+}
+
+/// Begins a failover to the newest standby copy, which may lose the later writes on the owner and nothing else.
+pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Result<(), Refusal> {
+    check_unfinished_move(status)?;
+    let candidates = status.choices();
+    let (standby, lost) = status.failover(&candidates).ok_or(Refusal::NoStandby)?;
+    if let Some(other) = lost.first() {
+        return Err(Refusal::MayLose(other.name()));
+    }
+    start_takeover(status, id, (&standby.node, standby.id), request, &[])
+}
+
+/// Begins to make a node's copy the volume. It ends a move, unless that has all the data and so needs the owner no more.
+pub fn start_takeover(
+    status: &mut Status,
+    id: Id,
+    (node, copy): (&str, Id),
+    request: Option<Id>,
+    abandons: &[Id],
+) -> Result<(), Refusal> {
+    check_unfinished_move(status)?;
+    if !status
+        .choices()
+        .iter()
+        .any(|known| known.node == node && known.id == copy)
+    {
+        return Err(Refusal::NoCopy(node.into()));
+    }
+    cancel(status, "a failover began").ok();
+    abandon(status, abandons);
+    let placement = &mut status.placement;
+    placement.fill = None;
+    placement
+        .retired
+        .retain(|retired| retired.id != copy || retired.node != node);
+    placement.handover = Some(Handover {
+        id,
+        to: node.into(),
+        phase: Phase::Install,
+        standby: Some(copy),
+        request,
+        group: None,
+    });
+    Ok(())
+}
+
+fn check_unfinished_move(status: &Status) -> Result<(), Refusal> {
+    match &status.placement.handover {
+        Some(handover) if reachable_step(status) >= Some(Step::Install) => {
+            Err(Refusal::Moving(handover.to.clone()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Assigns the volume to a node, which is to fill it. A former owner is fenced.
+pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]) -> Result<(), Refusal> {
+    if let Some(handover) = &status.placement.handover {
+        return Err(Refusal::Moving(handover.to.clone()));
+    }
+    abandon(status, abandons);
+    if status.owner != to {
+        change_owner(status, to.into(), fill.id, Cause::Fenced);
+    }
+    status.placement.fill = Some(fill);
+    Ok(())
+}
+
+/// Refuses a recovery from the latest backup, if a node within reach has a copy that this backup is not known to continue.
+pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
+    let candidates = status.choices();
+    let mut on_nodes = candidates
+        .iter()
+        .filter(|copy| copy.kind != CopyKind::Backup && !status.down.contains(&copy.node));
+    match (status.newest(&candidates), on_nodes.next()) {
+        (Some(newest), _) if newest.kind == CopyKind::Backup => Ok(()),
+        (Some(copy), _) | (None, Some(copy)) => Err(Refusal::MayLose(copy.name())),
+        (None, None) => Ok(()),
+    }
+}
+
+/// Notes what the change that begins gives up: the later writes on the owner, and what the user has named.
+fn abandon(status: &mut Status, abandons: &[Id]) {
+    let own = status
+        .lineage()
+        .filter(|_| status.may_be_written())
+        .map(|lineage| lineage.tenure);
+    let abandoning = &mut status.placement.abandoning;
+    for id in abandons.iter().copied().chain(own) {
+        if !abandoning.contains(&id) && abandoning.len() < MAX_ABANDONED {
+            abandoning.push(id);
+        }
+    }
+}
+
+fn confirm_abandonment(placement: &mut Placement) {
+    let Placement {
+        abandoned,
+        abandoning,
+        ..
+    } = placement;
+    abandoned.retain(|id| !abandoning.contains(id));
+    abandoned.append(abandoning);
+    abandoned.drain(..abandoned.len().saturating_sub(MAX_ABANDONED));
+}
+
+/// Withdraws the orders of a restored placement that may have been revoked since, and makes all reports stale. `id` must be new.
+pub fn restore(status: &mut Status, id: Id) -> Option<Handover> {
+    status.placement.survey = Some(id);
+    let withdrawn = status
+        .placement
+        .handover
+        .take_if(|handover| handover.phase < Phase::Install);
+    // This one has most likely been completed. It goes on if its target confirms that again.
+    if let Some(handover) = &status.placement.handover {
+        status.reports.remove(&handover.to);
+    }
+    withdrawn
+}
+
+/// Abandons the handover. The volume stays with its owner.
+pub fn cancel(status: &mut Status, reason: &str) -> Result<(), Refusal> {
+    let Handover { id, to, request, .. } = status.placement.handover.take().ok_or(Refusal::NotMoving)?;
+    status.placement.abandoning.clear();
+    let message = format!(
+        "The volume stays on node {} instead of {to}: {reason}",
+        status.owner
+    );
+    status.placement.answer = Some(Answer {
+        request,
+        is_success: false,
+        message,
+        data_time: None,
+    });
+    status.placement.retired.push(Retired {
+        id,
+        node: to,
+        cause: Cause::Unneeded,
+    });
+    Ok(())
+}
+
+/// Makes `node` the place of the standby copy, or ends all standby copies. `id` must be new. Does nothing during a handover.
+pub fn set_standby(status: &mut Status, node: Option<&str>, id: Id) {
+    let placement = &status.placement;
+    let current = placement.standbys.last().map(|standby| standby.node.as_str());
+    let is_full = node.is_some() && placement.retired.len() >= MAX_RETIRED;
+    if current == node || node == Some(&status.owner) || placement.handover.is_some() || is_full {
+        return;
+    }
+    let kept = node
+        .and(status.newest_standby())
+        .map(|(standby, _)| standby.clone());
+    retire_standbys(status, |standby| Some(standby) != kept.as_ref());
+    let node = node.filter(|node| kept.as_ref().is_none_or(|kept| kept.node != *node));
+    status.placement.standbys.extend(node.map(|node| Standby {
+        id,
+        node: node.into(),
+    }));
+}
+
+/// A step of a handover, or its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// [`Phase::Copy`].
+    Copy,
+    /// [`Phase::Stop`].
+    Stop,
+    /// [`Phase::Install`].
+    Install,
+    /// The change of owner.
+    Switch,
+}
+
+/// Returns the furthest step that the reports allow. Volumes that move together advance to the least of theirs.
+pub fn reachable_step(status: &Status) -> Option<Step> {
+    let handover = status.placement.handover.as_ref()?;
+    let (source, target) = (
+        status.reports.get(&status.owner),
+        status.reports.get(&handover.to),
+    );
+    Some(match handover.phase {
+        Phase::Copy if source.is_some_and(|report| report.copied == Some(handover.id)) => Step::Stop,
+        Phase::Copy => Step::Copy,
+        Phase::Stop if target.is_some_and(|report| report.sealed.contains_key(&handover.id)) => Step::Install,
+        Phase::Stop => Step::Stop,
+        Phase::Install if installed(status, &handover.to, handover.id).is_some() => Step::Switch,
+        Phase::Install => Step::Install,
+    })
+}
+
+/// Acts on the nodes' reports, and takes a handover no further than `limit`. Drops the reports of nodes that have no part left.
+pub fn advance(status: &mut Status, limit: Step) {
+    if status
+        .placement
+        .fill
+        .as_ref()
+        .is_some_and(|fill| installed(status, &status.owner, fill.id).is_some())
+    {
+        status.placement.fill = None;
+        confirm_abandonment(&mut status.placement);
+    }
+    if status.is_disputed() && reachable_step(status) < Some(Step::Install) {
+        cancel(status, &Refusal::Disputed.to_string()).ok();
+    }
+    if let Some(reason) = permanent_failure(status) {
+        cancel(status, &reason).ok();
+    }
+    match (
+        reachable_step(status).min(Some(limit)),
+        &mut status.placement.handover,
+    ) {
+        (Some(Step::Stop), Some(handover)) => handover.phase = handover.phase.max(Phase::Stop),
+        (Some(Step::Install), Some(handover)) => handover.phase = Phase::Install,
+        (Some(Step::Switch), _) => switch(status),
+        _ => {}
+    }
+    let complete = status
+        .placement
+        .standbys
+        .last()
+        .filter(|last| status.seal(last).is_some());
+    if let Some(id) = complete
+        .map(|last| last.id)
+        .filter(|_| status.placement.handover.is_none())
+    {
+        retire_standbys(status, |standby| standby.id != id);
+    }
+    let is_cleared = |retired: &Retired| {
+        status
+            .reports
+            .get(&retired.node)
+            .is_some_and(|report| report.cleared.contains(&retired.id))
+    };
+    status.placement.retired.retain(|retired| !is_cleared(retired));
+    retire_unassigned(status);
+    keep_holders(status);
+    let nodes: Vec<String> = status.nodes().into_iter().map(String::from).collect();
+    status.reports.retain(|node, _| nodes.contains(node));
+}
+
+/// Retires the incoming and standby copies that the placement does not know, as after a restore. Their nodes keep any that is newer.
+fn retire_unassigned(status: &mut Status) {
+    if !status.is_intact() || !status.is_owner_current() || status.placement.handover.is_some() {
+        return;
+    }
+    let placement = &mut status.placement;
+    for (node, report) in &status.reports {
+        for copy in report.copies.iter().flatten() {
+            let is_known = placement.standbys.iter().any(|standby| standby.id == copy.id)
+                || placement
+                    .retired
+                    .iter()
+                    .any(|retired| retired.id == copy.id && retired.node == *node);
+            // Release 0.3.0 left a standby copy unassigned if it might be the last, and only its time is known.
+            let is_comparable = copy
+                .content
+                .as_ref()
+                .is_none_or(|content| !content.lineage.is_unrecorded());
+            let is_updated = is_comparable && matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby);
+            if is_updated && !is_known && placement.retired.len() < MAX_RETIRED {
+                placement.retired.push(Retired {
+                    id: copy.id,
+                    node: node.clone(),
+                    cause: Cause::Unneeded,
+                });
+            }
+        }
+    }
+}
+
+/// Keeps a node a member for as long as it reports a copy, or has yet to report.
+fn keep_holders(status: &mut Status) {
+    let has_copy = |node: &str| {
+        let copies = status.reports.get(node)?.copies.as_ref()?;
+        Some(copies.iter().any(|copy| copy.kind != CopyKind::Backup))
+    };
+    let assigned = status.assigned_nodes();
+    let waiting = status
+        .placement
+        .holders
+        .iter()
+        .filter(|node| has_copy(node).is_none());
+    let reporting = status
+        .reports
+        .keys()
+        .filter(|node| has_copy(node) == Some(true) || status.is_stale(node));
+    let mut holders: Vec<_> = reporting.chain(waiting).cloned().collect();
+    holders.retain(|node| !assigned.contains(node.as_str()));
+    holders.sort_unstable();
+    holders.dedup();
+    status.placement.holders = holders;
+}
+
+/// Makes a node a member, because its inventory names the volume.
+pub fn add_holder(status: &mut Status, node: &str) {
+    if !status.nodes().contains(node) {
+        status.placement.holders.push(node.into());
+        status.placement.holders.sort_unstable();
+    }
+}
+
+/// Returns the members that have not reported since the control plane was restored, or whose pods still write to an unassigned volume.
+pub fn unsurveyed(status: &Status) -> impl Iterator<Item = &str> {
+    status.nodes().into_iter().filter(|node| {
+        let is_in_use = |report: &Report| *node != status.owner && !report.pods_to_stop.is_empty();
+        status.reports.get(*node).is_none_or(is_in_use) || status.is_stale(node)
+    })
+}
+
+fn installed(status: &Status, node: &str, id: Id) -> Option<Installed> {
+    status
+        .reports
+        .get(node)?
+        .installed
+        .filter(|installed| installed.id == id)
+}
+
+fn permanent_failure(status: &Status) -> Option<String> {
+    let handover = status.placement.handover.as_ref()?;
+    // The owner has no say once the target has all the data.
+    let node = if reachable_step(status) >= Some(Step::Install) {
+        &handover.to
+    } else {
+        &status.owner
+    };
+    let failure = status.reports.get(node)?.failures.get(&Task::Handover)?;
+    (failure.id == handover.id && failure.is_permanent).then(|| failure.message.clone())
+}
+
+fn switch(status: &mut Status) {
+    let Some(Handover {
+        id,
+        to,
+        standby,
+        request,
+        ..
+    }) = status.placement.handover.take()
+    else {
+        return;
+    };
+    let from = &status.owner;
+    let seal = installed(status, &to, id).map(|installed| installed.seal);
+    let data_time = standby.and(seal).map(|seal| seal.time);
+    let message = match data_time {
+        None => format!("The volume moved from node {from} to {to}"),
+        Some(time) if *from == to => format!("The volume on node {to} continues from the data of {time:.3}"),
+        Some(time) => format!("The volume failed over from node {from} to {to}, with the data of {time:.3}"),
+    };
+    status.placement.answer = Some(Answer {
+        request,
+        is_success: true,
+        message,
+        data_time,
+    });
+    confirm_abandonment(&mut status.placement);
+    change_owner(
+        status,
+        to,
+        id,
+        seal.filter(|_| standby.is_none())
+            .map_or(Cause::Fenced, Cause::Moved),
+    );
+}
+
+fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
+    // Only an owner looks at the backups, so the next one has to before its pods start, unless this one has found nothing.
+    let mut found = status
+        .reports
+        .get(&status.owner)
+        .into_iter()
+        .flat_map(|report| report.copies.iter().flatten());
+    if status.awaits_survey() || found.any(|copy| copy.kind == CopyKind::Backup) {
+        status.placement.survey = Some(id);
+    }
+    retire_standbys(status, |standby| standby.node == to);
+    let node = std::mem::replace(&mut status.owner, to);
+    if node != status.owner {
+        status.placement.retired.push(Retired { id, node, cause });
+    }
+    status.placement.epoch += 1;
+}
+
+fn retire_standbys(status: &mut Status, is_ended: impl Fn(&Standby) -> bool) {
+    let ended = status
+        .placement
+        .standbys
+        .extract_if(.., |standby| is_ended(standby));
+    status
+        .placement
+        .retired
+        .extend(ended.map(|Standby { id, node }| Retired {
+            id,
+            node,
+            cause: Cause::Unneeded,
+        }));
+}

@@ -1,0 +1,22 @@
+//! The state machines of volume moves, standby copies and failover. They have no clock, randomness or I/O.
+//!
+//! ```text
+//!        move              owner: copied       target: sealed            target: installed
+//! idle ────────► Copy ───────────────────► Stop ──────────────► Install ───────────────────► idle, new owner, epoch + 1
+//!   │              └─────── cancel, or a permanent failure ────────┴──► idle, same owner
+//!   └──────────────────────────── failover ─────────────────────► Install
+//! ```
+//!
+//! [`controller`] changes the placement, in writes that are conditional on the version it read. [`node`] decides what a node does to
+//! its disk. No pod runs from `Stop` until the handover ends, so it can be abandoned at any step without a loss.
+//! A failover can install any copy that a node reports, and so is also how a user chooses among copies that have diverged.
+//!
+//! [`summary`] derives from the same records what the commands and the dashboard show.
+
+pub mod controller;
+pub mod node;
+#[cfg(test)]
+mod simulation;
+pub mod summary;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,419 @@
+//! A node's decisions. Each takes a [`Status`] that was read after the node's previous change to the volume had ended.
+//!
+//! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs an entry of `retired` that
+//! names the copy. Anything else is set aside, and stays a candidate.
+
+use std::collections::BTreeMap;
+
+use skiff_protocol::volume::{
+    Candidate, Cause, CopyKind, Handover, HeldCopy, Id, Installed, Lineage, Origin, Phase, Report, Retired,
+    Seal, Status, Task, VOLUME_ID,
+};
+
+/// A node's copies of one volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Disk {
+    /// All its directories, and the backups that the volume was found not to continue.
+    pub copies: Vec<HeldCopy>,
+    /// The seals of the complete incoming and standby copies.
+    pub sealed: BTreeMap<Id, Seal>,
+    /// The handover or fill that created the volume.
+    pub installed: Option<Installed>,
+    /// The move for which the volume was closed, and the seal of its final copy. No pod has used it since.
+    ///
+    /// After a restore, a volume may be closed a second time for one move. The seal tells the two states apart.
+    pub closed: Option<(Id, Seal)>,
+}
+
+impl Disk {
+    /// Returns a copy.
+    pub fn copy(&self, id: Id) -> Option<&HeldCopy> {
+        self.copies.iter().find(|copy| copy.id == id)
+    }
+
+    /// Returns the lineage of a complete copy.
+    pub fn lineage(&self, id: Id) -> Option<&Lineage> {
+        Some(&self.copy(id)?.content.as_ref()?.lineage)
+    }
+
+    fn has_volume(&self) -> bool {
+        self.copy(VOLUME_ID).is_some()
+    }
+}
+
+/// An atomic change to the [`Disk`]. `Close`, `Delete` and `SetAside` must wait until no pod holds the volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Closes the volume for this move.
+    Close(Id),
+    /// Undoes `Close`.
+    Reopen,
+    /// Makes a complete copy the volume, with a new tenure.
+    Install {
+        /// Any copy. It may have the volume's name already.
+        copy: Id,
+        /// The handover.
+        handover: Id,
+    },
+    /// Ends this fill with the volume that the node has already.
+    Keep(Id),
+    /// Deletes an incoming or standby copy.
+    Discard(Id),
+    /// Renames such a copy, so that only a user can delete it.
+    SetCopyAside(Id),
+    /// Deletes the volume, if it is still closed with this seal.
+    Delete(Seal),
+    /// Renames the volume, so that only a user can delete it.
+    SetAside,
+}
+
+/// Long work of the owner. Each has the ID of its entry in the placement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Job {
+    /// Copies to this node while pods run.
+    Precopy(Id, String),
+    /// Copies the rest to this node, and seals its copy.
+    FinalCopy(Id, String, Seal),
+    /// Creates the volume.
+    Fill(Id, Origin),
+    /// Backs a checkpoint up.
+    Backup(Id),
+    /// Restores the latest backup to scratch space.
+    Verify(Id),
+    /// Looks for backups that the volume does not continue. The worker adds this job, whose failures are not reported.
+    Inspect,
+    /// Sends a checkpoint to this node.
+    Standby(Id, String),
+}
+
+impl Job {
+    /// Returns the key and ID under which a failure is reported.
+    pub fn task(&self) -> (Task, Id) {
+        match self {
+            Self::Precopy(id, _) | Self::FinalCopy(id, ..) => (Task::Handover, *id),
+            Self::Fill(id, _) => (Task::Fill, *id),
+            Self::Backup(id) => (Task::Backup, *id),
+            Self::Verify(id) => (Task::Verify, *id),
+            Self::Inspect => (Task::Backup, Id::default()),
+            Self::Standby(id, _) => (Task::Standby, *id),
+        }
+    }
+}
+
+/// The answer to an owner that offers data for a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acceptance {
+    /// It updates the incoming copy of a move.
+    Incoming,
+    /// It updates a standby copy.
+    Standby,
+    /// The move has all its data already.
+    Complete,
+}
+
+/// Why offered data is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Refusal {
+    #[error("the sender does not own the volume in this epoch")]
+    Fenced,
+    #[error("the node expects no such copy")]
+    Unexpected,
+    #[error("the standby copy has writes that the volume lacks; see `skiff volume status`")]
+    NotContinued,
+}
+
+/// One node's view of one volume.
+#[derive(Clone, Copy, Debug)]
+pub struct View<'a> {
+    /// The node's name.
+    pub node: &'a str,
+    /// The replicated state.
+    pub status: &'a Status,
+    /// Its copies.
+    pub disk: &'a Disk,
+    /// The claim is gone, and the owner deletes the volume or has done so.
+    pub is_deleted: bool,
+}
+
+impl View<'_> {
+    fn is_owner(&self) -> bool {
+        self.status.owner == self.node
+    }
+
+    fn has_installed(&self, id: Id) -> bool {
+        self.disk.installed.is_some_and(|installed| installed.id == id)
+    }
+
+    fn closed_for(&self, handover: Id) -> Option<Seal> {
+        self.disk
+            .closed
+            .filter(|(id, _)| *id == handover)
+            .map(|(_, seal)| seal)
+    }
+
+    fn retired(&self) -> impl Iterator<Item = &Retired> {
+        self.status
+            .placement
+            .retired
+            .iter()
+            .filter(|retired| retired.node == self.node)
+    }
+
+    /// Returns the handover whose copy this node is to install, or has installed.
+    fn arriving(&self) -> Option<&Handover> {
+        let handover = self.status.placement.handover.as_ref();
+        handover.filter(|handover| handover.to == self.node && handover.phase == Phase::Install)
+    }
+
+    /// Returns the lineage of the owner's volume, if its report is current.
+    fn owner_lineage(&self) -> Option<Lineage> {
+        if self.is_owner() {
+            return self.disk.lineage(VOLUME_ID).cloned();
+        }
+        self.status.lineage().filter(|_| self.status.is_owner_current())
+    }
+
+    /// Whether the node has a volume that is neither the current one nor the next.
+    fn has_former_volume(&self) -> bool {
+        let placement = &self.status.placement;
+        let is_replaced = match (self.arriving(), &placement.fill) {
+            (Some(handover), _) if self.has_installed(handover.id) || handover.standby == Some(VOLUME_ID) => {
+                false
+            }
+            (Some(handover), _) => {
+                !self.is_owner() || handover.standby.and_then(|id| self.disk.lineage(id)).is_some()
+            }
+            _ if !self.is_owner() => true,
+            (None, Some(fill)) if !self.has_installed(fill.id) => {
+                fill.replaces || self.retired().any(|retired| retired.cause != Cause::Unneeded)
+            }
+            _ => false,
+        };
+        self.disk.has_volume() && is_replaced
+    }
+
+    /// Whether this node owns the volume, and knows of a copy with writes that the volume lacks.
+    pub fn is_disputed(&self) -> bool {
+        if !self.is_owner() || self.status.placement.is_replacing() {
+            return false;
+        }
+        let mut current = self.status.clone();
+        current.reports.entry(self.node.into()).or_default().copies = Some(self.disk.copies.clone());
+        !current.rivals(self.disk.lineage(VOLUME_ID)).is_empty()
+    }
+
+    /// Returns the next change to the disk.
+    pub fn change(&self) -> Option<Change> {
+        self.volume_change()
+            .or_else(|| self.disk.copies.iter().find_map(|copy| self.copy_change(copy)))
+    }
+
+    fn volume_change(&self) -> Option<Change> {
+        let (placement, disk) = (&self.status.placement, self.disk);
+        if self.has_former_volume() {
+            return self.former_volume_change();
+        }
+        if let Some(handover) = self.arriving() {
+            let copy = handover.standby.unwrap_or(handover.id);
+            return (!self.has_installed(handover.id)).then_some(Change::Install {
+                copy,
+                handover: handover.id,
+            });
+        }
+        match (&placement.handover, &placement.fill) {
+            _ if !disk.has_volume() => None,
+            (_, Some(fill)) if !self.has_installed(fill.id) => Some(Change::Keep(fill.id)),
+            (Some(handover), _) if self.closed_for(handover.id).is_some() => None,
+            (Some(handover), _) if handover.phase == Phase::Stop => Some(Change::Close(handover.id)),
+            _ => disk.closed.map(|_| Change::Reopen),
+        }
+    }
+
+    fn former_volume_change(&self) -> Option<Change> {
+        let (status, own, owner) = (self.status, self.disk.lineage(VOLUME_ID), self.owner_lineage());
+        let is_continued = own
+            .zip(owner.as_ref())
+            .is_some_and(|(own, owner)| owner.covers(own));
+        if !status.assigned_nodes().contains(self.node) {
+            // The directory is in nobody's way. It keeps its name for as long as it may be the one that a user is looking for.
+            let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.tenure));
+            return (is_continued || is_abandoned).then_some(Change::SetAside);
+        }
+        let moved = self.disk.closed.filter(|(id, seal)| {
+            !self.is_owner()
+                && self
+                    .retired()
+                    .any(|retired| (retired.id, retired.cause) == (*id, Cause::Moved(*seal)))
+        });
+        match moved {
+            Some(_) if !status.is_owner_current() => None,
+            // The seal is the only proof for a move that an earlier release made.
+            Some((_, seal))
+                if is_continued || (owner.is_some() && own.is_some_and(Lineage::is_unverified)) =>
+            {
+                Some(Change::Delete(seal))
+            }
+            _ => Some(Change::SetAside),
+        }
+    }
+
+    fn copy_change(&self, copy: &HeldCopy) -> Option<Change> {
+        let handover = self.status.placement.handover.as_ref();
+        let is_chosen = handover.is_some_and(|handover| handover.standby == Some(copy.id));
+        if is_chosen || !matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby) {
+            return None;
+        }
+        let is_retired = self
+            .retired()
+            .any(|retired| retired.id == copy.id && retired.cause == Cause::Unneeded);
+        let Some(candidate) = Candidate::of(self.node, copy) else {
+            return is_retired.then_some(Change::Discard(copy.id));
+        };
+        let (own, owner) = (&candidate.lineage, self.owner_lineage());
+        match owner {
+            // The owner of a cancelled move may have died unnoticed.
+            _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
+            Some(owner) if owner.covers(own) => is_retired.then_some(Change::Discard(copy.id)),
+            // The owner's last report may lack its latest checkpoints, and no further one follows.
+            Some(owner)
+                if self.is_deleted && owner.head().0 == own.head().0 && !self.status.is_disputed() =>
+            {
+                is_retired.then_some(Change::Discard(copy.id))
+            }
+            Some(owner) if self.status.is_given_up(&candidate, &owner) => Some(Change::SetCopyAside(copy.id)),
+            _ => (is_retired && self.is_deleted).then_some(Change::SetCopyAside(copy.id)),
+        }
+    }
+
+    /// Returns the jobs that are wanted, the most urgent first. One that needs a missing volume fails, and so reports it.
+    pub fn jobs(&self) -> Vec<Job> {
+        let (placement, disk) = (&self.status.placement, self.disk);
+        if !self.is_owner() {
+            return Vec::new();
+        }
+        if let Some(fill) = &placement.fill {
+            return Vec::from_iter((!disk.has_volume()).then(|| Job::Fill(fill.id, fill.origin.clone())));
+        }
+        // Until the end of a dispute is reported, a new copy would seem later than the volume, and a recovery would choose it.
+        if self.status.is_surveying || self.status.is_disputed() || self.is_disputed() {
+            return Vec::new();
+        }
+        let handover = placement.handover.clone();
+        if let Some(handover) = handover.clone().filter(|handover| handover.phase != Phase::Copy) {
+            return match self.closed_for(handover.id) {
+                _ if handover.phase == Phase::Install => Vec::new(),
+                Some(seal) => vec![Job::FinalCopy(handover.id, handover.to, seal)],
+                None => {
+                    Vec::from_iter((!disk.has_volume()).then_some(Job::Precopy(handover.id, handover.to)))
+                }
+            };
+        }
+        let done = self.status.last_backup().map(|backup| backup.order);
+        let verified = placement.verified.as_ref().map(|verified| verified.order);
+        let jobs = [
+            handover.map(|handover| Job::Precopy(handover.id, handover.to)),
+            placement
+                .backup
+                .as_ref()
+                .filter(|order| Some(order.id) != done)
+                .map(|order| Job::Backup(order.id)),
+            placement
+                .standbys
+                .last()
+                .map(|standby| Job::Standby(standby.id, standby.node.clone())),
+            placement
+                .verify
+                .as_ref()
+                .filter(|order| Some(order.id) != verified)
+                .map(|order| Job::Verify(order.id)),
+        ];
+        jobs.into_iter().flatten().collect()
+    }
+
+    /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that copy.
+    pub fn accept(
+        &self,
+        from: &str,
+        epoch: u64,
+        id: Id,
+        lineage: Option<&Lineage>,
+    ) -> Result<Acceptance, Refusal> {
+        let placement = &self.status.placement;
+        let handover = placement.handover.as_ref();
+        let is_failing_over = handover.is_some_and(|handover| handover.standby.is_some());
+        if from != self.status.owner || epoch != placement.epoch || is_failing_over {
+            return Err(Refusal::Fenced);
+        }
+        let held = self.disk.lineage(id);
+        if let Some(handover) = handover.filter(|handover| handover.id == id && handover.to == self.node) {
+            return match handover.phase {
+                Phase::Install => Ok(Acceptance::Complete),
+                _ if held.is_some() => Ok(Acceptance::Complete),
+                Phase::Copy if lineage.is_some() => Err(Refusal::Unexpected),
+                Phase::Copy | Phase::Stop => Ok(Acceptance::Incoming),
+            };
+        }
+        let is_standby = placement
+            .standbys
+            .iter()
+            .any(|standby| standby.id == id && standby.node == self.node);
+        match (lineage.filter(|_| is_standby), held) {
+            (None, _) => Err(Refusal::Unexpected),
+            (Some(offered), Some(held)) if !offered.covers(held) => Err(Refusal::NotContinued),
+            _ => Ok(Acceptance::Standby),
+        }
+    }
+
+    /// Whether another node waits to compare a copy with the owner's volume.
+    fn is_compared(&self) -> bool {
+        let others = self.status.reports.iter().filter(|(node, _)| *node != self.node);
+        let mut copies = others.flat_map(|(_, report)| report.copies.iter().flatten());
+        !self.status.placement.retired.is_empty() || copies.any(|copy| copy.kind == CopyKind::Volume)
+    }
+
+    /// Returns the part of the node's report that follows from its disk.
+    pub fn report(&self) -> Report {
+        let is_cleared =
+            |retired: &&Retired| !self.has_former_volume() && self.disk.copy(retired.id).is_none();
+        let mut report = Report {
+            sealed: self.disk.sealed.clone(),
+            copies: Some(self.disk.copies.clone()),
+            survey: self.status.placement.survey,
+            is_disputed: self.is_disputed(),
+            installed: self.disk.installed,
+            cleared: self
+                .retired()
+                .filter(is_cleared)
+                .map(|retired| retired.id)
+                .collect(),
+            ..Report::default()
+        };
+        if let Some(earlier) = self.status.reports.get(self.node).filter(|_| self.is_owner()) {
+            if self.is_deleted {
+                // The other nodes compare their copies with the volume as it was.
+                (report.copies, report.is_disputed) = (earlier.copies.clone(), earlier.is_disputed);
+            } else if !report.is_disputed && !self.is_compared() {
+                keep_count(&mut report, earlier);
+            }
+        }
+        report
+    }
+}
+
+/// Repeats the earlier generation of the volume if only its count has risen. Each standby update would otherwise cost two more writes.
+fn keep_count(report: &mut Report, earlier: &Report) {
+    let volume = report
+        .copies
+        .iter_mut()
+        .flatten()
+        .find(|copy| copy.id == VOLUME_ID);
+    let known = earlier.copies.iter().flatten().find(|copy| copy.id == VOLUME_ID);
+    if let Some(new) = volume.and_then(|copy| copy.content.as_mut())
+        && let Some(old) = known.and_then(|copy| copy.content.as_ref())
+        && (new.lineage.tenure, new.lineage.head().0) == (old.lineage.tenure, old.lineage.head().0)
+        && new.lineage.covers(&old.lineage)
+    {
+        *new = old.clone();
+    }
+}

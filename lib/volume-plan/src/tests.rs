@@ -1,0 +1,128 @@
+//! The cases that the simulation lacks: deleted claims, unreadable disks, and copies of release 0.3.0.
+
+use skiff_protocol::volume::{
+    Cause, Content, CopyKind, HeldCopy, Id, Lineage, Report, Retired, Status, VOLUME_ID,
+};
+
+use crate::{
+    controller::{self, Step},
+    node::{Change, Disk, View},
+};
+
+const STANDBY: Id = Id(5);
+
+fn held(kind: CopyKind, id: Id, lineage: &str) -> Vec<HeldCopy> {
+    let content = lineage.parse().ok().map(|lineage| Content {
+        lineage,
+        time: Default::default(),
+    });
+    vec![HeldCopy { kind, id, content }]
+}
+
+/// Returns a status in which `a` has the volume, and `b` a standby copy that no placement assigns to it.
+fn status(volume: &str, standby: &str) -> Status {
+    let report = |copies| Report {
+        copies: Some(copies),
+        ..Report::default()
+    };
+    let reports = [
+        ("a".into(), report(held(CopyKind::Volume, VOLUME_ID, volume))),
+        ("b".into(), report(held(CopyKind::Standby, STANDBY, standby))),
+    ];
+    Status {
+        owner: "a".into(),
+        reports: reports.into(),
+        ..Status::default()
+    }
+}
+
+#[test]
+fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
+    let (discard, aside) = (
+        Some(Change::Discard(STANDBY)),
+        Some(Change::SetCopyAside(STANDBY)),
+    );
+    // The owner's volume and its state, and the change while the claim lives and after its deletion.
+    for (volume, state, expected) in [
+        ("7 0 7:9", "", [discard, discard]),
+        ("7 0 7:9", "unreadable", [None, aside]),
+        ("7 0 7:1", "", [None, discard]),
+        ("7 0 7:1", "disputed", [None, aside]),
+        ("7 0 7:1 8:1", "", [None, aside]),
+        ("missing", "disputed", [None, aside]),
+    ] {
+        let mut status = status(volume, "7 0 7:4");
+        let owner = status.reports.get_mut("a").unwrap();
+        (owner.is_disputed, owner.is_unreadable) = (state == "disputed", state == "unreadable");
+        status.placement.retired.push(Retired {
+            id: STANDBY,
+            node: "b".into(),
+            cause: Cause::Unneeded,
+        });
+        let disk = Disk {
+            copies: status.reports["b"].copies.clone().unwrap(),
+            ..Disk::default()
+        };
+        let change = |is_deleted| {
+            View {
+                node: "b",
+                status: &status,
+                disk: &disk,
+                is_deleted,
+            }
+            .change()
+        };
+        assert_eq!([false, true].map(change), expected, "{volume} {state}");
+    }
+}
+
+#[test]
+fn an_unassigned_copy_is_retired_only_if_it_can_be_compared_with_a_reported_volume() {
+    let [old_volume, old_copy] =
+        [Lineage::of_old_volume(), Lineage::of_old_copy(Default::default())].map(String::from);
+    for (volume, standby, has_report, is_retired) in [
+        ("7 0 7:9", "7 0 7:4", true, true),
+        ("7 0 7:9", "7 0 7:4", false, false),
+        ("missing", "7 0 7:4", true, false),
+        (&old_volume, &old_copy, true, false),
+    ] {
+        let mut status = status(volume, standby);
+        status.reports.retain(|node, _| has_report || node != "a");
+        controller::advance(&mut status, Step::Switch);
+        assert_eq!(
+            status.placement.retired.len(),
+            usize::from(is_retired),
+            "{volume} {has_report}"
+        );
+        assert!(status.nodes().contains("b"));
+    }
+}
+
+#[test]
+fn a_failover_from_an_unreadable_disk_gives_up_its_volume() {
+    let mut status = status("7 0 7:9", "7 0 7:4");
+    status.reports.get_mut("a").unwrap().is_unreadable = true;
+    assert!(!status.is_intact());
+    controller::start_takeover(&mut status, Id(6), ("b", STANDBY), None, &[]).unwrap();
+    assert_eq!(status.placement.abandoning, [Id(7)]);
+}
+
+#[test]
+fn no_copy_is_made_until_the_end_of_a_dispute_is_reported() {
+    for is_reported in [false, true] {
+        let mut status = status("7 0 7:9", "7 0 7:4");
+        controller::set_standby(&mut status, Some("b"), STANDBY);
+        status.reports.get_mut("a").unwrap().is_disputed = !is_reported;
+        let disk = Disk {
+            copies: status.reports["a"].copies.clone().unwrap(),
+            ..Disk::default()
+        };
+        let view = View {
+            node: "a",
+            status: &status,
+            disk: &disk,
+            is_deleted: false,
+        };
+        assert_eq!(view.jobs().len(), usize::from(is_reported));
+    }
+}

@@ -1,0 +1,119 @@
+//! Requests to servers and to other nodes.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::{Method, Request};
+use http_body_util::BodyExt as _;
+use serde::de::DeserializeOwned;
+use skiff_image::{BlobKey, Chunks, Peers};
+use skiff_node_client::NodeContext;
+use skiff_protocol::image::{IMAGES, Resolution, Turn};
+use skiff_streaming::transfer;
+
+/// The timeout of requests that a pull can do without.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A server gave no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The request failed.
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+    /// The server refused it. kube's own text would dump the whole `Status`.
+    #[error("{}", .0.message)]
+    Refused(Box<kube::core::Status>),
+    /// It took too long.
+    #[error("no API server answered in time")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+}
+
+/// The rest of the cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Cluster(pub Arc<NodeContext>);
+
+impl Cluster {
+    /// Looks up a full image name.
+    pub async fn resolve(&self, name: &str, limit: Duration) -> Result<Resolution, RequestError> {
+        match self.ask(Method::GET, &format!("names/{name}"), limit).await {
+            // A server of 0.2.0 or earlier.
+            Err(RequestError::Refused(status)) if matches!(status.code, 403 | 404) => Ok(Resolution::Unknown),
+            // No cluster image has a name that a URL cannot hold.
+            Err(RequestError::Api(kube::Error::HttpError(_))) => Ok(Resolution::Unknown),
+            result => result,
+        }
+    }
+
+    /// Returns a cluster image whose name is `reference` with a registry in front.
+    pub async fn similar(&self, reference: &str) -> Option<String> {
+        let tag = if reference.contains(':') { "" } else { ":latest" };
+        self.ask(
+            Method::GET,
+            &format!("similar/{reference}{tag}"),
+            OPTIONAL_TIMEOUT,
+        )
+        .await
+        .ok()?
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        limit: Duration,
+    ) -> Result<T, RequestError> {
+        let request = Request::builder().method(method).uri(format!("{IMAGES}/{path}"));
+        let request = request.body(Vec::new()).map_err(kube::Error::HttpError)?;
+        match tokio::time::timeout(limit, self.0.client.request(request)).await? {
+            Err(kube::Error::Api(status)) => Err(RequestError::Refused(status)),
+            result => Ok(result?),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Peers for Cluster {
+    async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn {
+        let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
+        let turn = self
+            .ask(
+                Method::POST,
+                &format!("sources/{}{query}", blob.id()),
+                OPTIONAL_TIMEOUT,
+            )
+            .await;
+        turn.unwrap_or(Turn::Alone)
+    }
+
+    fn request_scrub(&self, node: &str, digest: &str) {
+        let (transfers, node) = (self.0.transfers.clone(), node.to_owned());
+        if let Ok(request) = Request::post(format!("/images/scrub/{digest}")).body(transfer::empty()) {
+            tokio::spawn(async move {
+                tokio::time::timeout(OPTIONAL_TIMEOUT, transfers.send(&node, request)).await
+            });
+        }
+    }
+
+    async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks> {
+        if node == self.0.name {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "no usable copy"));
+        }
+        let request = Request::get(format!("/images/{blob}/{offset}")).body(transfer::empty());
+        let response = self
+            .0
+            .transfers
+            .send(node, request.map_err(io::Error::other)?)
+            .await?;
+        if response.status() == http::StatusCode::TOO_MANY_REQUESTS {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        if !response.status().is_success() {
+            return Err(io::Error::other(format!("it answered {}", response.status())));
+        }
+        Ok(response
+            .into_body()
+            .into_data_stream()
+            .map_err(io::Error::other)
+            .boxed())
+    }
+}

@@ -1,0 +1,214 @@
+//! Serves `/images` on transfer streams. Peers may only read blobs and have them checked; all else is for servers.
+
+use std::{
+    io::{self, ErrorKind},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt as _, stream};
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use serde::{Serialize, de::DeserializeOwned};
+use skiff_image::{BlobKey, Chunks, ImageStore, Origin};
+use skiff_protocol::image::{Pin, Prune, Pruned, Resolution, TENANT_HEADER};
+use skiff_streaming::transfer::{self, Body, Caller, Handler, json_response};
+use skiff_tasks::shares::{Limiter, Limits};
+
+use crate::share::{Cluster, uploads::Uploads};
+
+const MAX_REQUEST_BYTES: usize = 4 << 20;
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The streams of blobs that are still arriving, by peer. They are as slow as a tenant's registry, so they leave a quarter of the
+/// transfer streams to complete blobs and to volumes.
+const GROWING_READS: Limits = Limits {
+    total: 24,
+    per_tenant: 12,
+};
+
+/// Holds this node's copies of cluster images, and its cache for peers. It serves while it lives.
+pub struct Holder {
+    cluster: Cluster,
+    store: ImageStore,
+    uploads: Uploads,
+    growing_reads: Limiter,
+    in_use: Box<dyn Fn() -> Option<Vec<String>> + Send + Sync>,
+}
+
+impl Holder {
+    /// Starts to serve. `in_use` returns the images of the node's pods, once those are known.
+    #[must_use]
+    pub fn start(
+        cluster: Cluster,
+        store: ImageStore,
+        in_use: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let holder = Arc::new(Self {
+            uploads: Uploads::new(store.clone()),
+            growing_reads: Limiter::new(GROWING_READS),
+            in_use: Box::new(in_use),
+            cluster,
+            store,
+        });
+        holder
+            .cluster
+            .0
+            .transfers
+            .register("images", Arc::downgrade(&holder) as _);
+        holder
+    }
+
+    async fn route(&self, from: &Caller, request: Request<Incoming>) -> io::Result<Response<Body>> {
+        let (Self { store, uploads, .. }, (head, body)) = (self, request.into_parts());
+        let segments: Vec<_> = head.uri.path().split('/').skip(2).collect();
+        match (head.method.as_str(), &segments[..]) {
+            ("GET", [kind @ ("pushed" | "pulled"), id, offset]) => {
+                let (key, offset) = (
+                    BlobKey::parse(kind, id)?,
+                    offset.parse().map_err(|_| ErrorKind::InvalidInput)?,
+                );
+                let blob = store.on_disk(move |store| store.open_blob(&key)).await?;
+                let (size, mut permit) = (blob.size(), None);
+                if let (None, Caller::Node(peer)) = (size, from) {
+                    permit = Some(
+                        self.growing_reads
+                            .try_acquire(peer)
+                            .ok_or(ErrorKind::ResourceBusy)?,
+                    );
+                }
+                let chunks = blob.chunks(offset).inspect(move |_| {
+                    let _moved_in = &permit;
+                });
+                Ok(sized(
+                    size.map(|size| size.saturating_sub(offset)),
+                    streamed(chunks.boxed()),
+                ))
+            }
+            ("POST", ["scrub", digest]) => json(store.scrub_blob(digest).await?),
+            _ if *from != Caller::Server => Err(ErrorKind::PermissionDenied.into()),
+            ("HEAD", ["pushed", digest, _]) => {
+                let key = BlobKey::pushed(digest)?;
+                Ok(sized(
+                    Some(store.on_disk(move |store| store.touch_blob(&key)).await?),
+                    transfer::empty(),
+                ))
+            }
+            ("POST", ["uploads", id]) => {
+                let tenant = head
+                    .headers
+                    .get(TENANT_HEADER)
+                    .and_then(|value| value.to_str().ok());
+                json(uploads.park(id, uploads.start(tenant.unwrap_or_default()).await?))
+            }
+            ("GET", ["uploads", id]) => json(uploads.park(id, uploads.take(id)?)),
+            ("PATCH", ["uploads", id]) => {
+                json(uploads.park(id, uploads.append(uploads.take(id)?, body).await?))
+            }
+            ("PUT", ["uploads", id, digest]) => {
+                let (key, upload) = (BlobKey::pushed(digest)?, uploads.take(id)?);
+                json(
+                    store
+                        .on_disk(move |_| upload.writer.commit(&key, key.id()))
+                        .await?,
+                )
+            }
+            ("DELETE", ["uploads", id]) => {
+                let upload = uploads.take(id)?;
+                store.on_disk(|_| drop(upload)).await;
+                json(0)
+            }
+            ("GET", ["pins"]) => json(store.on_disk(ImageStore::whole_pins).await?),
+            ("PUT", &["pins", id]) => {
+                let (id, Pin { blobs, sources }) = (id.to_owned(), parse(body).await?);
+                store.copy_blobs(&blobs, sources).await?;
+                json(store.on_disk(move |store| store.pin(&id, &blobs)).await?)
+            }
+            ("DELETE", ["pins"]) => {
+                let ids: Vec<_> = parse(body).await?;
+                json(store.on_disk(move |store| store.unpin(&ids)).await?)
+            }
+            ("PUT", ["prune"]) => json(self.prune(parse(body).await?).await?),
+            _ => Err(ErrorKind::InvalidInput.into()),
+        }
+    }
+
+    async fn prune(&self, Prune { all, pins }: Prune) -> io::Result<Pruned> {
+        let keep =
+            (self.in_use)().ok_or_else(|| io::Error::other("the agent has not listed its pods yet"))?;
+        self.forget_stale_tags(&keep).await.map_err(io::Error::other)?;
+        let prune = move |store: &ImageStore| {
+            let mut pruned = store.prune(all, &keep).map_err(io::Error::other)?;
+            pruned.bytes += store.remove_abandoned(Some(&pins))?;
+            Ok(pruned)
+        };
+        self.store.on_disk(prune).await
+    }
+
+    /// Untags the images whose tags the cluster has moved or removed since a pod here last asked.
+    async fn forget_stale_tags(&self, in_use: &[String]) -> Result<(), skiff_image::Error> {
+        for image in self.store.on_disk(ImageStore::list).await? {
+            for (tag, origin) in image.origins.clone() {
+                let is_stale = origin == Origin::Cluster
+                    && match self.cluster.resolve(&tag, RESOLVE_TIMEOUT).await {
+                        Ok(Resolution::Found { digest, .. }) => !image.has_digest(&digest),
+                        Ok(Resolution::Removed) => !in_use
+                            .iter()
+                            .any(|name| skiff_image::name(name).is_ok_and(|name| name == tag)),
+                        Ok(Resolution::Unknown) | Err(_) => false,
+                    };
+                if is_stale {
+                    let id = image.id.clone();
+                    self.store
+                        .on_disk(move |store| store.forget_cluster_tag(&id, &tag))
+                        .await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[async_trait::async_trait]
+impl Handler for Holder {
+    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body> {
+        self.route(from, request).await.unwrap_or_else(|error| {
+            let code = match error.kind() {
+                ErrorKind::InvalidInput | ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
+                ErrorKind::PermissionDenied if *from != Caller::Server => StatusCode::FORBIDDEN,
+                ErrorKind::NotFound => StatusCode::NOT_FOUND,
+                ErrorKind::ResourceBusy => StatusCode::TOO_MANY_REQUESTS,
+                ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
+                _ => StatusCode::INTERNAL_SERVER_ERROR,
+            };
+            json_response(code, &skiff_support::chain(&error).into())
+        })
+    }
+}
+
+async fn parse<T: DeserializeOwned>(body: Incoming) -> io::Result<T> {
+    let body = Limited::new(body, MAX_REQUEST_BYTES)
+        .collect()
+        .await
+        .map_err(io::Error::other)?;
+    Ok(serde_json::from_slice(&body.to_bytes())?)
+}
+
+fn json(value: impl Serialize) -> io::Result<Response<Body>> {
+    Ok(json_response(StatusCode::OK, &serde_json::to_value(value)?))
+}
+
+fn sized(length: Option<u64>, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
+        .extend(length.map(|length| (header::CONTENT_LENGTH, length.into())));
+    response
+}
+
+fn streamed(chunks: Chunks) -> Body {
+    // A body must be `Sync`.
+    let chunks = parking_lot::Mutex::new(chunks);
+    let frames = stream::poll_fn(move |context| chunks.lock().poll_next_unpin(context).map_ok(Frame::data));
+    Body::new(StreamBody::new(frames))
+}
