@@ -1,4 +1,4 @@
-//! Password files, and the check of a password.
+//! Reads htpasswd files, and checks passwords against them.
 
 use std::{
     collections::HashMap,
@@ -13,10 +13,10 @@ use sha2::{Digest as _, Sha256};
 use skiff_tasks::shares::{Limiter, Limits};
 use subtle::ConstantTimeEq as _;
 
-/// About a second of CPU. Strangers can make the node pay it, and a tenant chooses it.
+/// The highest bcrypt cost, which takes about a second of CPU. A tenant chooses the cost, and strangers can make the node pay it.
 const MAX_BCRYPT_COST: u32 = 14;
 
-/// The limit of `htpasswd`.
+/// The longest password, as in the program `htpasswd`.
 const MAX_PASSWORD_BYTES: usize = 255;
 
 const MAX_USERS: usize = 10_000;
@@ -24,7 +24,7 @@ const MAX_USERS: usize = 10_000;
 /// One hash is computed at a time, so that guessing takes one core at most. Namespaces take turns.
 static HASHING: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(1)));
 
-/// The users of an htpasswd file. Clones share them. The default has none.
+/// The users of an htpasswd file. Clones share the users, and the default value has none.
 #[derive(Clone, Default)]
 pub struct Passwords(Arc<File>);
 
@@ -46,7 +46,7 @@ enum Hash {
         salt: String,
         sum: String,
     },
-    /// The digest, then the salt if there is one.
+    /// The SHA-1 digest, followed by the salt if there is one.
     Sha1(Vec<u8>),
     Plain(String),
 }
@@ -61,7 +61,7 @@ impl Passwords {
             let mut fields = line.split(|byte| *byte == b':');
             match (fields.next(), fields.next().and_then(Hash::parse)) {
                 (Some(user), Some(hash)) if file.hashes.len() < MAX_USERS => {
-                    _ = file.hashes.entry(user.to_vec()).or_insert(hash)
+                    file.hashes.entry(user.to_vec()).or_insert(hash);
                 }
                 _ => file.unusable += 1,
             }
@@ -99,7 +99,7 @@ impl Passwords {
         }
         let (hash, permit) = (hash.clone(), HASHING.acquire(namespace).await);
         let checking = tokio::task::spawn_blocking(move || {
-            // The permit moves along, because a client that hangs up does not stop the thread.
+            // The thread owns the permit, because a client that hangs up does not stop the thread.
             let _permit = permit;
             hash.matches(&password)
         });
@@ -169,29 +169,39 @@ impl Hash {
     }
 }
 
-/// The checksum of md5crypt, the default of `htpasswd`. Apache's form differs only in `magic`.
+/// Returns the checksum of md5crypt, the default of `htpasswd`. Apache's form differs only in `magic`.
+///
+/// The crates for this algorithm either lack one of the two forms, or refuse salts such as `a+b_c`, which nginx accepts.
 fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    /// The bytes of the digest, from the most significant of the number that is written.
+    /// The positions in the digest of the bytes of the number that is written, most significant first.
     const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
+    let alternate = Md5::digest([password, salt, password].concat());
     let mut input = [password, magic, salt].concat();
-    input.extend(
-        Md5::digest([password, salt, password].concat())
-            .iter()
-            .cycle()
-            .take(password.len()),
-    );
-    let bits = (0..usize::BITS - password.len().leading_zeros()).map(|bit| password.len() >> bit & 1);
-    input.extend(bits.map(|bit| if bit == 1 { 0 } else { password[0] }));
-    let sum = (0..1000).fold(Md5::digest(input), |sum, round| {
+    input.extend(alternate.iter().cycle().take(password.len()));
+    let mut length = password.len();
+    while length > 0 {
+        input.push(if length % 2 == 1 { 0 } else { password[0] });
+        length /= 2;
+    }
+    let mut sum = Md5::digest(input);
+    for round in 0..1000 {
         let (first, last) = if round % 2 == 1 {
             (password, &sum[..])
         } else {
             (&sum[..], password)
         };
-        let unless = |divisor, bytes| if round % divisor == 0 { &[][..] } else { bytes };
-        Md5::digest([first, unless(3, salt), unless(7, password), last].concat())
-    });
+        let unless_multiple_of = |divisor, bytes| if round % divisor == 0 { &[][..] } else { bytes };
+        sum = Md5::digest(
+            [
+                first,
+                unless_multiple_of(3, salt),
+                unless_multiple_of(7, password),
+                last,
+            ]
+            .concat(),
+        );
+    }
     let number = u128::from_be_bytes(ORDER.map(|index| sum[index]));
     (0..22)
         .map(|digit| ALPHABET[(number >> (6 * digit)) as usize & 63])
@@ -206,6 +216,7 @@ mod tests {
     const FILE: &str = "\u{feff}bcrypt:$2y$04$XK3RwurFkhxcN/686jlljuax0wWRLwI/uxr9BiM9ie0dWWZBZjyRC\r
         # comment
         apache:$apr1$MbDLNRsU$ww39au1Cq1JLNoz9T5/U11:a remark
+        salty:$apr1$a+b_c$qO4OeXMWpwGoK3EWPnctx1
         md5:$1$xDH179h3$6oaoVG8cRBtIq.1VgyhFM0
         sha:{SHA}EdfEwViYYzdUpQIi1wSnUWH+J7o=
         des:KMoc1jswsNRMM
@@ -215,7 +226,9 @@ mod tests {
     async fn each_format_takes_its_password_and_no_other() {
         let passwords = Passwords::parse(FILE.as_bytes());
         assert_eq!(passwords.unusable(), 2);
-        for user in ["bcrypt", "apache", "md5", "sha", "des", "costly", "unknown"] {
+        for user in [
+            "bcrypt", "apache", "salty", "md5", "sha", "des", "costly", "unknown",
+        ] {
             let is_usable = !["des", "costly", "unknown"].contains(&user);
             for password in ["wrong", "a rather long: secret", "", "a rather long: secret"] {
                 let expected = is_usable && password.ends_with("secret");
