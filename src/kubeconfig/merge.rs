@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::{
@@ -134,14 +134,11 @@ impl Drop for Lock {
 }
 
 fn parse(text: &str) -> Result<Value> {
-    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true };
-    let mut documents =
-        serde_saphyr::from_multiple_with_options::<Value>(text, options).map_err(|error| {
-            anyhow!(
-                "invalid YAML: {}",
-                error.render_with_formatter(&serde_saphyr::UserMessageFormatter)
-            )
-        })?;
+    let (mut documents, problems) =
+        skiff_formats::yaml::parse_all(text.as_bytes()).context("invalid YAML")?;
+    if let Some(problem) = problems.first() {
+        bail!("invalid YAML: {problem}");
+    }
     ensure!(documents.len() <= 1, "it has several YAML documents");
     let document = documents.pop().unwrap_or(json!({}));
     ensure!(document.is_object(), "it is not a kubeconfig");

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -170,8 +170,7 @@ fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>> {
     trust.check(path, &opened.metadata()?)?;
     let mut bytes = Vec::new();
     opened.take(MAX_BYTES).read_to_end(&mut bytes)?;
-    let (documents, problems) =
-        skiff_control::yaml::parse_all::<Value>(&bytes).map_err(|text| anyhow!(text))?;
+    let (documents, problems) = skiff_formats::yaml::parse_all(&bytes)?;
     if let Some(problem) = problems.first() {
         bail!("{problem}");
     }

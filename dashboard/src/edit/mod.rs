@@ -1,6 +1,5 @@
 //! Editing and creating objects as YAML. The browser holds all state of an edit, so its text outlives any failure here.
 
-mod ambiguity;
 pub mod create;
 mod merge;
 pub mod secret;
@@ -42,7 +41,7 @@ pub fn to_yaml(value: &Value) -> String {
         let options = serde_saphyr::ser_options! { quote_all: quote_all, folded_wrap_chars: usize::MAX };
         let text = serde_saphyr::to_string_with_options(value, options).ok()?;
         let is_same = skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0 == *value;
-        (is_same && !text.contains('\r') && ambiguity::find(&text).is_none()).then_some(text)
+        (is_same && !text.contains('\r')).then_some(text)
     };
     write(false)
         .or_else(|| write(true))
@@ -59,8 +58,7 @@ fn parse(text: &str) -> Result<Vec<Value>, Failure> {
         None => Failure::Refused(problem),
     };
     let (documents, mut problems) =
-        skiff_formats::yaml::parse_all::<Value>(text.as_bytes()).map_err(refuse)?;
-    problems.extend(ambiguity::find(text));
+        skiff_formats::yaml::parse_all(text.as_bytes()).map_err(|error| refuse(error.to_string()))?;
     let unpack = |document: Value| match document["items"].as_array() {
         Some(items) if document.text("kind").ends_with("List") => items.clone(),
         _ => vec![document],
@@ -75,11 +73,11 @@ fn parse(text: &str) -> Result<Vec<Value>, Failure> {
             }
         }
     }
-    problems.extend(objects.is_empty().then(|| "the text has no object".into()));
-    problems
-        .into_iter()
-        .next()
-        .map_or(Ok(objects), |problem| Err(refuse(problem)))
+    match problems.into_iter().next() {
+        Some(problem) => Err(refuse(problem)),
+        None if objects.is_empty() => Err(refuse("the text has no object".into())),
+        None => Ok(objects),
+    }
 }
 
 fn without_server_fields(mut object: Value) -> Value {

@@ -24,8 +24,10 @@ pub(super) enum FileError {
     Size,
     #[error("it is not valid UTF-8")]
     Encoding,
+    #[error(transparent)]
+    Syntax(#[from] skiff_formats::yaml::Error),
     #[error("{0}")]
-    Syntax(String),
+    RepeatedKey(String),
     #[error("it has {0} documents instead of one")]
     Documents(usize),
     #[error(transparent)]
@@ -118,11 +120,10 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec, FileError> {
 }
 
 fn yaml(text: &str) -> Result<Value, FileError> {
-    let options =
-        serde_saphyr::options! { with_snippet: false, strict_booleans: true, legacy_octal_numbers: true };
-    let documents = serde_saphyr::from_multiple_with_options::<Value>(text, options).map_err(|error| {
-        FileError::Syntax(error.render_with_formatter(&serde_saphyr::UserMessageFormatter))
-    })?;
+    let (documents, problems) = skiff_formats::yaml::parse_all(text.as_bytes())?;
+    if let Some(problem) = problems.into_iter().next() {
+        return Err(FileError::RepeatedKey(problem));
+    }
     let [document] = <[Value; 1]>::try_from(documents).map_err(|all| FileError::Documents(all.len()))?;
     Ok(document)
 }
