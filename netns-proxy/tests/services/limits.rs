@@ -200,7 +200,7 @@ async fn one_client_is_limited_to_its_share_of_the_budget_and_gets_it_back() -> 
     drop(open);
     let deadline = Instant::now() + SOON;
     while DESCRIPTORS.held_by(Pool::ClusterIp, Holder::pod(from.into())) > 0 {
-        ensure!(Instant::now() < deadline, "{}", DESCRIPTORS.metrics().into_text());
+        ensure!(Instant::now() < deadline, "{:?}", DESCRIPTORS.usage());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(())

@@ -18,7 +18,7 @@ const FORMAT: Format = Format {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct KeyFile {
-    version: Option<u64>,
+    version: Option<u32>,
     private_key: String,
     port: u16,
 }
