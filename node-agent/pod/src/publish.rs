@@ -28,6 +28,46 @@ pub(crate) struct DesiredStatus {
     pub finalize: bool,
 }
 
+/// The conditions that the agent sets only while they are true, and so must delete.
+const RESIZE_CONDITIONS: [&str; 2] = [RESIZE_PENDING, status::RESIZE_IN_PROGRESS];
+/// The fields that the agent may set and later remove.
+const REMOVABLE_FIELDS: [&str; 7] = [
+    "reason",
+    "message",
+    "podIP",
+    "podIPs",
+    "containerStatuses",
+    "initContainerStatuses",
+    "ephemeralContainerStatuses",
+];
+
+/// The publisher's knowledge of the status in the API, from which the next patch starts.
+enum Published {
+    /// The API has the status that the watch shows.
+    Observed,
+    /// The API has accepted this status.
+    Accepted(Sent),
+    /// A patch has failed, but the server may have applied it and lost only the response.
+    Unknown,
+}
+
+impl Published {
+    /// Returns the patch of the status that makes the API show `wanted`, or `None` if it does so already.
+    fn patch_to(&self, observed: &Value, wanted: &Value) -> Option<Value> {
+        match self {
+            Self::Observed if shows(observed, wanted) && stale_conditions(observed, wanted).is_empty() => {
+                None
+            }
+            Self::Observed => Some(patch(observed, wanted)),
+            Self::Accepted(sent) => {
+                let before: Value = serde_json::from_str(&sent.status).unwrap_or_default();
+                (before != *wanted).then(|| patch(&before, wanted))
+            }
+            Self::Unknown => Some(patch(&fullest_status(wanted), wanted)),
+        }
+    }
+}
+
 /// The last status that the API accepted.
 struct Sent {
     /// As JSON text, which takes a tenth of the memory of its tree.
@@ -151,7 +191,7 @@ impl DesiredStatus {
 pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     let (sender, mut receiver) = watch::channel(DesiredStatus::default());
     tokio::spawn(async move {
-        let mut sent: Option<Sent> = None;
+        let mut published = Published::Observed;
         let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
@@ -175,9 +215,12 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                is_correction |= sent.take_if(|sent| sent.is_overwritten(&pod)).is_some();
+                if matches!(&published, Published::Accepted(sent) if sent.is_overwritten(&pod)) {
+                    published = Published::Observed;
+                    is_correction = true;
+                }
                 // Boxed, so that the task is small while it waits.
-                match Box::pin(send(&context, &pod, &status, &mut sent, wanted.finalize)).await {
+                match Box::pin(send(&context, &pod, &status, &mut published, wanted.finalize)).await {
                     Ok(()) => {
                         backoff.reset();
                         if is_correction {
@@ -200,19 +243,14 @@ async fn send(
     context: &Context,
     pod: &Pod,
     status: &PodStatus,
-    sent: &mut Option<Sent>,
+    published: &mut Published,
     finalize: bool,
 ) -> Result<(), kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.node.client.clone(), namespace(pod));
     let wanted = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
     let observed = serde_json::to_value(&pod.status).unwrap_or_default();
-    let is_shown = shows(&observed, &wanted) && stale_conditions(&observed, &wanted).is_empty();
-    let previous: Option<Value> = sent
-        .as_ref()
-        .and_then(|sent| serde_json::from_str(&sent.status).ok());
-    if previous.as_ref() != Some(&wanted) && (previous.is_some() || !is_shown) {
-        let before = previous.as_ref().unwrap_or(&observed);
-        let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch(before, &wanted) });
+    if let Some(patch) = published.patch_to(&observed, &wanted) {
+        let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch });
         let request = kube::core::Request::new(api.resource_url())
             .patch_subresource(
                 "status",
@@ -221,6 +259,7 @@ async fn send(
                 &Patch::Strategic(body),
             )
             .map_err(kube::Error::BuildRequest)?;
+        *published = Published::Unknown;
         let version = match context.node.client.request_text(request).await {
             Ok(response) => {
                 debug!(
@@ -235,7 +274,7 @@ async fn send(
             Err(error) => return Err(error),
         };
         let status = wanted.to_string().into();
-        *sent = Some(Sent { status, version });
+        *published = Published::Accepted(Sent { status, version });
     }
     if finalize {
         let parameters = DeleteParams {
@@ -287,9 +326,22 @@ fn stale_conditions(before: &Value, wanted: &Value) -> Vec<&'static str> {
             .flatten()
             .any(|condition| condition["type"] == kind)
     };
-    let mut ours = vec![RESIZE_PENDING, status::RESIZE_IN_PROGRESS];
+    let mut ours = RESIZE_CONDITIONS.to_vec();
     ours.retain(|kind| has(before, kind) && !has(wanted, kind));
     ours
+}
+
+/// Returns a status with everything that an earlier patch may have set. A patch from it removes whatever `wanted` lacks.
+fn fullest_status(wanted: &Value) -> Value {
+    let conditions = wanted["conditions"].as_array().into_iter().flatten();
+    let kinds = conditions
+        .filter_map(|condition| condition["type"].as_str())
+        .chain(RESIZE_CONDITIONS);
+    let mut status = Value::from_iter(REMOVABLE_FIELDS.map(|field| (field, "")));
+    status["conditions"] = kinds
+        .map(|kind| json!({"type": kind, "reason": "", "message": ""}))
+        .collect();
+    status
 }
 
 /// Returns the strategic merge patch from one status to another; removed fields become null. The server merges conditions and addresses
@@ -300,16 +352,7 @@ fn patch(before: &Value, wanted: &Value) -> Value {
         return patch;
     };
     for (key, old) in before.as_object().into_iter().flatten() {
-        let ours = [
-            "reason",
-            "message",
-            "podIP",
-            "podIPs",
-            "containerStatuses",
-            "initContainerStatuses",
-            "ephemeralContainerStatuses",
-        ];
-        if ours.contains(&key.as_str()) && !old.is_null() && !fields.contains_key(key) {
+        if REMOVABLE_FIELDS.contains(&key.as_str()) && !old.is_null() && !fields.contains_key(key) {
             fields.insert(key.clone(), Value::Null);
         }
     }
@@ -324,7 +367,8 @@ fn patch(before: &Value, wanted: &Value) -> Value {
         .into_iter()
         .flatten()
     {
-        let Some(old) = old_conditions.iter().find(|old| old["type"] == condition["type"]) else {
+        let old = old_conditions.iter().find(|old| old["type"] == condition["type"]);
+        let (Some(old), None) = (old, condition.get("$patch")) else {
             continue;
         };
         for key in ["reason", "message"] {
@@ -364,6 +408,21 @@ mod tests {
             patch(&before, &wanted),
             json!({"conditions": [{"type": "Ready", "status": "True"}, {"$patch": "delete", "type": "PodResizePending"}]})
         );
+    }
+
+    #[test]
+    fn after_a_lost_response_the_next_patch_removes_whatever_the_lost_one_may_have_set() {
+        let wanted = json!({"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "True"}]});
+        // The watch lags, and so still shows the wanted status.
+        assert_eq!(Published::Observed.patch_to(&wanted, &wanted), None);
+        let patch = Published::Unknown.patch_to(&wanted, &wanted).unwrap();
+        assert_eq!(
+            patch["conditions"],
+            json!([{"type": "Ready", "status": "True", "reason": null, "message": null},
+                {"$patch": "delete", "type": "PodResizePending"}, {"$patch": "delete", "type": "PodResizeInProgress"}])
+        );
+        assert_eq!(patch.get("message"), Some(&Value::Null));
+        assert_eq!(patch["podIP"], "10.0.0.1");
     }
 
     fn running() -> Value {
