@@ -3,9 +3,12 @@
 //! A status is sent again if a later write changes its state. The node controller does that while the node is unreachable. So does a
 //! patch of our own that seemed to fail, when a slow server applies it after its successor.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+use k8s_openapi::{
+    api::core::v1::{ContainerStatus, Pod, PodStatus, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity,
+};
 use kube::{
     Api,
     api::{DeleteParams, Patch, PatchParams, Preconditions},
@@ -22,9 +25,9 @@ use crate::{context::Context, debounce, model::RESIZE_PENDING, status};
 /// The status that the API should show.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredStatus {
-    /// Pod and its status; `None`: nothing yet.
+    /// The pod and its status, or `None` before the first status is known.
     pub status: Option<(Arc<Pod>, PodStatus)>,
-    /// Delete the object once the status is published.
+    /// Whether to delete the object once the status is published.
     pub finalize: bool,
 }
 
@@ -70,7 +73,7 @@ impl Published {
 
 /// The last status that the API accepted.
 struct Sent {
-    /// As JSON text, which takes a tenth of the memory of its tree.
+    /// The status as JSON text, which takes a tenth of the memory of its tree.
     status: Box<str>,
     /// The pod's resource version with that status.
     version: u64,
@@ -84,15 +87,18 @@ impl Sent {
     }
 }
 
-/// Returns whether the API shows another phase, readiness, address, resize or container state than `status`. A pod that has ended there
-/// never differs, because its phase is final.
+/// Returns whether the API shows another phase, readiness, address, resize, allocation or container state than `status`. A pod that
+/// has ended in the API never differs, because its phase is final.
 pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     fn pod_state(status: &PodStatus) -> impl PartialEq {
-        let holds = |kind: &str| {
+        let true_condition = |kind: &str| {
             let mut conditions = status.conditions.iter().flatten();
-            conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+            conditions.find(|condition| condition.type_ == kind && condition.status == "True")
         };
-        let conditions = ["Ready", RESIZE_PENDING, status::RESIZE_IN_PROGRESS].map(holds);
+        let is_ready = true_condition("Ready").is_some();
+        let resize_reasons =
+            RESIZE_CONDITIONS.map(|kind| true_condition(kind).map(|condition| &condition.reason));
+        let amounts = amounts(&status.allocated_resources, &status.resources);
         let containers = [
             &status.init_container_statuses,
             &status.container_statuses,
@@ -104,15 +110,33 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
             .flatten()
             .map(container_state)
             .collect();
-        (&status.phase, conditions, &status.pod_ip, containers)
+        (
+            &status.phase,
+            is_ready,
+            resize_reasons,
+            amounts,
+            &status.pod_ip,
+            containers,
+        )
     }
 
-    // Without times, which lose their fraction on the wire.
+    // The state has no times, because they lose their fraction on the wire.
     fn container_state(status: &ContainerStatus) -> impl PartialEq {
         let state = status.state.as_ref();
         let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.as_ref());
         let exit_code = state.and_then(|state| Some(state.terminated.as_ref()?.exit_code));
-        (status.ready, status.restart_count, waiting, exit_code)
+        let amounts = amounts(&status.allocated_resources, &status.resources);
+        (status.ready, status.restart_count, waiting, exit_code, amounts)
+    }
+
+    // An empty map equals an absent one, because the server drops empty maps.
+    fn amounts<'s>(
+        allocated: &'s Option<BTreeMap<String, Quantity>>,
+        applied: &'s Option<ResourceRequirements>,
+    ) -> impl PartialEq {
+        let requests = applied.as_ref().and_then(|applied| applied.requests.as_ref());
+        let limits = applied.as_ref().and_then(|applied| applied.limits.as_ref());
+        [allocated.as_ref(), requests, limits].map(|map| map.filter(|map| !map.is_empty()))
     }
 
     ended(observed).is_none() && observed.status.as_ref().map(pod_state) != Some(pod_state(status))
@@ -187,7 +211,7 @@ impl DesiredStatus {
     }
 }
 
-/// Starts the publisher of one pod. It ends with the sender.
+/// Starts the publisher of one pod. The publisher ends when the sender is dropped.
 pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     let (sender, mut receiver) = watch::channel(DesiredStatus::default());
     tokio::spawn(async move {
@@ -219,7 +243,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                     published = Published::Observed;
                     is_correction = true;
                 }
-                // Boxed, so that the task is small while it waits.
+                // The future is boxed, so that the task is small while it waits.
                 match Box::pin(send(&context, &pod, &status, &mut published, wanted.finalize)).await {
                     Ok(()) => {
                         backoff.reset();
@@ -474,6 +498,28 @@ mod tests {
                 "{field} in our own write"
             );
             assert!(!is_overwritten(8, field, value), "{field} before it");
+        }
+    }
+
+    #[test]
+    fn a_late_patch_that_differs_only_in_a_resize_overwrites_a_status() {
+        let resizing = |reason, pod_cpu, allocated_cpu, applied_cpu| {
+            json!({"conditions": [{"type": RESIZE_PENDING, "status": "True", "reason": reason}], "allocatedResources": {"cpu": pod_cpu},
+                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": allocated_cpu}, "resources": {"limits": {"cpu": applied_cpu}}}]})
+        };
+        let sent = resizing("Deferred", "1", "1", "1");
+        let differs_from_sent = |observed: &Value| {
+            let pod = serde_json::from_value(json!({"status": observed})).unwrap();
+            differs(&pod, &serde_json::from_value(sent.clone()).unwrap())
+        };
+        assert!(!differs_from_sent(&sent));
+        for late in [
+            resizing("Infeasible", "1", "1", "1"),
+            resizing("Deferred", "2", "1", "1"),
+            resizing("Deferred", "1", "2", "1"),
+            resizing("Deferred", "1", "1", "2"),
+        ] {
+            assert!(differs_from_sent(&late), "{late}");
         }
     }
 
