@@ -17,6 +17,7 @@ pub mod limits;
 pub mod local_volume;
 mod meta;
 pub mod names;
+pub mod network_policy;
 mod print;
 pub mod quota;
 mod resource;

@@ -133,7 +133,7 @@ impl Allow {
 }
 
 /// Whether a flow is allowed by the rules of either end that is a pod of this node.
-pub(crate) fn allows(rules: &Rules, flow: Flow) -> bool {
+pub fn allows(rules: &Rules, flow: Flow) -> bool {
     // A pod may always reach itself.
     if flow.from == flow.to {
         return true;

@@ -1,6 +1,8 @@
 //! Watches NetworkPolicies, and the namespaces and pods that the policies of local pods select as peers, and gives the pod network
 //! its rules. A pod's rules are in force before its first container starts.
 
+#[cfg(test)]
+mod agreement_tests;
 mod cache;
 mod scope;
 mod select;
