@@ -1,4 +1,4 @@
-"""Runs the hollow nodes of tests/hollow."""
+"""Runs the hollow nodes of tests/bench/hollow."""
 
 import json
 import os

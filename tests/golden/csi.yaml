@@ -1,4 +1,4 @@
-# The driver of tests/csi and a pod with one of its volumes, for tests/golden/record-clusters.
+# The driver of tests/ci/csi and a pod with one of its volumes, for tests/golden/record-clusters.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: golden.test}

@@ -1,4 +1,4 @@
-# Objects that tests/golden/record stores, and that tests/upgrade keeps through an upgrade.
+# Objects that tests/golden/record stores, and that tests/release-checks/upgrade keeps through an upgrade.
 apiVersion: v1
 kind: Namespace
 metadata: {name: golden, labels: {pod-security.kubernetes.io/enforce: baseline}}

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Reports skipped test scripts by name, as tests/skip does for Rust tests.
+# Reports skipped test scripts by name, as tests/ci/skip does for Rust tests.
 
 # skip_unavailable NAME REASON: for a requirement that cannot be installed, such as a kernel feature.
 skip_unavailable() {

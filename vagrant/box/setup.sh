@@ -34,7 +34,7 @@ printf '127.0.0.1 localhost\n127.0.1.1 debian\n::1 localhost\n' >/etc/hosts
 rm -f /etc/resolv.conf /etc/dpkg/dpkg.cfg.d/99mmdebstrap
 : >/etc/resolv.conf
 
-# The guests of tests/vm boot without a boot loader.
+# The guests of tests/release-checks/vm boot without a boot loader.
 [ -d /usr/lib/grub/i386-pc ] || exit 0
 echo 'LABEL=root / ext4 defaults 0 1' >/etc/fstab
 printf '%s\n' MODULES=list FSTYPE=ext4 COMPRESS=gzip >/etc/initramfs-tools/conf.d/box

@@ -12,11 +12,11 @@ mod crashes;
 mod harness;
 mod hostile;
 mod keyrings;
-#[path = "../../../tests/src/memory.rs"]
+#[path = "../../../tests/ci/src/memory.rs"]
 mod memory;
 mod mounts;
 mod oci;
-#[path = "../../../tests/src/user/ordinary.rs"]
+#[path = "../../../tests/ci/src/user/ordinary.rs"]
 mod ordinary;
 mod peers;
 mod pods;

@@ -1,0 +1,96 @@
+//! Scheduled backups to a directory. `tests/release-checks/programs/minio` covers S3.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_tests::{Cluster, User, eventually};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    ordinary:
+        scheduled_backups_are_pruned_outlive_a_purge_and_restore,
+        backups_in_the_data_directory_are_reported_and_purged;
+}
+
+/// Returns the complete backups, oldest first.
+fn backups(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files: Vec<_> = fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "backup"));
+    files.sort();
+    Ok(files)
+}
+
+fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Result<()> {
+    let old = Cluster::start(user)?;
+    old.kubectl("create secret generic db --from-literal=password=hunter2")
+        .ok()?;
+    old.down().ok()?;
+    let (dir, config) = (old.home().join("backups"), old.home().join("config.yaml"));
+    fs::write(
+        &config,
+        "backup-dir: backups\nbackup-interval: 1s\nbackup-keep: 2\n",
+    )?;
+    user.own(&config)?;
+    let up = || old.up(format!("--config {}", config.display()));
+    has(
+        &up().to_string(),
+        &["scheduled backups will fail", "must be a writable directory"],
+    )?;
+    old.kubectl("get secret db").ok()?;
+    old.down().ok()?;
+    fs::create_dir(&dir)?;
+    user.own(&dir)?;
+    let foreign = dir.join("skiff-20000101T000000Z-00000000.backup");
+    fs::write(&foreign, "another server's")?;
+    up().ok()?;
+    let first = eventually("a backup", || {
+        backups(&dir)?.get(1).cloned().context("there is none")
+    })?;
+    eventually("pruning", || {
+        same((first.exists(), backups(&dir)?.len()), (false, 3))
+    })?;
+
+    let away = old.home().join("away");
+    fs::rename(&dir, &away)?;
+    eventually("a failure", || {
+        has(&old.skiff("status").ok()?, &["the last attempt failed"])?;
+        has(&old.skiff("why").stdout, &["Control plane: BackupFailed"])
+    })?;
+    fs::rename(&away, &dir)?;
+    old.skiff("down --purge --yes").ok()?;
+    ensure!(foreign.exists());
+
+    let new = Cluster::new(user)?;
+    has(
+        &new.up("--backup-dir /dev/null").fails(1)?,
+        &["must be a writable directory"],
+    )?;
+    let newest = backups(&dir)?.pop().context("a backup")?;
+    new.skiff(format!("restore {}", newest.display())).ok()?;
+    new.up("").ok()?;
+    has(&new.kubectl("get secret db -o yaml").ok()?, &["aHVudGVyMg=="])
+}
+
+/// Dropping the cluster checks that the purge leaves nothing.
+fn backups_in_the_data_directory_are_reported_and_purged(user: User) -> Result<()> {
+    let cluster = Cluster::start_with(user, "--backup-interval 1s")?;
+    eventually("a backup", || has(&cluster.skiff("status").ok()?, &[" ago, in "]))?;
+    cluster.down().ok()?;
+    let dir = cluster.data_dir().join("scheduled-backups");
+    let before = backups(&dir)?;
+    cluster.up("").ok()?;
+
+    eventually("the metric", || {
+        let metrics = cluster.kubectl("get --raw /metrics").ok()?;
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("skiff_backup_last_success_timestamp_seconds "));
+        ensure!(value.is_some_and(|value| value != "0"), "it is {value:?}");
+        Ok(())
+    })?;
+    same(backups(&dir)?, before)
+}

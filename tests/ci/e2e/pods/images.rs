@@ -1,0 +1,247 @@
+//! Image sources, and the messages when a pull fails.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+use anyhow::Result;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+use skiff_tests::{Cluster, Registry, User, container_status, eventually, need, run, shell_pod};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    shared:
+        an_image_that_does_not_exist_is_tried_again_and_said_so,
+        the_policy_never_uses_what_is_there,
+        an_image_is_known_by_its_digest,
+        a_private_registry_wants_the_pull_secrets_of_pod_or_account,
+        the_nodes_login_serves_pods_and_the_command,
+        an_image_with_odd_layers_and_volumes_runs;
+}
+
+fn waits_for(reason: &'static str) -> impl Fn(&Pod) -> bool {
+    move |pod| {
+        let waiting = container_status(pod, "main")
+            .and_then(|s| s.state.as_ref())
+            .and_then(|s| s.waiting.as_ref());
+        waiting.is_some_and(|waiting| waiting.reason.as_deref() == Some(reason))
+    }
+}
+
+fn an_image_that_does_not_exist_is_tried_again_and_said_so(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let image = cluster.registry()?.reference("nonsense");
+    ns.apply(&[shell_pod("p", &image, "true")])?;
+    ns.wait_pod("p", "to wait for its image", |pod| {
+        waits_for("ErrImagePull")(pod) || waits_for("ImagePullBackOff")(pod)
+    })?;
+    ns.wait_pod("p", "to back off", waits_for("ImagePullBackOff"))?;
+    has(&ns.kubectl("get pods").ok()?, &["ImagePullBackOff", "0/1"])
+        .or_else(|_| has(&ns.kubectl("get pods").ok()?, &["ErrImagePull"]))?;
+    eventually("the events", || {
+        let events = ns.kubectl("get events").ok()?;
+        has(
+            &events,
+            &[
+                "Failed to pull image",
+                "Error: ErrImagePull",
+                "Back-off pulling image",
+            ],
+        )
+    })
+}
+
+fn the_policy_never_uses_what_is_there(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let with = |name: &str, image: &str, policy: &str| {
+        let mut object = shell_pod(name, image, "echo ran");
+        object["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+        object
+    };
+    let image = cluster.image("v2")?;
+    ns.apply(&[with("absent", &cluster.registry()?.reference("absent"), "Never")])?;
+    ns.wait_pod("absent", "to be refused", waits_for("ErrImageNeverPull"))?;
+    eventually("the events", || {
+        let events = ns.kubectl("get events").ok()?;
+        has(
+            &events,
+            &[
+                "is not present with pull policy of Never",
+                "Error: ErrImageNeverPull",
+            ],
+        )
+    })?;
+    ns.apply(&[with("pulls", &image, "Always")])?;
+    same(ns.wait_succeeded("pulls")?.as_str(), "ran\n")?;
+    ns.apply(&[with("there", &image, "Never")])?;
+    same(ns.wait_succeeded("there")?.as_str(), "ran\n")
+}
+
+fn an_image_is_known_by_its_digest(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    ns.apply(&[shell_pod("p", &cluster.image("v1")?, "true")])?;
+    ns.wait_succeeded("p")?;
+    let id = ns
+        .kubectl("get pod p -o jsonpath={.status.containerStatuses[0].imageID}")
+        .ok()?;
+    has(&id, &["@sha256:"])?;
+    ns.apply(&[shell_pod("q", &id, "echo by digest")])?;
+    same(ns.wait_succeeded("q")?.as_str(), "by digest\n")
+}
+
+fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster) -> Result<()> {
+    let registry = Registry::private()?;
+    let ns = cluster.namespace()?;
+    let with = |name: &str, secret: Option<&str>| {
+        let mut object = shell_pod(name, &registry.reference("v1"), "echo let in");
+        object["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+        if let Some(secret) = secret {
+            object["spec"]["imagePullSecrets"] = json!([{ "name": secret }]);
+        }
+        object
+    };
+    let server = format!("--docker-server={}", registry.address());
+    for (name, password) in [("good", "secret"), ("wrong", "nonsense")] {
+        let password = format!("--docker-password={password}");
+        let user = "--docker-username=someone";
+        ns.kubectl([
+            "create",
+            "secret",
+            "docker-registry",
+            name,
+            &server,
+            user,
+            &password,
+        ])
+        .ok()?;
+    }
+    let elsewhere = "--docker-server=registry.test";
+    let words = [
+        "create",
+        "secret",
+        "docker-registry",
+        "elsewhere",
+        elsewhere,
+        "--docker-username=someone",
+    ];
+    let mut words = words.to_vec();
+    words.push("--docker-password=secret");
+    ns.kubectl(words.as_slice()).ok()?;
+    ns.apply(&[
+        with("nobody", None),
+        with("wrong", Some("wrong")),
+        with("elsewhere", Some("elsewhere")),
+        with("missing", Some("missing")),
+        with("good", Some("good")),
+    ])?;
+    same(ns.wait_succeeded("good")?.as_str(), "let in\n")?;
+    for name in ["nobody", "wrong", "elsewhere", "missing"] {
+        ns.wait_pod(name, "to be refused", |pod| {
+            waits_for("ErrImagePull")(pod) || waits_for("ImagePullBackOff")(pod)
+        })?;
+    }
+    eventually("the events", || {
+        has(
+            &ns.kubectl("get events").ok()?,
+            &[
+                "Failed to pull image",
+                "Unable to retrieve some image pull secrets (missing); attempting to pull the image may not succeed.",
+            ],
+        )
+    })?;
+    // The ServiceAccount's pull secrets apply to every pod that names none.
+    let patch = r#"{"imagePullSecrets": [{"name": "good"}]}"#;
+    ns.kubectl(["patch", "serviceaccount", "default", "-p", patch])
+        .ok()?;
+    ns.apply(&[with("by-account", None)])?;
+    same(ns.wait_succeeded("by-account")?.as_str(), "let in\n")?;
+    let found = ns
+        .kubectl("get pod by-account -o jsonpath={.spec.imagePullSecrets[*].name}")
+        .ok()?;
+    same(found.as_str(), "good")
+}
+
+fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> {
+    let (registry, ns) = (Registry::private()?, cluster.namespace()?);
+    let (host, image) = (registry.address(), registry.reference("v1"));
+    let dir = tempfile::tempdir_in(cluster.home())?;
+    cluster.user().own(dir.path())?;
+    let helper = dir.path().join("docker-credential-test");
+    let answer = r#"{"Username": "someone", "Secret": "secret"}"#;
+    // Written by another process: a file that one of our forks still has open for writing cannot be executed.
+    let script = format!("#!/bin/sh\n[ \"$1 $(cat)\" = 'get {host}' ] && echo '{answer}'\n");
+    skiff_tests::run_with_input(Command::new("tee").arg(&helper), script.as_bytes())?.ok()?;
+    fs::set_permissions(&helper, fs::Permissions::from_mode(0o755))?;
+    fs::write(
+        dir.path().join("config.json"),
+        json!({"credHelpers": {&host: "test"}}).to_string(),
+    )?;
+    let mut pull = cluster.skiff_command(["image", "pull", &image])?;
+    has(&run(&mut pull)?.fails(1)?, &["access denied with no credentials"])?;
+    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH")?);
+    has(
+        &run(pull.env("DOCKER_CONFIG", dir.path()).env("PATH", path))?.ok()?,
+        &["pulled "],
+    )?;
+
+    // A login after the agent's start.
+    let docker = cluster.home().join(".docker");
+    fs::create_dir(&docker)?;
+    let login = json!({"auths": {&host: {"username": "someone", "password": "secret"}}});
+    fs::write(docker.join("config.json"), login.to_string())?;
+    let mut pod = shell_pod("p", &image, "echo let in");
+    pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    ns.apply(&[pod])?;
+    let output = ns.wait_succeeded("p");
+    fs::remove_file(docker.join("config.json"))?;
+    same(output?.as_str(), "let in\n")
+}
+
+/// Adds to the test image: a layer with directories, an empty layer twice, and a layer with files but no directories.
+const ODD_IMAGE: &str = r#"
+    bash "$0" . -
+    mkdir -p files/home/web files/data
+    echo seed | tee files/home/web/seed files/data/seed >files/large
+    chmod -R a+rX files
+    add() {
+        tar -C files --no-recursion --numeric-owner -cf layer.tar "$@"
+        umoci raw add-layer --image layout:v1 layer.tar
+    }
+    add --owner 1000 --group 1000 --mode 750 home/web data
+    add --files-from /dev/null
+    add --owner 400123 --group 0 --mode 4644 large home/web/seed data/seed
+    add --files-from /dev/null
+    umoci config --image layout:v1 --config.user web --config.volume /data --config.volume /new --config.volume /mounted/db
+    chmod -R a+rX .
+"#;
+
+fn an_image_with_odd_layers_and_volumes_runs(cluster: &Cluster) -> Result<()> {
+    need("umoci")?;
+    let (ns, dir) = (cluster.namespace()?, tempfile::tempdir_in(cluster.home())?);
+    let base = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
+    run(Command::new("bash")
+        .args(["-ec", ODD_IMAGE, base])
+        .current_dir(&dir))?
+    .ok()?;
+    let image = "localhost/odd:v1";
+    cluster
+        .skiff(format!(
+            "image import --name {image} {}/layout",
+            dir.path().display()
+        ))
+        .ok()?;
+    let script = "stat -c '%n %u %a' /home/web /data /new /large; touch /data/file; cat /data/seed /large; ls /mounted";
+    let mut pod = shell_pod("p", image, &format!("set -e; {script}"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+    let container = &mut pod["spec"]["containers"][0];
+    container["securityContext"] = json!({"readOnlyRootFilesystem": true});
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/mounted"}]);
+    ns.apply(&[pod])?;
+    let large = if cluster.user() == User::Root {
+        "400123 4644"
+    } else {
+        "65534 644"
+    };
+    let expected = format!("/home/web 1000 750\n/data 1000 750\n/new 0 755\n/large {large}\nseed\nseed\n");
+    same(ns.wait_succeeded("p")?, expected)
+}

@@ -1,0 +1,119 @@
+//! Backups of volumes to a directory. `tests/release-checks/programs/volume-backups` covers S3, restic's locks and killed processes.
+
+use std::{fs, process::Command};
+
+use anyhow::Result;
+use serde_json::json;
+use skiff_tests::{Cluster, Disk, DiskKind, User, need, run, shell_pod};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    ordinary: a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine;
+}
+
+const FILL: &str = "mkdir d; echo precious >d/f; ln d/f hard; ln -s d/f soft; chown 70:71 . d/f; chmod 4750 d/f; chmod 2770 .";
+const DESCRIBE: &str = "stat -c '%n %u:%g %a %h %Y' . d d/f hard; cat soft";
+
+/// Runs a script in the volume of a claim, and returns its output.
+fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
+    let mut pod = shell_pod("job", &cluster.image("v1")?, &format!("set -e; cd /v; {script}"));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    skiff_tests::eventually("the service account", || cluster.kubectl("get sa default").ok())?;
+    cluster.kubectl_with_input("create -f -", pod.to_string()).ok()?;
+    skiff_tests::eventually("the script", || {
+        has(&cluster.kubectl("get pod job").ok()?, &["Completed"])
+    })?;
+    let output = cluster.kubectl("logs job").ok();
+    cluster.kubectl("delete pod job").ok().and(output)
+}
+
+fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User) -> Result<()> {
+    let program = need("restic")?;
+    // Not below a cluster's folder: other tests' namespaces copy the mount, and their processes would count as its leftovers.
+    let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
+    let disk = Disk::mount(dir.path(), DiskKind::Memory, 4)?;
+    let base = disk.path().display();
+    let (old, new) = (Cluster::new(user)?, Cluster::new(user)?);
+    let [password, state, plain] =
+        ["password", "state", "plain"].map(|name| old.home().join(name).display().to_string());
+    user.own(disk.path())?;
+    fs::write(&password, "correct horse\r\n")?;
+    user.own(password.as_ref())?;
+    old.up("--node-name old").ok()?;
+    old.skiff(format!(
+        "volume repository add nas {base} --password-file {password} --namespaces default"
+    ))
+    .ok()?;
+    let annotations = json!({"skiff.dev/backup-repository": "nas", "skiff.dev/backup-keep": "last=1"});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db", "annotations": annotations},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    old.kubectl_with_input("create -f -", claim.to_string()).ok()?;
+    in_volume(&old, "db", "echo early >early")?;
+    old.skiff("volume backup db").ok()?;
+    old.skiff(["backup", &state]).ok()?;
+    let first = old.skiff("volume backups").ok()?;
+    let files = in_volume(&old, "db", &format!("{FILL}; {DESCRIBE}"))?;
+
+    disk.fill()?;
+    has(&old.skiff("volume backup db").fails(1)?, &["No space left"])?;
+    same(old.skiff("volume backups").ok()?, first)?;
+    disk.clear()?;
+    old.skiff("volume backup db").ok()?;
+    same(
+        old.skiff("volume backups -A")
+            .ok()?
+            .matches("default/db@")
+            .count(),
+        1,
+    )?;
+
+    old.kubectl("create rolebinding view --clusterrole view --user tenant")
+        .ok()?;
+    let list = |query: &str| old.kubectl(format!("--as tenant get --raw /skiff/v1/volume-backups?{query}"));
+    has(&list("").fails(1)?, &["Forbidden"])?;
+    has(
+        &old.skiff("volume backups -n other --repository nas").fails(1)?,
+        &["may not use"],
+    )?;
+    has(&list("namespace=default").ok()?, &["default/db"])?;
+
+    has(&old.skiff("volume verify db").ok()?, &["verified default/db@"])?;
+    has(&old.skiff("volume status db").ok()?, &["was verified"])?;
+    old.skiff("volume restore db --to copy").ok()?;
+    same(&in_volume(&old, "copy", DESCRIBE)?, &files)?;
+    old.skiff("down --purge --yes").ok()?;
+
+    let repository = format!("{base}/default/db");
+    let restic = |words: &[&str]| {
+        run(Command::new(&program)
+            .args(["--no-cache", "--no-lock", "-r", &repository, "-p", &password])
+            .args(words))?
+        .ok()
+    };
+    restic(&["check", "--read-data"])?;
+    restic(&["restore", "latest", "--target", &plain])?;
+    same(
+        &run(Command::new("sh")
+            .args(["-c", DESCRIBE])
+            .current_dir(format!("{plain}/data")))?
+        .ok()?,
+        &files,
+    )?;
+
+    // The control plane's backup is older than the volume's.
+    new.skiff(["restore", &state]).ok()?;
+    new.up("--node-name new").ok()?;
+    new.kubectl("delete node old").ok()?;
+    has(
+        &new.skiff("volume recover --all --yes").ok()?,
+        &["recovered default/db on new"],
+    )?;
+    same(in_volume(&new, "db", DESCRIBE)?, files)?;
+    has(
+        &new.skiff("volume recover --all --yes").ok()?,
+        &["nothing changes"],
+    )
+}

@@ -1,0 +1,75 @@
+//! Upgrades from an earlier release.
+//!
+//! `SKIFF_OLD_BIN` names that release's binary; `tests/release-checks/upgrade` sets it. Without it, the tests that need one start from a copy of
+//! the binary under test, which still checks rolling restarts, and report the upgrade itself as skipped.
+
+mod cluster_files;
+mod inventory;
+mod node_files;
+mod rolling;
+mod state_files;
+mod supervisors;
+mod volumes;
+mod workload;
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context, Result};
+use skiff_tests::{run, skiff_binary};
+use tempfile::TempDir;
+
+/// A file under `tests/golden`.
+fn golden(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../golden").join(name)
+}
+
+/// Copies of the old and the new binary that any user can run and that [`skiff_tests::Cluster::install`] can link.
+struct Releases {
+    old: PathBuf,
+    new: PathBuf,
+    _dir: TempDir,
+}
+
+impl Releases {
+    /// Whether the old release has persistent volumes, which came with 0.2.0.
+    fn old_has_volumes(&self) -> Result<bool> {
+        Ok(run(Command::new(&self.old).arg("--version"))?.ok()?.trim() != "skiff 0.1.0")
+    }
+
+    /// Whether the old release has `skiff up --nodes`, which came with 0.3.0.
+    fn old_has_local_nodes(&self) -> Result<bool> {
+        let version = run(Command::new(&self.old).arg("--version"))?.ok()?;
+        Ok(!matches!(version.trim(), "skiff 0.1.0" | "skiff 0.2.0-dev"))
+    }
+
+    fn copy() -> Result<Self> {
+        let old = std::env::var_os("SKIFF_OLD_BIN").map_or_else(
+            || {
+                skiff_test_skip::unavailable("ran without an older release's binary: run tests/release-checks/upgrade");
+                skiff_binary()
+            },
+            PathBuf::from,
+        );
+        let dir = tempfile::Builder::new()
+            .prefix("skiff-releases-")
+            .tempdir_in("/tmp")?;
+        let copy = |from: &Path, name: &str| {
+            let to = dir.path().join(name);
+            // In a child: a file that this process has open for writing is inherited by the forks of other tests, and cannot be
+            // executed until they exec (ETXTBSY).
+            run(Command::new("cp").arg(from).arg(&to))?.ok()?;
+            fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).context("make it executable")?;
+            anyhow::Ok(to)
+        };
+        Ok(Self {
+            old: copy(&old, "old")?,
+            new: copy(&skiff_binary(), "new")?,
+            _dir: dir,
+        })
+    }
+}
