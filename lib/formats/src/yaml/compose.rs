@@ -171,6 +171,15 @@ impl<'t> Composer<'t> {
         }
     }
 
+    fn key(&mut self, event: Event<'t>, depth: usize) -> Result<String, Problem> {
+        let is_scalar = event.scalar().is_some();
+        match self.node(event, depth) {
+            // JSON has no infinite value, but a key is a string.
+            Err(Problem::NotFinite(text)) if is_scalar => Ok(text.trim_start_matches('+').to_lowercase()),
+            node => scalar::as_key(node?),
+        }
+    }
+
     /// Builds a mapping. As in go-yaml, and unlike in the YAML specification, `<<` also replaces the keys that stand before it.
     fn mapping(&mut self, depth: usize) -> Result<Value, Problem> {
         self.documents.spend(0, depth)?;
@@ -181,7 +190,7 @@ impl<'t> Composer<'t> {
             let key = match self.next()? {
                 Event::MappingEnd => return Ok(entries.into()),
                 Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<" => None,
-                event => Some(scalar::as_key(self.node(event, depth)?)?),
+                event => Some(self.key(event, depth)?),
             };
             let line = self.position.line();
             let event = self.next()?;

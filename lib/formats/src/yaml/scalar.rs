@@ -46,7 +46,12 @@ fn unsigned(text: &str) -> &str {
 
 /// Reads a number, in which underscores are ignored. One that is too large for a float, such as the commit hash `12e4567`, is none.
 fn number(text: &str) -> Option<Number> {
-    if !text.starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first)) {
+    let starts_as_number = match text.as_bytes() {
+        [b'.', second, ..] => second.is_ascii_digit(),
+        [first, ..] => first.is_ascii_digit() || b"+-".contains(first),
+        [] => false,
+    };
+    if !starts_as_number {
         return None;
     }
     let text = text.replace('_', "");
