@@ -78,7 +78,7 @@ pub fn issuer_key(der: &[u8]) -> Option<String> {
 
 /// Seconds from the start to the end of a certificate that skiff issues to its agent, in every release.
 pub const NODE_VALIDITY: i64 = 91 * DAY;
-/// Seconds by which such a certificate starts before it is issued.
+/// Seconds by which an agent's certificate starts before it is issued.
 const NODE_BACKDATE: i64 = DAY;
 const DAY: i64 = 24 * 3600;
 /// The organizational unit that marks [`Origin::Local`].
@@ -87,11 +87,11 @@ pub const LOCAL_UNIT: &str = "skiff:local";
 /// How a node got its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// By a join or a renewal, or from a release up to 0.2.0 in any way.
+    /// Issued by a join or a renewal, or in any way by a release up to 0.2.0.
     Joined,
-    /// From the CA's key in its own data directory, without asking a server.
+    /// Signed with the CA's key in the node's own data directory, without asking a server.
     Local,
-    /// By a CertificateSigningRequest, or from an administrator.
+    /// Issued through a CertificateSigningRequest, or by an administrator.
     External,
 }
 
@@ -100,9 +100,9 @@ pub enum Origin {
 pub struct NodeCertificate {
     /// The node's name.
     pub name: String,
-    /// How it was issued.
+    /// How the certificate was issued.
     pub origin: Origin,
-    /// When it was issued, in seconds since the epoch. Meaningless for [`Origin::External`].
+    /// When the certificate was issued, in seconds since the epoch. Meaningless for [`Origin::External`].
     pub issued: i64,
 }
 
@@ -113,7 +113,8 @@ impl NodeCertificate {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let validity = certificate.validity();
         let start = validity.not_before.timestamp();
-        // Earlier releases left no mark, so the shape tells. The signers of CertificateSigningRequests always add basic constraints.
+        // Earlier releases did not mark an agent's certificate, so it is recognized by its validity and by its lack of basic constraints,
+        // which the signers of CertificateSigningRequests always add.
         let is_for_agent = validity.not_after.timestamp() - start == NODE_VALIDITY
             && matches!(certificate.basic_constraints(), Ok(None));
         let mut units = certificate.subject().iter_organizational_unit();

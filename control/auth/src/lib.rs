@@ -96,7 +96,7 @@ pub struct Attributes<'a> {
 pub enum Decision {
     /// Allowed; the text names the grant.
     Allow(String),
-    /// No rule allows it; the text may say why.
+    /// No rule allows the request; the text may say why.
     NoOpinion(String),
 }
 

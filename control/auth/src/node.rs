@@ -85,7 +85,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
                 && graph.refers(node, what.resource, what.namespace, what.name)
         }
         ("storage.k8s.io", "csidrivers", "") => read,
-        // NodeRestriction checks the name of a new one.
+        // NodeRestriction checks the name of a new CSINode.
         ("storage.k8s.io", "csinodes", "") => {
             verb == "create" || (own && (write || matches!(verb, "get" | "delete")))
         }
@@ -111,7 +111,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         ("" | "events.k8s.io", "events", "") => verb == "create" || write,
         ("coordination.k8s.io", "leases", "") => {
             let single = verb == "get" || verb == "delete" || write;
-            // Admission also restricts the names that a node may create, which are not known here.
+            // The name of a new Lease is not known here, so admission restricts it.
             match what.namespace {
                 "kube-node-lease" => verb == "create" || (own && single),
                 "kube-system" if what.name.is_empty() => read || verb == "create",
@@ -125,7 +125,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         }
         ("networking.k8s.io", "networkpolicies" | "ingresses" | "ingressclasses", "")
         | ("", "namespaces", "") => read,
-        // It tells when to read the Secrets of Ingresses again, and names none.
+        // This watch tells a node when to read the Secrets of Ingresses again. It names no Secret.
         ("internal.skiff.dev", "secretchanges", "") => verb == "watch",
         ("certificates.k8s.io", "podcertificaterequests", "") => match verb {
             // NodeRestriction checks the pod and the signer.
@@ -134,7 +134,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             "list" | "watch" => what.field_selector == format!("spec.nodeName={node}"),
             _ => false,
         },
-        // It has the certificates of served Gateways, and no other part of any Secret.
+        // A GatewayConfig holds the certificates of served Gateways, and no other part of any Secret.
         ("internal.skiff.dev", "gatewayconfigs", "") => verb == "watch",
         ("node.k8s.io", "runtimeclasses", "") | ("certificates.k8s.io", "clustertrustbundles", "") => read,
         _ => false,

@@ -51,7 +51,7 @@ pub struct Verified {
     pub user: Arc<User>,
     /// The audiences of the token.
     pub audiences: Vec<String>,
-    /// The request that it was issued for. The caller checks that the service account and pod still exist with these uids.
+    /// The request that the token was issued for. The caller checks that the service account and pod still exist with these uids.
     pub request: Request,
     /// Seconds since the epoch.
     pub expires_at: i64,
@@ -121,7 +121,7 @@ pub struct Tokens {
 }
 
 struct Key {
-    /// jsonwebtoken would parse the key again for each token, and has no tables for the curve.
+    /// The parsed private key. jsonwebtoken would parse it again for each token, and has no precomputed tables for the curve.
     signing: EcdsaKeyPair,
     verifying: DecodingKey,
     jwk: Jwk,

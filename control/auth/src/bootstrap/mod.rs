@@ -82,7 +82,7 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "W @ policy : poddisruptionbudgets",
             "RW @ coordination.k8s.io : leases",
             "W @ resource.k8s.io : resourceclaims resourceclaimtemplates",
-            // No longer served, but charts still name it in Roles, and users can only grant what they hold.
+            // The `extensions` group is not served, but charts name it in Roles, and users can only grant what they hold.
             "W @ extensions : daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies \
              replicasets replicasets/scale replicationcontrollers/scale",
         ],
@@ -122,7 +122,7 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
              services/requests_per_second",
         ],
     ),
-    // Unbound, because the Node authorizer authorizes nodes. Kept for administrators who bind it themselves.
+    // This role is unbound, because the Node authorizer authorizes nodes. Administrators may bind it themselves.
     (
         "system:node",
         "",
@@ -563,7 +563,7 @@ pub fn objects() -> Vec<Value> {
             role
         })
         .collect();
-    // Each aggregates the next: `admin` includes the rules of `edit`, and `edit` those of `view`.
+    // Each of these roles aggregates the next: `admin` includes the rules of `edit`, and `edit` those of `view`.
     for (name, taken_in_by) in [("admin", None), ("edit", Some("admin")), ("view", Some("edit"))] {
         let mut role = object("ClusterRole", "", name);
         if let Some(by) = taken_in_by {

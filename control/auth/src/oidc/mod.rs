@@ -119,7 +119,7 @@ impl Rules {
     }
 
     fn user(&self, claims: &Value) -> Result<User, OidcError> {
-        // After the signature, so that a forged token cannot be used to guess the values.
+        // Required claims are checked after the signature, so that a forged token cannot be used to guess their values.
         if let Some((claim, _)) = self
             .required_claims
             .iter()
