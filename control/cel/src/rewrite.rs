@@ -13,8 +13,9 @@ use cel::common::ast::{
     StructExpr, operators as op,
 };
 
+use crate::library::{self, Style};
 use crate::macros::{self, RESULT, boolean, call, ident, int, node, string};
-use crate::{CompileError, Environment, Output, Program, bindings, library};
+use crate::{CompileError, Environment, Output, Program, bindings};
 
 /// The identifiers that name a type, and the first segments of those with qualified names.
 const TYPES: [&str; 13] = [
@@ -173,7 +174,7 @@ impl Rewriter<'_> {
             }
             if let Expr::Ident(namespace) = &target.expr {
                 let qualified = format!("{namespace}.{}", expr.func_name);
-                if !library::arities(&qualified, false).is_empty() {
+                if !library::arities(&qualified, Style::Global).is_empty() {
                     (expr.func_name, expr.target) = (qualified, None);
                 }
             }
@@ -212,9 +213,13 @@ impl Rewriter<'_> {
         if is_operator {
             return Ok(());
         }
-        let is_method = expr.target.is_some();
-        if !library::arities(name, is_method).contains(&expr.args.len()) {
-            if library::arities(name, true).is_empty() && library::arities(name, false).is_empty() {
+        let (style, other_style) = match expr.target {
+            Some(_) => (Style::Method, Style::Global),
+            None => (Style::Global, Style::Method),
+        };
+        let arities = library::arities(name, style);
+        if !arities.contains(&expr.args.len()) {
+            if arities.is_empty() && library::arities(name, other_style).is_empty() {
                 return Err(self.undeclared(name));
             }
             let count = expr.args.len();
@@ -223,7 +228,10 @@ impl Rewriter<'_> {
                 &format!("found no matching overload for '{name}' with {count} arguments"),
             ));
         }
-        let pattern = expr.args.get(usize::from(!is_method)).map(|arg| &arg.expr);
+        let pattern = expr
+            .args
+            .get(usize::from(style == Style::Global))
+            .map(|arg| &arg.expr);
         if let ("matches" | "find" | "findAll", Some(Expr::Literal(LiteralValue::String(pattern)))) =
             (name, pattern)
         {

@@ -21,10 +21,17 @@ use cel::common::functions::Function;
 use cel::common::types::DYN_TYPE;
 use cel::{DeclarationError, Env};
 
+/// Whether a function is called as `f(x)` or as `x.f()`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Style {
+    Global,
+    Method,
+}
+
 /// A function or method with a given number of arguments, not counting a method's target.
 struct Overload {
     name: &'static str,
-    is_method: bool,
+    style: Style,
     arity: usize,
     function: Function,
 }
@@ -32,7 +39,7 @@ struct Overload {
 const fn global(name: &'static str, arity: usize, function: Function) -> Overload {
     Overload {
         name,
-        is_method: false,
+        style: Style::Global,
         arity,
         function,
     }
@@ -41,7 +48,7 @@ const fn global(name: &'static str, arity: usize, function: Function) -> Overloa
 const fn method(name: &'static str, arity: usize, function: Function) -> Overload {
     Overload {
         name,
-        is_method: true,
+        style: Style::Method,
         arity,
         function,
     }
@@ -62,48 +69,56 @@ fn overloads() -> impl Iterator<Item = &'static Overload> {
     tables.into_iter().flatten()
 }
 
-/// The `cel` crate's functions, which it does not list: names, whether they are methods, and numbers of arguments.
-const PROVIDED: [(&str, bool, &[usize]); 8] = [
+/// The `cel` crate's functions, which it does not list: names, call styles, and numbers of arguments.
+const PROVIDED: [(&str, Style, &[usize]); 8] = [
     (
         "bool bytes double duration dyn int size string timestamp type uint",
-        false,
+        Style::Global,
         &[1],
     ),
-    ("optional.of optional.ofNonZeroValue strings.quote", false, &[1]),
-    ("optional.none", false, &[0]),
+    (
+        "optional.of optional.ofNonZeroValue strings.quote",
+        Style::Global,
+        &[1],
+    ),
+    ("optional.none", Style::Global, &[0]),
     (
         "size hasValue value lowerAscii upperAscii trim reverse sort",
-        true,
+        Style::Method,
         &[0],
     ),
-    ("contains startsWith endsWith charAt format orValue", true, &[1]),
-    ("substring", true, &[1, 2]),
-    ("slice", true, &[2]),
+    (
+        "contains startsWith endsWith charAt format orValue",
+        Style::Method,
+        &[1],
+    ),
+    ("substring", Style::Method, &[1, 2]),
+    ("slice", Style::Method, &[2]),
     (
         "flatten getFullYear getMonth getDayOfYear getDayOfMonth getDate getDayOfWeek getHours getMinutes getSeconds \
          getMilliseconds",
-        true,
+        Style::Method,
         &[0, 1],
     ),
 ];
 
 /// The numbers of arguments that a function or method accepts. Empty if there is none of this name.
-pub(crate) fn arities(name: &str, is_method: bool) -> &'static [usize] {
+pub(crate) fn arities(name: &str, style: Style) -> &'static [usize] {
     static ARITIES: LazyLock<HashMap<&str, [Vec<usize>; 2]>> = LazyLock::new(|| {
         let mut arities = HashMap::<_, [Vec<usize>; 2]>::new();
         for overload in overloads() {
-            arities.entry(overload.name).or_default()[usize::from(overload.is_method)].push(overload.arity);
+            arities.entry(overload.name).or_default()[overload.style as usize].push(overload.arity);
         }
-        for (names, is_method, counts) in PROVIDED {
+        for (names, style, counts) in PROVIDED {
             for name in names.split(' ') {
-                arities.entry(name).or_default()[usize::from(is_method)].extend(counts);
+                arities.entry(name).or_default()[style as usize].extend(counts);
             }
         }
         arities
     });
     ARITIES
         .get(name)
-        .map_or(&[][..], |styles| styles[usize::from(is_method)].as_slice())
+        .map_or(&[][..], |styles| styles[style as usize].as_slice())
 }
 
 /// The interpreter's environment, shared by all evaluations.
@@ -117,11 +132,12 @@ fn build() -> Result<Env, DeclarationError> {
     let mut env = Env::default();
     for &Overload {
         name,
-        is_method,
+        style,
         arity,
         function,
     } in overloads()
     {
+        let is_method = style == Style::Method;
         let id = format!("kubernetes_{name}_{is_method}_{arity}");
         let args = (0..arity).map(|_| DYN_TYPE).collect();
         if is_method {

@@ -9,10 +9,10 @@ use crate::cost;
 use crate::value::{Outcome, as_int, as_list, as_str, failure, int, kind, position, string, strings};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    method("indexOf", 1, |a| index_of(&a, false)),
-    method("indexOf", 2, |a| index_of(&a, false)),
-    method("lastIndexOf", 1, |a| index_of(&a, true)),
-    method("lastIndexOf", 2, |a| index_of(&a, true)),
+    method("indexOf", 1, |a| index_of(&a, Occurrence::First)),
+    method("indexOf", 2, |a| index_of(&a, Occurrence::First)),
+    method("lastIndexOf", 1, |a| index_of(&a, Occurrence::Last)),
+    method("lastIndexOf", 2, |a| index_of(&a, Occurrence::Last)),
     method("replace", 2, replace),
     method("replace", 3, replace),
     method("split", 1, split),
@@ -30,8 +30,14 @@ pub(super) fn limit(arg: Option<&CowVal<'_, '_>>) -> Result<usize, ExecutionErro
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
 }
 
+enum Occurrence {
+    First,
+    Last,
+}
+
 /// `indexOf` and `lastIndexOf`, of a string or a list.
-fn index_of<'b, 'v>(args: &[CowVal<'b, 'v>], last: bool) -> Outcome<'b, 'v> {
+fn index_of<'b, 'v>(args: &[CowVal<'b, 'v>], occurrence: Occurrence) -> Outcome<'b, 'v> {
+    let last = matches!(occurrence, Occurrence::Last);
     let index = |found: Option<usize>| found.map_or_else(|| int(-1), int);
     if kind(&*args[0]) == Kind::List && args.len() == 2 {
         let mut items = as_list(&*args[0])?;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use regex_syntax::hir::{Capture, Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition};
 
-/// A class with fewer ranges is small enough as it is.
+/// A class with fewer ranges than this is small enough to compile as it is.
 const LARGE_CLASS_RANGES: usize = 32;
 
 /// One bit for each set of the pattern that contains a character.
@@ -30,7 +30,7 @@ impl Alphabet {
         if sets.iter().all(|set| set.len() < LARGE_CLASS_RANGES) {
             return None;
         }
-        // The sets that begin or end at each character. An interval also begins where the UTF-8 length changes.
+        // `edges` holds the sets that begin or end at each character. An interval also begins where the UTF-8 length changes.
         let mut edges: BTreeMap<char, Membership> = [('\u{80}', 0), ('\u{800}', 0), ('\u{10000}', 0)].into();
         for (bit, set) in sets.iter().enumerate() {
             for range in set {
@@ -58,7 +58,7 @@ impl Alphabet {
         })
     }
 
-    /// Returns the memory that it holds.
+    /// Returns the heap memory that the alphabet holds.
     pub fn bytes(&self) -> usize {
         self.intervals.capacity() * size_of::<(char, char)>() + size_of_val(self.representatives.ranges())
     }
@@ -115,5 +115,8 @@ fn collect_sets(hir: &Hir, sets: &mut BTreeSet<Vec<ClassUnicodeRange>>) -> Optio
         }
         other => other.subs().iter().try_for_each(|sub| collect_sets(sub, sets))?,
     }
-    (sets.len() <= Membership::BITS as usize).then_some(())
+    if sets.len() > Membership::BITS as usize {
+        return None;
+    }
+    Some(())
 }

@@ -17,10 +17,10 @@ const MAX_CACHE_BYTES: usize = 2 << 20;
 /// Why a pattern does not compile.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// It is malformed.
+    /// The pattern is malformed.
     #[error("{}", last_line(.0))]
     Syntax(Box<regex_syntax::Error>),
-    /// Its automaton exceeds the limit.
+    /// The pattern's automaton exceeds the size limit.
     #[error("expression too large")]
     TooLarge,
 }
@@ -57,7 +57,7 @@ impl Pattern {
         Ok(Self { regex, alphabet })
     }
 
-    /// Whether it matches anywhere in `text`.
+    /// Whether the pattern matches anywhere in `text`.
     pub fn is_match(&self, text: &str) -> bool {
         self.regex.is_match(&self.haystack(text))
     }

@@ -11,7 +11,9 @@ pub(super) fn translate(pattern: &str) -> String {
                 out.push_str(&regex::escape(quoted));
                 rest = after;
             }
-            '\\' => drop(escape(&mut out, &mut rest)),
+            '\\' => {
+                escape(&mut out, &mut rest);
+            }
             '[' => class(&mut out, &mut rest),
             '{' if !starts_repetition(rest) => out.push_str(r"\{"),
             _ => out.push(c),

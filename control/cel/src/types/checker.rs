@@ -38,7 +38,7 @@ impl<'a> Checker<'a> {
             },
             Expr::Select(select) => {
                 let operand = self.infer(&select.operand)?;
-                let field = self.field(&operand, &select.field, false)?;
+                let field = self.field(&operand, &select.field)?;
                 if select.test { Type::plain("bool") } else { field }
             }
             Expr::Call(call) => self.call(call)?,
@@ -96,23 +96,28 @@ impl<'a> Checker<'a> {
             .ok_or_else(|| self.mismatch(earlier, found))
     }
 
-    fn field(&self, operand: &Type<'a>, name: &str, is_optional: bool) -> Inferred<'a> {
-        let found = match (operand, operand.parts()) {
-            (_, (OPTIONAL, [inner])) => return self.field(inner, name, true),
-            (_, ("dyn", _)) => operand.clone(),
-            (_, ("map", [_, values])) => values.clone(),
+    fn field(&self, operand: &Type<'a>, name: &str) -> Inferred<'a> {
+        match (operand, operand.parts()) {
+            (_, (OPTIONAL, [inner])) => self.optional_field(inner, name),
+            (_, ("dyn", _)) => Ok(operand.clone()),
+            (_, ("map", [_, values])) => Ok(values.clone()),
             (&Type::Object { schema, is_resource }, _) => {
                 schema::property(schema, is_resource, &unescape(name))
-                    .ok_or_else(|| self.error(name, &format!("undefined field '{name}'")))?
+                    .ok_or_else(|| self.error(name, &format!("undefined field '{name}'")))
             }
-            _ => {
-                return Err(self.error(
-                    name,
-                    &format!("type '{operand}' does not support field selection"),
-                ));
-            }
-        };
-        Ok(if is_optional { found.optional() } else { found })
+            _ => Err(self.error(
+                name,
+                &format!("type '{operand}' does not support field selection"),
+            )),
+        }
+    }
+
+    /// Returns the type of `operand.?name`, which is optional only once, even if the operand is optional.
+    fn optional_field(&self, operand: &Type<'a>, name: &str) -> Inferred<'a> {
+        match operand.parts() {
+            (OPTIONAL, [inner]) => self.optional_field(inner, name),
+            _ => Ok(self.field(operand, name)?.optional()),
+        }
     }
 
     /// Returns the types of the indexes or keys, and of the values.
@@ -176,7 +181,7 @@ impl<'a> Checker<'a> {
             }
             (op::OPT_SELECT, _, Some(Expr::Literal(LiteralValue::String(field)))) => {
                 let operand = self.infer(&call.args[0])?;
-                self.field(&operand, field.inner(), true)
+                self.optional_field(&operand, field.inner())
             }
             ("format", Some(Expr::Literal(LiteralValue::String(format))), Some(Expr::List(list))) => {
                 literals::check_format(format.inner(), &self.infer_all(&list.elements)?)

@@ -20,7 +20,7 @@ pub(super) fn type_of(literal: &LiteralValue) -> Type<'static> {
     })
 }
 
-/// Returns the type of an identifier that is no variable.
+/// Returns the type of an identifier that is not a variable, such as the type name `int`.
 pub(super) fn type_name(name: &str) -> Type<'static> {
     let scalars = ["bool", "bytes", "double", "int", "string", "uint"];
     let scalar = scalars.into_iter().find(|scalar| *scalar == name);

@@ -31,9 +31,12 @@ impl RuleScope<'_> {
     /// Bad syntax, a schema without a type, a field that the schema does not declare, arguments that fit no overload, or an
     /// invalid literal.
     pub fn check(self, source: &str) -> Result<Output, CompileError> {
-        let subject = schema::type_of(self.schema, self.is_root).ok_or_else(|| {
+        let mut subject = schema::type_of(self.schema).ok_or_else(|| {
             CompileError("rule declared on schema that does not support validation rules".into())
         })?;
+        if let Type::Object { is_resource, .. } = &mut subject {
+            *is_resource |= self.is_root;
+        }
         let old = if self.optional_old_self {
             subject.clone().optional()
         } else {

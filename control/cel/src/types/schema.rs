@@ -13,8 +13,8 @@ static RESOURCE: LazyLock<Value> = LazyLock::new(|| {
     json!({"type": "object", "properties": {"apiVersion": text, "kind": text, "metadata": metadata}})
 });
 
-/// Returns `None` for what rules cannot see: a value without a type, and a list or map of such values.
-pub(super) fn type_of(schema: &Value, is_root: bool) -> Option<Type<'_>> {
+/// Returns the CEL type of a schema, or `None` for what rules cannot see: a value without a type, and a list or map of such values.
+pub(super) fn type_of(schema: &Value) -> Option<Type<'_>> {
     if schema["x-kubernetes-int-or-string"] == true {
         return Some(Type::Dyn);
     }
@@ -27,11 +27,11 @@ pub(super) fn type_of(schema: &Value, is_root: bool) -> Option<Type<'_>> {
         ("string", Some("duration")) => Type::plain("duration"),
         ("string", Some("date" | "date-time")) => Type::plain("timestamp"),
         ("string", _) => Type::plain("string"),
-        ("array", _) => Type::generic("list", vec![type_of(&schema["items"], false)?]),
-        _ if values.is_object() => Type::generic("map", vec![Type::plain("string"), type_of(values, false)?]),
+        ("array", _) => Type::generic("list", vec![type_of(&schema["items"])?]),
+        _ if values.is_object() => Type::generic("map", vec![Type::plain("string"), type_of(values)?]),
         _ => Type::Object {
             schema,
-            is_resource: is_root || schema["x-kubernetes-embedded-resource"] == true,
+            is_resource: schema["x-kubernetes-embedded-resource"] == true,
         },
     })
 }
@@ -41,7 +41,7 @@ pub(super) fn property<'a>(schema: &'a Value, is_resource: bool, name: &str) -> 
     let implicit = RESOURCE["properties"]
         .get(name)
         .filter(|_| is_resource && !declares(schema, &RESOURCE));
-    type_of(implicit.unwrap_or(&schema["properties"][name]), false)
+    type_of(implicit.unwrap_or(&schema["properties"][name]))
 }
 
 fn declares(schema: &Value, wanted: &Value) -> bool {

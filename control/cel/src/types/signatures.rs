@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use super::ty::Type;
 
-/// The parameters, and then the result.
+/// The types of an overload's parameters, followed by the type of its result.
 type Signature = Vec<Type<'static>>;
 
 static SIGNATURES: LazyLock<HashMap<&str, Vec<Signature>>> = LazyLock::new(|| {
@@ -48,7 +48,8 @@ pub(super) fn is_declared(name: &str) -> bool {
     SIGNATURES.contains_key(name)
 }
 
-/// Returns the result of a call, or `None` if no overload fits. A method's name has a leading dot, and its target is the first argument.
+/// Returns the result type of a call, or `None` if no overload fits. A method's name has a leading dot, and its target is the first
+/// argument.
 pub(super) fn resolve<'a>(name: &str, arguments: &[Type<'a>]) -> Option<Type<'a>> {
     let Some(overloads) = SIGNATURES.get(name) else {
         return Some(Type::Unknown);
@@ -85,7 +86,8 @@ impl<'a> Bound<'a> {
                 (("A", _), _) => self.a = self.a.join(argument)?,
                 (("B", _), _) => self.b = self.b.join(argument)?,
                 ((name, wanted), (other, given)) if name == other => self.bind_all(wanted, given)?,
-                _ => drop(parameter.join(argument)?),
+                _ if parameter.join(argument).is_none() => return None,
+                _ => {}
             }
         }
         Some(())

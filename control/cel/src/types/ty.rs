@@ -5,18 +5,18 @@ use std::{fmt, ptr};
 use serde_json::Value;
 
 pub(super) const OPTIONAL: &str = "optional_type";
-/// A larger type becomes [`Type::Unknown`]. Each `.map(x, {x: x})` doubles the size.
+/// A type with more nodes than this becomes [`Type::Unknown`]. Each `.map(x, {x: x})` doubles the size.
 const MAX_SIZE: usize = 32;
 
 #[derive(Clone, Debug)]
 pub(super) enum Type<'a> {
-    /// Not inferred, like the elements of `[]`. It is never the reason for an error.
+    /// A type that was not inferred, like that of the elements of `[]`. It never causes an error.
     Unknown,
-    /// `dyn`: it fits every parameter, but differs from other types as a result and in a literal.
+    /// `dyn`, which fits every parameter, but differs from other types as a result and in a literal.
     Dyn,
     /// A name with its parameters, such as `map(string, int)`.
     Named(&'static str, Vec<Self>),
-    /// Each place in a schema is a type of its own.
+    /// An object. Each place in a schema is a distinct type.
     Object { schema: &'a Value, is_resource: bool },
 }
 
@@ -75,7 +75,7 @@ impl Type<'_> {
         }
     }
 
-    /// Returns the type that both are, apart from what is unknown.
+    /// Returns the common type if the two are equal apart from their unknown parts.
     pub fn same(&self, other: &Self) -> Option<Self> {
         match (self, other) {
             (Self::Unknown, known) | (known, Self::Unknown) => Some(known.clone()),
