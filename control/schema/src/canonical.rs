@@ -25,7 +25,7 @@ pub fn is_canonical(object: &Value, ty: Type) -> bool {
 }
 
 fn normalize(value: &mut Value, shape: Shape) {
-    match (shape.narrow(value.is_object()), value) {
+    match (shape.narrow(value), value) {
         (Shape::Object(of) | Shape::Granular(of), Value::Object(members)) => normalize_struct(members, of),
         (Shape::List(list), Value::Array(items)) => {
             items.iter_mut().for_each(|item| normalize(item, list.items));
@@ -56,7 +56,7 @@ fn normalize_struct(members: &mut Map<String, Value>, of: &Struct) {
 }
 
 fn is_normal(value: &Value, shape: Shape) -> bool {
-    match (shape.narrow(value.is_object()), value) {
+    match (shape.narrow(value), value) {
         (Shape::Object(of) | Shape::Granular(of), Value::Object(members)) => {
             always_present(of).all(|field| members.contains_key(field.name))
                 && members.iter().all(|(name, value)| {

@@ -80,7 +80,7 @@ impl Layout<'_> {
         }
     }
 
-    /// The same for the configuration of a server-side apply. That of a built-in kind stays as sent, because its nulls and its
+    /// Prunes the configuration of a server-side apply. The configuration of a built-in kind stays as sent, because its nulls and its
     /// spelling of quantities decide ownership and conflicts.
     ///
     /// # Errors

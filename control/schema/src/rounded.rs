@@ -7,11 +7,11 @@ use skiff_formats::quantity::Quantity;
 
 use crate::{Type, facts::Shape};
 
-/// Smaller quantities were never rounded.
+/// The amount above which those releases rounded a quantity.
 const ROUNDED_FROM: i64 = 1024;
 
-/// Keeps each stored quantity that is the new one rounded up. Otherwise an unchanged manifest would start a rollout, shrink a claim
-/// or change an immutable field.
+/// Keeps each stored quantity that equals the new one rounded up. Otherwise an unchanged manifest would start a rollout, shrink a claim or
+/// change an immutable field.
 pub fn keep_rounded_quantities(new: &mut Value, old: &Value, ty: Type) {
     keep(new, old, Shape::Object(ty.0));
 }

@@ -31,7 +31,8 @@ pub fn verify_alone(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Err
     verify_to_depth(json, ty, 127)
 }
 
-/// Whether the JSON of an object would pass [`verify`], judged without reading it. It may be false for one that would.
+/// Whether the JSON of an object would pass [`verify`], judged without serializing the object. May return false for an object that would
+/// pass.
 pub fn is_surely_sound(object: &Value, ty: Option<Type>) -> bool {
     let root = Expect {
         allows_floats: false,
@@ -59,7 +60,8 @@ struct Expect {
     /// Objects and lists around the value.
     depth: usize,
     max_depth: usize,
-    /// False unless the source is text, because `serde_json` does not read every float back as it printed it.
+    /// Whether floats are accepted. They are only if the source is text, because `serde_json` does not read every float back as it printed
+    /// it.
     allows_floats: bool,
 }
 

@@ -7,14 +7,14 @@ use super::set::{FieldSet, canonical_edge};
 
 type Node = Map<String, Value>;
 
-/// Marks a node that is in the set although it has children. A node without children always is.
+/// The key that marks a node with children as a member of the set. A node without children is always a member.
 const MARK: &str = ".";
 
 /// A set of paths, with canonical edges and no needless mark.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Fields {
     root: Node,
-    /// Only a client can mark the root, and the mark is not printed.
+    /// Whether the root itself is in the set. Only a client can mark the root, and the mark is not printed.
     has_root: bool,
 }
 
@@ -27,7 +27,7 @@ impl From<FieldSet> for Fields {
 }
 
 impl Fields {
-    /// Takes `fieldsV1`; `None`: malformed.
+    /// Parses `fieldsV1`. Returns `None` if it is malformed.
     pub(super) fn parse(json: Value) -> Option<Self> {
         match json {
             Value::Object(root) if !root.contains_key(MARK) && is_normal(&root) => Some(Self {
@@ -81,10 +81,11 @@ fn is_member(node: &Node) -> bool {
 /// Corrects the mark of a node whose children have changed.
 fn set_member(node: &mut Node, is_member: bool) {
     let is_marked = node.contains_key(MARK);
-    match (is_marked, is_member && node.len() > usize::from(is_marked)) {
-        (false, true) => drop(node.insert(MARK.into(), Node::new().into())),
-        (true, false) => drop(node.remove(MARK)),
-        _ => {}
+    let needs_mark = is_member && node.len() > usize::from(is_marked);
+    if needs_mark && !is_marked {
+        node.insert(MARK.into(), Node::new().into());
+    } else if is_marked && !needs_mark {
+        node.remove(MARK);
     }
 }
 
@@ -111,7 +112,8 @@ fn subtract(node: &mut Node, set: &FieldSet) {
     };
     // Walk the smaller side: one large set may be subtracted from many small ones.
     if node.len() < set.children.len() {
-        return node.retain(|edge, child| set.children.get(edge).is_none_or(|below| remains(child, below)));
+        node.retain(|edge, child| set.children.get(edge).is_none_or(|below| remains(child, below)));
+        return;
     }
     for (edge, below) in &set.children {
         if node.get_mut(edge).is_some_and(|child| !remains(child, below)) {

@@ -118,15 +118,14 @@ pub fn apply<'a>(
             Layout::BuiltIn(ty) => (Some(&mut merged), ty),
             Layout::Custom(_) => (merged.get_mut("metadata"), crate::Type::object_meta()),
         };
-        typed
-            .map(|typed| crate::prune(typed, ty))
-            .transpose()
-            .map_err(|error| {
-                PatchError::Schema(format!(
-                    "failed to convert new object ({}) to proper version: {error}",
-                    identity(applied)
-                ))
-            })?;
+        if let Some(typed) = typed
+            && let Err(error) = crate::prune(typed, ty)
+        {
+            return Err(PatchError::Schema(format!(
+                "failed to convert new object ({}) to proper version: {error}",
+                identity(applied)
+            )));
+        }
     }
     if !mine.set.is_empty() {
         entries.push(mine);
@@ -161,7 +160,7 @@ pub fn track<'a>(
     if is_reset && old.is_some() {
         return Ok(());
     }
-    // A patch, or a client that has read the object, brings a copy of the stored entries.
+    // A patch, or a client that has read the object, sends an unchanged copy of the stored entries. That counts as sending none.
     let copy = sent.take_if(|sent| Some(&*sent) == stored);
     let stored = || copy.or_else(|| stored.cloned());
     let sent = sent.filter(|_| writer.subresource.is_empty() && !is_reset);
@@ -334,8 +333,8 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
         walk::with_named_fields(held, shape),
     );
     let everything = all(&merged);
-    // Remove all previously applied fields, then restore those with an owner, then those that were never applied but were removed with a
-    // parent.
+    // This removes all previously applied fields, then restores the fields that have an owner, and then those that were never applied but
+    // were removed with a parent.
     let bare = left(walk::remove(&merged, &last, shape, Emptied::Null));
     let mut unowned = everything.clone();
     unowned.subtract(&all(&bare));
@@ -343,7 +342,7 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     let owned = left(walk::remove(&merged, &unowned, shape, Emptied::Null));
     let mut gone = everything;
     gone.subtract(&all(&owned));
-    // Decoding drops the null of an emptied struct, and keeps its parent. A custom object would be refused for it.
+    // Decoding a built-in object drops the null of an emptied struct and keeps its parent. A custom object would be refused for that null.
     let emptied = if matches!(shape, Shape::BuiltIn(_)) {
         Emptied::Null
     } else {

@@ -122,7 +122,7 @@ impl FieldSet {
     }
 }
 
-/// Normalizes an edge. Nearly all were written by this code, but a client may send other spellings.
+/// Normalizes the spelling of an edge. Nearly all edges were written by this code, but a client may send other spellings.
 pub(super) fn canonical_edge(edge: &str) -> Option<Cow<'_, str>> {
     if edge.starts_with("f:") {
         return Some(edge.into());

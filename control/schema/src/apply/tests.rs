@@ -489,7 +489,7 @@ fn atomic_parts_are_owned_as_a_whole() {
 
 #[test]
 fn an_update_of_a_pod_status_is_cheap() {
-    // A measurement, not an assertion: run with --release --nocapture to see it.
+    // This test measures and does not assert. Run it with --release --nocapture to see the result.
     let pod = lookup("v1", "Pod").unwrap();
     let container = |index: usize| {
         json!({"name": format!("c{index}"), "image": "registry/app:1", "imagePullPolicy": "Always",

@@ -71,7 +71,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// The shape of a member, and whether the schema declares it by name.
+    /// Returns the shape of a member, and whether the schema declares it by name.
     pub(super) fn member(self, name: &str) -> (Self, bool) {
         match self {
             Self::BuiltIn(facts::Shape::Map(map)) => (Self::BuiltIn(map.values), false),

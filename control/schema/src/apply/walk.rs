@@ -126,7 +126,7 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
                 continue;
             }
             if in_new.contains_key(edge.as_str()) && next_shared.is_some_and(|next| next != edge) {
-                // In `new`, but later: it is added at that position.
+                // The item comes later in `new`, and is added at that position.
                 left += 1;
                 continue;
             }
@@ -148,17 +148,17 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
             }
             right += 1;
         } else {
-            // A duplicate of a key in `new`, which replaces it.
+            // The old item duplicates a key of `new`, whose item replaces it.
             left += 1;
         }
     }
     Value::Array(merged)
 }
 
-/// The fate of a member that [`remove`] empties.
+/// The treatment of a member that [`remove`] leaves empty.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Emptied {
-    /// It becomes null, and so still counts as a field of its parent.
+    /// The member becomes null, and so still counts as a field of its parent.
     Null,
     Removed,
 }
@@ -227,7 +227,8 @@ pub(super) fn faults(value: &Value, shape: Shape<'_>) -> Vec<String> {
 
 fn find_faults(value: &Value, shape: Shape<'_>, at: &str, faults: &mut Vec<String>) {
     if let Some(expected) = shape.mismatch(value) {
-        return faults.push(format!("{at}: expected {expected}, got {value}"));
+        faults.push(format!("{at}: expected {expected}, got {value}"));
+        return;
     }
     let node = shape.node(value);
     if matches!((shape, node), (Shape::Custom(_), Node::Leaf)) {

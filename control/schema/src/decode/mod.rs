@@ -193,7 +193,8 @@ impl Seed<'_> {
         }
     }
 
-    fn time(self, text: String, micros: bool) -> Value {
+    fn time(self, text: String) -> Value {
+        let micros = matches!(self.shape, Some(Shape::MicroTime));
         let digits = text
             .split_once('.')
             .map(|(_, fraction)| fraction.bytes().take_while(u8::is_ascii_digit).count());
@@ -295,7 +296,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(match self.shape.map(|shape| shape.narrow(false)) {
+        Ok(match self.shape.map(Shape::for_non_object) {
             Some(Shape::Bool) | None => value.into(),
             _ => self.mismatch("bool"),
         })
@@ -341,15 +342,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
         Ok(match self.shape {
             Some(Shape::String | Shape::IntOrString) | None => Value::String(value),
             Some(Shape::Quantity) => self.quantity(&value),
-            Some(Shape::Time) => self.time(value, false),
-            Some(Shape::MicroTime) => self.time(value, true),
+            Some(Shape::Time | Shape::MicroTime) => self.time(value),
             Some(Shape::Bytes) => self.bytes(value),
             _ => self.mismatch("string"),
         })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
-        let items = match self.shape.map(|shape| shape.narrow(false)) {
+        let items = match self.shape.map(Shape::for_non_object) {
             None => None,
             Some(Shape::List(list)) => Some(list.items),
             // Go also reads bytes from a list of numbers.

@@ -17,7 +17,7 @@ pub(crate) const REPLACE: u8 = 8;
 pub(crate) const OMIT_ZERO: u8 = 16;
 /// A struct that is no pointer in Go, or any field without `omitempty`: absent means zero. A zero time is null.
 pub(crate) const ALWAYS: u8 = 32;
-/// With [`ALWAYS`], a pointer, list or map: its zero is null.
+/// Marks an [`ALWAYS`] field that is a pointer, list or map, whose zero is null.
 pub(crate) const NULL: u8 = 64;
 
 /// The type of a value.
@@ -63,7 +63,7 @@ pub(crate) struct Struct {
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
-    /// [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`], [`OMIT_ZERO`], [`ALWAYS`], [`NULL`].
+    /// A bit set of [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`], [`OMIT_ZERO`], [`ALWAYS`] and [`NULL`].
     pub(crate) flags: u8,
     /// Merge key of strategic merge patches, or empty.
     pub(crate) merge_key: &'static str,
@@ -98,7 +98,7 @@ pub(crate) struct Map {
 impl Struct {
     /// The field called `name`.
     pub(crate) fn field(&self, name: &str) -> Option<&'static Field> {
-        // Faster than a binary search, because the lengths rule out most names without reading them.
+        // A linear scan is faster than a binary search, because the lengths rule out most names without reading them.
         self.fields.iter().find(|field| field.name == name)
     }
 
@@ -139,13 +139,18 @@ impl Shape {
         Some((schema, other))
     }
 
-    /// The alternative of a [`union`](Self::union) for an object or for another value. Other shapes are returned as they are.
-    pub(crate) fn narrow(self, is_object: bool) -> Shape {
+    /// The alternative of a [`union`](Self::union) that fits `value`. Other shapes are returned as they are.
+    pub(crate) fn narrow(self, value: &serde_json::Value) -> Shape {
         match self.union() {
-            Some((schema, _)) if is_object => Shape::Object(schema),
+            Some((schema, _)) if value.is_object() => Shape::Object(schema),
             Some((_, other)) => other,
             None => self,
         }
+    }
+
+    /// The alternative of a [`union`](Self::union) for a value that is not an object. Other shapes are returned as they are.
+    pub(crate) fn for_non_object(self) -> Shape {
+        self.union().map_or(self, |(_, other)| other)
     }
 
     /// The Go type that an error message names.

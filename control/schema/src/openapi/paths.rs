@@ -99,10 +99,12 @@ impl<'s> Paths<'s> {
 
     fn row<'a>(&mut self, row: &'a Row<'a>, paths: &mut Map<String, Value>) {
         let base = format!("/{}", group_path(row.group, row.version));
-        let collection = match row.namespaced {
-            true => format!("{base}/namespaces/{{namespace}}/{}", row.plural),
-            false => format!("{base}/{}", row.plural),
+        let namespace = if row.namespaced {
+            "/namespaces/{namespace}"
+        } else {
+            ""
         };
+        let collection = format!("{base}{namespace}/{}", row.plural);
         let scope = if row.namespaced { "Namespaced" } else { "" };
         let gvk = (row.group, row.version, row.kind);
         if let Some(schema) = &row.custom {
@@ -132,11 +134,11 @@ impl<'s> Paths<'s> {
         if has("deletecollection") {
             item.insert("delete".into(), self.operation("deletecollection", &many));
         }
-        self.put(paths, collection.clone(), item, row.namespaced, false);
+        self.put(paths, collection.clone(), item);
         if row.namespaced && has("list") {
             let all = target(format!("{}ForAllNamespaces", row.kind));
             let item = Map::from_iter([("get".to_owned(), self.operation("list", &all))]);
-            self.put(paths, format!("{base}/{}", row.plural), item, false, false);
+            self.put(paths, format!("{base}/{}", row.plural), item);
         }
 
         let path = format!("{collection}/{{name}}");
@@ -146,7 +148,7 @@ impl<'s> Paths<'s> {
         let item = item
             .map(|verb| (method(verb).to_owned(), self.operation(verb, &one)))
             .collect();
-        self.put(paths, path.clone(), item, row.namespaced, true);
+        self.put(paths, path.clone(), item);
         for sub in &row.subresources {
             let target = Target {
                 row,
@@ -184,38 +186,25 @@ impl<'s> Paths<'s> {
             }
         }
         if sub.name == "proxy" {
-            self.put(
-                paths,
-                format!("{path}/{{path}}"),
-                item.clone(),
-                target.row.namespaced,
-                true,
-            );
+            self.put(paths, format!("{path}/{{path}}"), item.clone());
         }
-        self.put(paths, path.to_owned(), item, target.row.namespaced, true);
+        self.put(paths, path.to_owned(), item);
     }
 
     /// Adds a path with the parameters all its operations share.
-    fn put(
-        &self,
-        paths: &mut Map<String, Value>,
-        path: String,
-        mut item: Map<String, Value>,
-        namespaced: bool,
-        named: bool,
-    ) {
+    fn put(&self, paths: &mut Map<String, Value>, path: String, mut item: Map<String, Value>) {
         if item.is_empty() {
             return;
         }
         let mut shared = Vec::new();
-        if named {
-            shared.push(self.parameter("name", "path", "string", "Name of the object.", true));
+        if path.contains("/{name}") {
+            shared.push(self.parameter("name", "path", "string", "Name of the object."));
         }
-        if namespaced {
-            shared.push(self.parameter("namespace", "path", "string", "Name of the namespace.", true));
+        if path.contains("/{namespace}") {
+            shared.push(self.parameter("namespace", "path", "string", "Name of the namespace."));
         }
         if path.ends_with("/{path}") {
-            shared.push(self.parameter("path", "path", "string", PROXY[0].2, true));
+            shared.push(self.parameter("path", "path", "string", PROXY[0].2));
         } else {
             shared.push(self.query(PRETTY));
         }
@@ -283,29 +272,17 @@ impl<'s> Paths<'s> {
         operation
     }
 
-    /// Adds the operations of streams and proxies, whose response is not an object.
+    /// Returns the operation of a stream or proxy, whose response is not an object.
     fn connect(&mut self, verb: &str, target: &Target<'_>, query: &[Query]) -> Value {
         let (group, version, kind) = target.gvk;
         let row = target.row;
         let method = capital(method(verb));
         let log = target.subject.ends_with("Log");
-        let name = if log {
-            "read".into()
+        let api = format!("{}{}", camel_group(row.group), capital(row.version));
+        let id = if log {
+            format!("read{api}{}", target.subject)
         } else {
-            format!(
-                "connect{}{}{method}",
-                camel_group(row.group),
-                capital(row.version)
-            )
-        };
-        let id = match log {
-            true => format!(
-                "{name}{}{}{}",
-                camel_group(row.group),
-                capital(row.version),
-                target.subject
-            ),
-            false => format!("{name}{}", target.subject),
+            format!("connect{api}{method}{}", target.subject)
         };
         let content = if log { "text/plain" } else { "*/*" };
         let answer = match self.format {
@@ -336,10 +313,10 @@ impl<'s> Paths<'s> {
                         .iter()
                         .map(|kind| ((*kind).to_owned(), json!({"schema": schema})))
                         .collect();
-                    operation["requestBody"] = match required {
-                        true => json!({"content": content, "required": true}),
-                        false => json!({"content": content}),
-                    };
+                    operation["requestBody"] = json!({"content": content});
+                    if required {
+                        operation["requestBody"]["required"] = true.into();
+                    }
                 }
                 Format::V2 => {
                     let mut body = json!({"name": "body", "in": "body", "schema": schema});
@@ -383,10 +360,10 @@ impl<'s> Paths<'s> {
     }
 
     fn query(&self, (name, kind, text): Query) -> Value {
-        self.parameter(name, "query", kind, text, false)
+        self.parameter(name, "query", kind, text)
     }
 
-    fn parameter(&self, name: &str, place: &str, kind: &str, text: &str, required: bool) -> Value {
+    fn parameter(&self, name: &str, place: &str, kind: &str, text: &str) -> Value {
         let mut parameter = json!({"name": name, "in": place, "description": text});
         match self.format {
             Format::V2 => {
@@ -395,7 +372,7 @@ impl<'s> Paths<'s> {
             }
             Format::V3 => parameter["schema"] = json!({"type": kind, "uniqueItems": true}),
         }
-        if required {
+        if place == "path" {
             parameter["required"] = true.into();
         }
         parameter

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{CustomRow, Row, custom, roots::ROOTS};
 use crate::facts::{self, Field, ListKind, MERGE, REPLACE, REQUIRED, RETAIN, Shape, Struct};
 
-/// The version of the OpenAPI format. They differ in their references and in the value forms that they can express.
+/// The version of the OpenAPI format. The versions differ in their references and in the value forms that they can express.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     V2,

@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use super::Node;
 
-/// The most bytes of JSON that defaults may add: more could not be stored. Each item of a list gets its own copy of them.
+/// The most bytes of JSON that defaults may add, because more could not be stored. Each item of a list gets its own copy of the defaults.
 const MAX_ADDED: usize = 3 << 20;
 
-/// Defaults would make an object too large to store.
+/// The error for defaults that would make an object too large to store.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the object is too large once its defaults are filled in")]
 pub struct DefaultsTooLarge;
@@ -16,18 +16,20 @@ impl Node {
     /// Fills in the defaults of absent properties and of nulls that are not nullable, top down.
     ///
     /// # Errors
-    /// As soon as they exceed the size limit of an object. `value` then has only some of them.
+    /// As soon as the defaults exceed the size limit of an object. `value` then has only some of them.
     pub fn apply_defaults(&self, value: &mut Value) -> Result<(), DefaultsTooLarge> {
         self.fill(value, &mut { MAX_ADDED })
     }
 
     fn fill(&self, value: &mut Value, room: &mut usize) -> Result<(), DefaultsTooLarge> {
         let mut take = |bytes| {
-            room.checked_sub(bytes)
-                .map(|left| *room = left)
-                .ok_or(DefaultsTooLarge)
+            *room = room.checked_sub(bytes).ok_or(DefaultsTooLarge)?;
+            Ok(())
         };
-        if let (Value::Null, false, Some(default)) = (&*value, self.nullable, &self.default) {
+        if value.is_null()
+            && !self.nullable
+            && let Some(default) = &self.default
+        {
             take(least_size(default))?;
             value.clone_from(default);
         }

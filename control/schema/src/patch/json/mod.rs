@@ -157,7 +157,9 @@ impl Document {
     fn put(&mut self, path: &str, access: Access, value: Value) -> Result<(), PatchError> {
         check_depth(path, &value)?;
         match locate(&mut self.root, path, access)? {
-            Slot::Member(members, name) => drop(members.insert(name, value)),
+            Slot::Member(members, name) => {
+                members.insert(name, value);
+            }
             Slot::Item(items, index) if access == Access::Existing => items[index] = value,
             Slot::Item(items, index) => {
                 self.budget.shift(items.len() - index)?;

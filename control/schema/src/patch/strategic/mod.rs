@@ -273,7 +273,7 @@ fn merge_list(
         old.retain(|item| !doomed.contains(&item[meta.key]));
     }
     if replace {
-        // Not deduplicated: several new items may share a key, as the addresses of a Node do.
+        // The new items are not deduplicated: several may share a key, as the addresses of a Node do.
         let new = additions.into_iter().map(without_directives).collect();
         return arrange(new, order.unwrap_or_default(), &[], meta.key);
     }
