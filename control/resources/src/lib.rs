@@ -38,7 +38,7 @@ pub use table::{find, find_kind, table};
 use serde_json::Value;
 pub use skiff_schema::structural::DefaultsTooLarge;
 
-/// With more objects in its lists, a built-in object would have under 12 bytes for each in the store.
+/// The most objects that the lists of a built-in object may hold. With more, the store's size limit would leave under 12 bytes for each.
 const MAX_OBJECTS_IN_LISTS: usize = 1 << 18;
 
 fn objects_in_lists(value: &Value) -> usize {
@@ -128,7 +128,7 @@ pub trait Strategy: Send + Sync + 'static {
     /// Fills in what Kubernetes defaults and puts quantities into canonical form. Idempotent.
     fn default(&self, _object: &mut Value) {}
 
-    /// [`Strategy::default`] for a client's object, whose list items could multiply the defaults.
+    /// Runs [`Strategy::default`] on a client's object, whose list items could multiply the defaults.
     ///
     /// # Errors
     /// If the result would be too large to store.
@@ -159,9 +159,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = validate::Errors::new();
         validate::meta::update(&mut errors, new, old);
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.followed_by(self.validate(new))
     }
 
     /// Warnings to send back with a write (deprecated fields and so on).
@@ -169,7 +167,7 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the warnings about a new object whose cause [`Strategy::prepare_create`] removes.
+    /// Returns the warnings about those fields of a new object that [`Strategy::prepare_create`] removes or rewrites.
     fn warnings_before_create(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }

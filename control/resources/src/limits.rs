@@ -58,7 +58,7 @@ fn fill_container(container: &mut Value, limit: &Value, what: &str, defaulted: &
             defaulted.push(format!("{} {kind} for {what} {name}", set.join(", ")));
         }
     }
-    // Remove the maps that stayed empty.
+    // The maps that stayed empty are removed again.
     for field in ["requests", "limits"] {
         if let Some(resources) = get_mut(container, "resources").and_then(Value::as_object_mut)
             && resources
@@ -123,14 +123,14 @@ pub fn check_claim<R: Borrow<Value>>(claim: &Value, ranges: &[R]) -> Vec<String>
         .flat_map(|r| list(r.borrow(), "spec.limits"))
         .filter(|l| text(l, "type") == KIND)
     {
-        for (field, word, too_much) in [("min", "minimum", false), ("max", "maximum", true)] {
+        for (field, word) in [("min", "minimum"), ("max", "maximum")] {
             for (name, bound) in amounts(get(limit, field)) {
                 let usage = format!("{word} {name} usage per {KIND} is {bound}");
                 match requests.get(&name) {
                     None => found.push(format!("{usage}.  No request is specified")),
                     Some(request)
-                        if (too_much && exceeds(&name, *request, bound))
-                            || (!too_much && exceeds(&name, bound, *request)) =>
+                        if (field == "max" && exceeds(&name, *request, bound))
+                            || (field == "min" && exceeds(&name, bound, *request)) =>
                     {
                         found.push(format!("{usage}, but request is {request}"));
                     }

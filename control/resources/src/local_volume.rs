@@ -8,9 +8,9 @@ use crate::validate::names;
 
 /// Annotation of a PersistentVolume that follows its pod: the time of the first attempt to evict the pod from a cordoned node.
 pub const DRAIN: &str = "skiff.dev/drain";
-/// The controller's value for [`DRAIN`] once it has started a move, or found that it cannot.
+/// The value that the controller gives [`DRAIN`] once it has started a move, or has found that it cannot.
 pub const DRAIN_SEEN: &str = "seen";
-/// Finalizer of a pod that a drain may evict now. It keeps the drain waiting until the pod's volumes have moved.
+/// Finalizer of a pod that a drain is allowed to evict. It keeps the drain waiting until the pod's volumes have moved.
 pub const DRAIN_FINALIZER: &str = "skiff.dev/volume-move";
 
 /// Returns the placement of a PersistentVolume, if it has a valid one.

@@ -2,7 +2,7 @@
 
 use rand::RngExt as _;
 
-/// No vowels and no look-alike characters, so that no words appear by chance.
+/// The characters of a suffix. There are no vowels and no look-alike characters, so that no words appear by chance.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX: usize = 5;
 const MAX: usize = 63;

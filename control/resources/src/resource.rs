@@ -77,7 +77,8 @@ impl Resource {
         }
     }
 
-    /// Before the defaults of an update: keeps the stored values whose default or rounding has changed since an earlier release.
+    /// Keeps the stored values whose default or rounding has changed since an earlier release. Call it before the defaults of an update are
+    /// set.
     pub fn keep_former_defaults(&self, new: &mut Value, old: &Value) {
         if let Some(ty) = skiff_schema::lookup(text(old, "apiVersion"), &self.kind) {
             skiff_schema::keep_rounded_quantities(new, old, ty);
@@ -101,7 +102,7 @@ impl Resource {
         stored
     }
 
-    /// Validates an update, and tolerates the invalid values that it leaves as they are stored.
+    /// Validates an update, and tolerates stored invalid values that the update leaves unchanged.
     pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = if self.custom.is_some() {
             // Custom resources ratchet by their schema, and a transition rule may refuse an unchanged value.

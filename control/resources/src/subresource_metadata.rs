@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{Part, Resource, value::carry};
 
-/// Source: `ResetObjectMetaForStatus` in Kubernetes.
+/// The fields of `metadata` that `ResetObjectMetaForStatus` in Kubernetes resets.
 const ATTACHED: &[&str] = &["labels", "annotations", "finalizers", "ownerReferences"];
 
 impl Resource {
@@ -36,7 +36,8 @@ impl Resource {
         }
     }
 
-    /// Returns the paths that the managed fields of a write leave out, beside the part that it does not reach.
+    /// Returns the paths that a write through `subresource` never owns in the managed fields, in addition to the part of the object that it
+    /// does not reach.
     pub fn unowned_fields(&self, subresource: &str) -> &'static [&'static str] {
         match &*self.kind {
             "CertificateSigningRequest" if self.custom.is_none() => match subresource {

@@ -1,4 +1,4 @@
-//! Field access for strategies: the accessors of `skiff-json-path`, and Kubernetes' semantic comparison.
+//! Field access for strategies: the accessors of [`skiff_formats::json`], and Kubernetes' semantic comparison.
 
 use serde_json::{Map, Value};
 pub use skiff_formats::json::{
@@ -21,18 +21,17 @@ pub fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     fn empty_field(v: &Value) -> bool {
         v.is_null() || v.as_array().is_some_and(Vec::is_empty)
     }
+    let is_absent = |key: &str, v: &Value| {
+        empty_field(v) || v.as_object().is_some_and(Map::is_empty) && is_plain_map(key)
+    };
     match (a, b) {
         (None, None) => true,
         (None, Some(v)) | (Some(v), None) => empty(v),
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
             a.iter().all(|(k, v)| match b.get(k) {
                 Some(w) => same(Some(v), Some(w)),
-                None => empty_field(v) || v.as_object().is_some_and(Map::is_empty) && is_plain_map(k),
-            }) && b.iter().all(|(k, v)| {
-                a.contains_key(k)
-                    || empty_field(v)
-                    || v.as_object().is_some_and(Map::is_empty) && is_plain_map(k)
-            })
+                None => is_absent(k, v),
+            }) && b.iter().all(|(k, v)| a.contains_key(k) || is_absent(k, v))
         }
         (Some(Value::Array(a)), Some(Value::Array(b))) => {
             a.len() == b.len() && a.iter().zip(b).all(|(v, w)| same(Some(v), Some(w)))

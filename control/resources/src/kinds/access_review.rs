@@ -106,7 +106,7 @@ fn selector(errors: &mut Errors, spec: &Value, field: &str, check: fn(&mut Error
                     "may not be specified together with requirements",
                 ),
             }
-            // An unknown operator is allowed, because the client may be newer.
+            // An unknown operator is allowed, because the client may be newer than the server.
             fields::each(errors, path, selector, "requirements", labels::requirement_values);
             fields::each(errors, path, selector, "requirements", check);
         },

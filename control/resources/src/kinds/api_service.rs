@@ -47,7 +47,7 @@ impl Strategy for ApiService {
         let conditions = Path::root("status.conditions");
         for (index, condition) in list(object, "status.conditions").iter().enumerate() {
             let (status, known) = (text(condition, "status"), ["True", "False", "Unknown"]);
-            errors.one_of(&conditions.index(index).field("status"), status, &known, true);
+            errors.one_of(&conditions.index(index).field("status"), status, &known);
         }
         errors.into_vec()
     }

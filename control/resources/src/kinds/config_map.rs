@@ -83,9 +83,7 @@ impl Strategy for ConfigMap {
         let mut errors = Errors::new();
         meta::update(&mut errors, new, old);
         frozen(&mut errors, new, old, &["data", "binaryData"]);
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.followed_by(self.validate(new))
     }
 
     fn columns(&self) -> &'static [Column] {

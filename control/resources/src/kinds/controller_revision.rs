@@ -31,7 +31,7 @@ impl Strategy for ControllerRevision {
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        errors.immutable(&Path::root("data"), get(new, "data"), get(old, "data"));
+        errors.immutable_field("data", new, old);
         let mut errors = errors.into_vec();
         errors.extend(
             self.validate(new)

@@ -22,7 +22,7 @@ pub(crate) const DRIVER: Declared = Declared {
         driver(errors, &object["spec"]);
         if let Some(old) = old {
             let field = "spec.attachRequired";
-            // Kubernetes misspells the path.
+            // Kubernetes misspells the field's path in this error.
             errors.immutable(
                 &SPEC.field("attachedRequired"),
                 get(object, field),
@@ -248,7 +248,7 @@ fn node_driver(errors: &mut Errors, path: &Path<'_>, driver: &Value) {
     }
 }
 
-/// A driver that stays on a node may change only its `allocatable`.
+/// Requires that a driver which stays on a node changes only its `allocatable`.
 fn unchanged_drivers(errors: &mut Errors, new: &Value, old: &Value) {
     let stored: HashMap<&str, &Value> = list(old, "spec.drivers")
         .iter()

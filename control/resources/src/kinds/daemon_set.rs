@@ -40,7 +40,7 @@ const STATUS_NUMBERS: [&str; 9] = [
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         make_object(object, "spec.template.spec");
-        // The writer owns the annotation, as in Kubernetes. It gets its value after admission.
+        // The annotation is set here so that the writer owns it, as in Kubernetes. It gets its real value after admission.
         if object["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
             set_template_generation(object, 0);
         }
@@ -58,7 +58,7 @@ impl Strategy for DaemonSet {
                     set_default(rolling, "maxSurge", 0);
                 }
             } else if let Some(rolling) = get_mut(strategy, "rollingUpdate") {
-                // Kubernetes' internal type cannot leave them out.
+                // Kubernetes' internal type cannot omit these two fields, so they default to zero.
                 set_default(rolling, "maxUnavailable", 0);
                 set_default(rolling, "maxSurge", 0);
             }

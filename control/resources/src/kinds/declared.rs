@@ -10,7 +10,7 @@ use crate::{
         meta::{self as metadata, NameRule, Scope},
         names,
     },
-    value::{get, text},
+    value::text,
 };
 
 /// A strategy as a constant. Start from [`Declared::CLUSTER`] or [`Declared::NAMESPACED`].
@@ -33,7 +33,7 @@ pub(crate) struct Declared {
     pub(crate) warnings: fn(&Value) -> Vec<String>,
     /// Paths of the string fields that a field selector may name.
     pub(crate) selectable: &'static [&'static str],
-    /// Starts with the name.
+    /// The printer columns. The first is the name.
     pub(crate) columns: &'static [Column],
     /// Returns the cells other than the name and the age.
     pub(crate) cells: fn(&Value) -> Vec<Value>,
@@ -131,7 +131,7 @@ impl Strategy for Declared {
             _ => (self.validate)(&mut errors, new, Some(old)),
         }
         for path in self.immutable {
-            errors.immutable(&Path::root(path), get(new, path), get(old, path));
+            errors.immutable_field(path, new, old);
         }
         errors.into_vec()
     }

@@ -69,8 +69,7 @@ impl Strategy for Deployment {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
-        let empty = Value::Null;
-        let spec = get(object, "spec").unwrap_or(&empty);
+        let spec = &object["spec"];
         counter(&mut errors, &path, spec, "replicas");
         workload(&mut errors, object, "Deployment");
         strategy(&mut errors, &path.field("strategy"), spec);
@@ -149,12 +148,11 @@ pub(super) const SELECTOR: Column = wide("Selector", "string", "Selects the pods
 /// Validates the fields that Deployments and ReplicaSets share: a selector, and a template that it selects.
 pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
     let path = Path::root("spec");
-    let empty = Value::Null;
-    let spec = get(object, "spec").unwrap_or(&empty);
+    let spec = &object["spec"];
     let at = path.field("selector");
     let selector = get(spec, "selector");
     match selector {
-        // Refused below, because it does not match the template.
+        // A DaemonSet without a selector is refused below, because no selector matches the template.
         None if kind == "DaemonSet" => {}
         None => errors.required(&at, ""),
         Some(found) => {
@@ -228,14 +226,8 @@ pub(super) fn workload_update(
         return errors.into_vec();
     }
     metadata::update(&mut errors, new, old);
-    errors.immutable(
-        &Path::root("spec.selector"),
-        get(new, "spec.selector"),
-        get(old, "spec.selector"),
-    );
-    let mut errors = errors.into_vec();
-    errors.extend(kind.validate(new));
-    errors
+    errors.immutable_field("spec.selector", new, old);
+    errors.followed_by(kind.validate(new))
 }
 
 /// Validates the counts in a status.

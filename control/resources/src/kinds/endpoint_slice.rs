@@ -47,7 +47,7 @@ impl Strategy for EndpointSlice {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let kind = text(object, "addressType");
-        errors.one_of(&Path::root("addressType"), kind, &["FQDN", "IPv4", "IPv6"], true);
+        errors.one_of(&Path::root("addressType"), kind, &["FQDN", "IPv4", "IPv6"]);
         endpoints(&mut errors, list(object, "endpoints"), kind);
         ports(&mut errors, list(object, "ports"));
         errors.into_vec()
@@ -56,14 +56,8 @@ impl Strategy for EndpointSlice {
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        errors.immutable(
-            &Path::root("addressType"),
-            get(new, "addressType"),
-            get(old, "addressType"),
-        );
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.immutable_field("addressType", new, old);
+        errors.followed_by(self.validate(new))
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

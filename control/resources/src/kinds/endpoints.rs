@@ -69,12 +69,7 @@ impl Strategy for Endpoints {
                     &at.field("port"),
                     int(found, "port").unwrap_or_default(),
                 );
-                errors.one_of(
-                    &at.field("protocol"),
-                    text(found, "protocol"),
-                    &["SCTP", "TCP", "UDP"],
-                    true,
-                );
+                fields::choice(&mut errors, &at, found, "protocol", &["SCTP", "TCP", "UDP"]);
             }
         }
         errors.into_vec()
@@ -126,14 +121,10 @@ impl Strategy for Endpoints {
 /// Requires an address that a Service may send traffic to.
 pub(super) fn usable_ip(errors: &mut Errors, path: &Path<'_>, text: &str) {
     let Ok(address) = text.parse::<IpAddr>() else {
-        errors.invalid(
-            path,
-            text,
-            "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
-        );
+        crate::validate::ip(errors, path, text);
         return;
     };
-    // In any spelling: ::ffff:127.0.0.1 is loopback too.
+    // The checks apply to every spelling of an address: ::ffff:127.0.0.1 is loopback too.
     let address = address.to_canonical();
     if address.is_unspecified() {
         errors.invalid(path, text, &format!("may not be unspecified ({text})"));

@@ -53,13 +53,13 @@ pub fn from_core(event: &mut Value) {
         for (core, modern) in RENAMED {
             rename(map, core, modern);
         }
-        // Only the core version shows these when they are empty.
+        // Only the core version shows the `reporting*` fields when they are empty.
         map.retain(|field, value| !field.starts_with("reporting") || value != "");
     }
 }
 
 impl Event {
-    /// A core/v1 Event is named after its object, which may have any name.
+    /// Validates the metadata. A core/v1 Event is named after its object, which may have any name.
     fn validate_metadata(&self, errors: &mut Errors, object: &Value) {
         if self.modern {
             metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);

@@ -268,9 +268,7 @@ fn cells(object: &Value) -> Vec<Value> {
 }
 
 fn class(errors: &mut Errors, spec: &Value) {
-    if text(spec, "controller").len() > MAX_CONTROLLER_BYTES {
-        errors.too_long(&SPEC.field("controller"), MAX_CONTROLLER_BYTES);
-    }
+    fields::no_longer(errors, &SPEC, spec, "controller", MAX_CONTROLLER_BYTES);
     fields::name(errors, &SPEC, spec, "controller", |name| {
         match name.split_once('/') {
             Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {

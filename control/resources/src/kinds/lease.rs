@@ -6,11 +6,11 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path,
+        Errors, Path, counter, fields,
         meta::{self as metadata, Scope},
         names,
     },
-    value::{has, int, remove, text},
+    value::{has, remove, text},
 };
 
 pub(crate) struct Lease;
@@ -28,18 +28,9 @@ impl Strategy for Lease {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::extension_object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let path = Path::root("spec");
-        if let Some(seconds) = int(object, "spec.leaseDurationSeconds").filter(|s| *s <= 0) {
-            errors.invalid(
-                &path.field("leaseDurationSeconds"),
-                seconds,
-                "must be greater than 0",
-            );
-        }
-        errors.not_negative(
-            &path.field("leaseTransitions"),
-            int(object, "spec.leaseTransitions"),
-        );
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        fields::positive(&mut errors, &path, spec, "leaseDurationSeconds");
+        counter(&mut errors, &path, spec, "leaseTransitions");
 
         errors.into_vec()
     }

@@ -49,7 +49,7 @@ impl Strategy for Node {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        // A node registers with its status, so that is kept.
+        // A node registers with its status, so the status of a new Node is kept.
         remove(object, "spec.configSource");
         remove(object, "status.config");
     }
@@ -232,7 +232,6 @@ fn taints(errors: &mut Errors, taints: &[Value]) {
             &path.field("effect"),
             effect,
             &["NoSchedule", "PreferNoSchedule", "NoExecute"],
-            true,
         );
         if !seen.insert((key, effect)) {
             errors.duplicate(&path, taint.clone());

@@ -10,7 +10,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names,
     },
-    value::{flag, get, int, set_default, text},
+    value::{flag, int, set_default, text},
 };
 
 pub(crate) struct PriorityClass;
@@ -62,7 +62,6 @@ impl Strategy for PriorityClass {
             &Path::root("preemptionPolicy"),
             text(object, "preemptionPolicy"),
             &["Never", "PreemptLowerPriority"],
-            true,
         );
         errors.into_vec()
     }
@@ -74,14 +73,8 @@ impl Strategy for PriorityClass {
         if value(new) != value(old) {
             errors.forbidden(&Path::root("value"), "may not be changed in an update.");
         }
-        errors.immutable(
-            &Path::root("preemptionPolicy"),
-            get(new, "preemptionPolicy"),
-            get(old, "preemptionPolicy"),
-        );
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.immutable_field("preemptionPolicy", new, old);
+        errors.followed_by(self.validate(new))
     }
 
     fn columns(&self) -> &'static [Column] {

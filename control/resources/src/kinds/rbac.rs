@@ -91,9 +91,7 @@ impl Strategy for RoleBinding {
                 "cannot change roleRef",
             );
         }
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.followed_by(self.validate(new))
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -47,8 +47,7 @@ impl Strategy for ReplicaSet {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
-        let empty = Value::Null;
-        let spec = get(object, "spec").unwrap_or(&empty);
+        let spec = &object["spec"];
         counter(&mut errors, &path, spec, "replicas");
         counter(&mut errors, &path, spec, "minReadySeconds");
         workload(&mut errors, object, "ReplicaSet");

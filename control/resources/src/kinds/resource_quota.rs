@@ -53,7 +53,8 @@ impl Strategy for ResourceQuota {
         metadata::object(&mut errors, new, Scope::Namespaced, names::dns1123_subdomain);
         if part == Part::Status {
             for field in ["status.hard", "status.used"] {
-                // The controller copies the spec, which an earlier release may have stored with faults.
+                // The controller copies `spec.hard` to the status, and an earlier release may have stored invalid entries there. Of such an
+                // entry, only the quantity is checked.
                 for (name, value) in entries(new, field) {
                     let mut stored = Errors::new();
                     if let Some(limit) = old["spec"]["hard"].get(name) {
@@ -71,11 +72,7 @@ impl Strategy for ResourceQuota {
             spec(&mut errors, new);
             let scopes = |quota| BTreeSet::from_iter(list(quota, "spec.scopes").iter().map(Value::as_str));
             if scopes(new) != scopes(old) {
-                errors.immutable(
-                    &Path::root("spec.scopes"),
-                    get(new, "spec.scopes"),
-                    get(old, "spec.scopes"),
-                );
+                errors.immutable_field("spec.scopes", new, old);
             }
         }
         errors.into_vec()

@@ -41,10 +41,8 @@ impl Strategy for RuntimeClass {
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        errors.immutable(&Path::root("handler"), get(new, "handler"), get(old, "handler"));
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.immutable_field("handler", new, old);
+        errors.followed_by(self.validate(new))
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -50,11 +50,9 @@ impl Strategy for Secret {
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        errors.immutable(&Path::root("type"), get(new, "type"), get(old, "type"));
+        errors.immutable_field("type", new, old);
         frozen(&mut errors, new, old, &["data"]);
-        let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
-        errors
+        errors.followed_by(self.validate(new))
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(crate) const SERVICE_CIDR: Declared = Declared {
-    // Kubernetes does not validate these conditions.
+    // Kubernetes does not validate the conditions of a ServiceCIDR.
     status: Some(|_, _| {}),
     validate: ranges,
     columns: &[NAME, column("CIDRs", "string", "The ranges of cluster IPs."), AGE],

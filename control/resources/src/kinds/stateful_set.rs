@@ -185,12 +185,7 @@ fn validate_mutable(errors: &mut Errors, object: &Value) {
     }
     for field in RETENTION_FIELDS {
         let value = get(spec, RETENTION).map_or("", |policy| text(policy, field));
-        errors.one_of(
-            &path.field(RETENTION).field(field),
-            value,
-            &["Retain", "Delete"],
-            false,
-        );
+        errors.empty_or_one_of(&path.field(RETENTION).field(field), value, &["Retain", "Delete"]);
     }
     counter(errors, &path, spec, "replicas");
     counter(errors, &path, spec, "minReadySeconds");
@@ -252,7 +247,7 @@ fn with_claim_volumes(object: &Value) -> Value {
         .collect();
     let mut object = object.clone();
     set(&mut object, "spec.template.spec.volumes", volumes);
-    // The controller replaces these too.
+    // The controller also replaces the hostname and the subdomain, so they are not validated.
     for field in ["spec.template.spec.hostname", "spec.template.spec.subdomain"] {
         crate::value::remove(&mut object, field);
     }

@@ -48,11 +48,10 @@ impl Strategy for StorageClass {
             errors.invalid_each(&Path::root("provisioner"), provisioner, problems);
         }
         parameters(&mut errors, object);
-        errors.one_of(
+        errors.empty_or_one_of(
             &Path::root("reclaimPolicy"),
             text(object, "reclaimPolicy"),
             &["Delete", "Retain"],
-            false,
         );
         errors.enumerated(
             &Path::root("volumeBindingMode"),
@@ -72,7 +71,7 @@ impl Strategy for StorageClass {
             }
         }
         let mode = "volumeBindingMode";
-        errors.immutable(&Path::root(mode), get(new, mode), get(old, mode));
+        errors.immutable_field(mode, new, old);
         [self.validate(new), errors.into_vec()].concat()
     }
 

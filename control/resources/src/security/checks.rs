@@ -16,7 +16,7 @@ pub(super) struct Violation {
 /// Checks a pod or a pod template.
 type Check = fn(&Value) -> Option<Violation>;
 
-/// In the order in which Kubernetes reports them.
+/// The checks of both `baseline` and `restricted`, in the order in which Kubernetes reports them.
 const COMMON: &[Check] = &[
     app_armor,
     bundles,
@@ -225,7 +225,7 @@ fn host_ports(pod: &Value) -> Option<Violation> {
     ))
 }
 
-/// A probe would make the node connect to any host that it names.
+/// Refuses probes and hooks that name a host, because the node would connect to it.
 fn probed_hosts(pod: &Value) -> Option<Violation> {
     fn hosts(container: &Value) -> impl Iterator<Item = &str> {
         let handlers = [
@@ -339,7 +339,7 @@ fn host_process(pod: &Value) -> Option<Violation> {
     ))
 }
 
-/// Returns the containers that add capabilities beyond the allowed ones, and those capabilities.
+/// Describes the containers that add capabilities beyond the allowed ones, and those capabilities.
 fn adding<'a>(pod: &'a Value, allowed: &[&str]) -> Option<String> {
     let wrong = |container: &'a Value| {
         let added = list(container, "securityContext.capabilities.add")

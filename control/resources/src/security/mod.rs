@@ -30,7 +30,7 @@ pub enum Level {
 /// A level in the version that a label names. The version is only displayed: the newest rules always apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standard {
-    /// Its strictness.
+    /// The strictness of the standard.
     pub level: Level,
     version: String,
 }
@@ -38,9 +38,9 @@ pub struct Standard {
 /// The Pod Security labels of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Pods that violate it are refused.
+    /// Pods that violate this standard are refused.
     pub enforce: Standard,
-    /// Pods and pod templates that violate it cause a warning.
+    /// Pods and pod templates that violate this standard cause a warning.
     pub warn: Standard,
 }
 
@@ -85,7 +85,7 @@ impl Policy {
     }
 }
 
-/// Parses one of the labels, if it is present; `otherwise` if it is invalid.
+/// Parses a Pod Security label, if it is present. Returns `otherwise` if its value is invalid.
 fn read<T>(
     errors: &mut Errors,
     namespace: &Value,

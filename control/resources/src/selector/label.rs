@@ -98,21 +98,17 @@ impl Requirement {
 
     fn holds(&self, value: Option<&str>) -> bool {
         let listed = |v: &str| self.values.contains(v);
-        let compare = |v: &str, greater: bool| {
-            let bound = self.values.first().and_then(|b| b.parse::<i64>().ok());
-            match (v.parse::<i64>().ok(), bound) {
-                (Some(v), Some(b)) if greater => v > b,
-                (Some(v), Some(b)) => v < b,
-                _ => false,
-            }
+        let order = || {
+            let bound: i64 = self.values.first()?.parse().ok()?;
+            Some(value?.parse::<i64>().ok()?.cmp(&bound))
         };
         match self.operator {
             Operator::Exists => value.is_some(),
             Operator::DoesNotExist => value.is_none(),
             Operator::Equals | Operator::In => value.is_some_and(listed),
             Operator::NotEquals | Operator::NotIn => !value.is_some_and(listed),
-            Operator::GreaterThan => value.is_some_and(|v| compare(v, true)),
-            Operator::LessThan => value.is_some_and(|v| compare(v, false)),
+            Operator::GreaterThan => order().is_some_and(|order| order.is_gt()),
+            Operator::LessThan => order().is_some_and(|order| order.is_lt()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::Path;
-use crate::FieldError;
+use crate::{FieldError, value::get};
 
 /// The most errors that a response lists. One more is kept, to tell that there were others.
 pub const MAX_ERRORS: usize = 100;
@@ -29,6 +29,12 @@ impl Errors {
 
     /// Returns the errors, up to one more than [`MAX_ERRORS`].
     pub fn into_vec(self) -> Vec<FieldError> {
+        self.0
+    }
+
+    /// Returns these errors and then all of `more`. Unlike [`Self::extend`], drops none of `more`.
+    pub(crate) fn followed_by(mut self, more: Vec<FieldError>) -> Vec<FieldError> {
+        self.0.extend(more);
         self.0
     }
 
@@ -156,11 +162,17 @@ impl Errors {
         self.push("FieldValueTooMany", path, &format!("Too many: {count}"), &detail);
     }
 
-    /// Requires one of a few texts; `required` says whether it may be empty.
-    pub fn one_of(&mut self, path: &Path<'_>, value: &str, supported: &[&str], required: bool) {
-        if value.is_empty() && required {
+    /// Requires one of a few strings, and reports the empty string as missing.
+    pub fn one_of(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
+        if value.is_empty() {
             self.required(path, "");
-        } else if !value.is_empty() && !supported.contains(&value) {
+        }
+        self.empty_or_one_of(path, value, supported);
+    }
+
+    /// Requires one of a few strings, or the empty string.
+    pub fn empty_or_one_of(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
+        if !value.is_empty() && !supported.contains(&value) {
             self.not_supported(path, value, supported);
         }
     }
@@ -199,6 +211,11 @@ impl Errors {
         if new.is_some() != old.is_some() || !crate::value::same(new, old) {
             self.invalid(path, new.cloned().unwrap_or_default(), "field is immutable");
         }
+    }
+
+    /// Requires the field at a dotted path to mean the same in the objects `new` and `old`.
+    pub(crate) fn immutable_field(&mut self, field: &str, new: &Value, old: &Value) {
+        self.immutable(&Path::root(field), get(new, field), get(old, field));
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn optional_name(
 
 /// Requires one of a few strings.
 pub(crate) fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, supported: &[&str]) {
-    errors.one_of(&path.field(field), text(object, field), supported, true);
+    errors.one_of(&path.field(field), text(object, field), supported);
 }
 
 /// Requires one of a few strings. An absent one is unsupported like any other, where [`choice`] reports it as required.

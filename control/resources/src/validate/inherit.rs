@@ -1,12 +1,13 @@
-//! The faults that a controller may copy from a stored pod template, so that a workload from an earlier release replaces its pods.
+//! Decides which validation errors a controller may copy from a stored pod template, so that a workload from an earlier release can still
+//! replace its pods.
 //!
-//! They are those with which releases up to 0.2.0 ran pods. Others are refused, because 0.1.0 stored some templates unvalidated, and a
-//! node relies on valid names, paths and resources.
+//! Only the errors with which releases up to 0.2.0 ran pods are inherited. Others are refused, because 0.1.0 stored some templates
+//! unvalidated, and a node relies on valid names, paths and resources.
 
 use super::{MAX_ERRORS, errors::is_consequence, ratchet::steps};
 use crate::FieldError;
 
-/// The fields whose faults are inherited, at any depth.
+/// The fields whose errors are inherited, at any depth.
 const FIELDS: &[&str] = &[
     "affinity",
     "annotations",
@@ -27,7 +28,7 @@ const FIELDS: &[&str] = &[
     "windowsOptions",
 ];
 
-/// The rules whose faults are inherited in any field, by the start of their detail.
+/// The rules whose errors are inherited in any field, each given by the start of the error's detail.
 const RULES: &[&str] = &[
     "conflicting duplicate paths",
     "apparmor profile in annotation",
@@ -55,7 +56,7 @@ pub(crate) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> b
         let is_harmless = steps(&error.field).any(|step| FIELDS.contains(&step))
             || error.message.starts_with("Unsupported value: \"\":")
             || breaks(error, RULES);
-        // The paths differ at their start.
+        // The two paths have different prefixes, so only their last steps are compared.
         let is_same = |known: &FieldError| {
             known.message == error.message && steps(&known.field).last() == steps(&error.field).last()
         };
@@ -64,7 +65,8 @@ pub(crate) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> b
     errors.len() < MAX_ERRORS && errors.iter().all(is_inherited)
 }
 
-/// Looks only at the last part of the message, because the parts before it quote the user's value.
+/// Whether an error is about one of `rules`. Looks only at the last part of the message, because the parts before it quote the user's
+/// value.
 fn breaks(error: &FieldError, rules: &[&str]) -> bool {
     let detail = error.message.rsplit(": ").next().unwrap_or_default();
     !detail.contains('"') && rules.iter().any(|rule| detail.starts_with(rule))

@@ -33,7 +33,8 @@ pub fn object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule)
     }
 }
 
-/// `metadata` of a custom object, or of one of the few built-in kinds whose finalizers may be bare names such as `finalizers.example.com`.
+/// Validates the `metadata` of a custom object, or of one of the few built-in kinds whose finalizers may be bare names such as
+/// `finalizers.example.com`.
 pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule) {
     let root = Path::root("metadata");
     let metadata = get(object, "metadata").unwrap_or(&Value::Null);
@@ -223,13 +224,13 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// [`update`] for the status of a namespaced kind. Such a write can change labels, annotations and finalizers too.
+/// Validates the `metadata` in a write to the status of a namespaced kind. Such a write can also change labels, annotations and finalizers.
 pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
     update(errors, new, old);
     object(errors, new, Scope::Namespaced, names::path_segment);
 }
 
-/// The `metadata` of a template that may have only labels and annotations.
+/// Validates the `metadata` of a template that may have only labels and annotations.
 pub(crate) fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
     let at = path.field("metadata");
     labels_and_annotations(errors, &at, get(template, "metadata"));

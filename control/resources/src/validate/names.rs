@@ -230,7 +230,7 @@ pub fn config_key(key: &str) -> Vec<String> {
     wrong
 }
 
-/// A subdomain that may end in a dash, like the prefix of a generated name.
+/// Checks a subdomain that may end in a dash, like the prefix of a generated name.
 pub fn subdomain_prefix(name: &str) -> Vec<String> {
     match name.strip_suffix('-') {
         Some(base) if !base.is_empty() => dns1123_subdomain(&format!("{base}a")),
@@ -238,7 +238,7 @@ pub fn subdomain_prefix(name: &str) -> Vec<String> {
     }
 }
 
-/// DNS search domains: the root, or a subdomain that may have underscores and a final dot.
+/// Checks a DNS search domain: the root, or a subdomain that may have underscores and a final dot.
 pub fn search_domain(name: &str) -> Vec<String> {
     const FORM: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
     let domain = name.strip_suffix('.').unwrap_or(name);
@@ -254,7 +254,7 @@ pub fn search_domain(name: &str) -> Vec<String> {
     wrong
 }
 
-/// The `reason` of a condition.
+/// Checks the `reason` of a condition.
 pub(crate) fn condition_reason(reason: &str) -> Vec<String> {
     let is_valid = reason.starts_with(|c: char| c.is_ascii_alphabetic())
         && !reason.ends_with([',', ':'])
@@ -265,7 +265,7 @@ pub(crate) fn condition_reason(reason: &str) -> Vec<String> {
     Vec::from_iter((!is_valid).then(|| text.to_owned()))
 }
 
-/// An identifier of the C language.
+/// Checks an identifier of the C language.
 pub(crate) fn c_identifier(name: &str) -> Vec<String> {
     let is_valid = name.starts_with(|c: char| !c.is_ascii_digit())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');

@@ -69,7 +69,7 @@ pub(crate) fn container_resource_name(name: &str) -> Vec<String> {
     if !name.contains('/') && !is_standard_for_containers(name) {
         wrong.push("must be a standard resource for containers".into());
     }
-    // A quota names it with this prefix.
+    // A quota names an extended resource with the prefix `requests.`, so the name must stay valid with that prefix.
     if is_extended(name)
         && (name.starts_with("requests.") || !names::qualified_name(&format!("requests.{name}")).is_empty())
     {

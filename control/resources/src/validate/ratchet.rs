@@ -25,7 +25,8 @@ pub(crate) fn update(strategy: &dyn Strategy, part: Part, new: &Value, old: &Val
     if errors.len() < MAX_ERRORS {
         return without_stored(errors, strategy, part, new, old);
     }
-    // The list may be cut short and hide a new error. Such an object can still be scaled down and deleted.
+    // The list of errors may be truncated, and so hide a new error. An update that changes only the independent fields is validated on
+    // those alone, so that such an object can still be scaled down and deleted.
     let with_independent = |from: &Value, mut to: Value| {
         INDEPENDENT.iter().for_each(|field| carry(field, from, &mut to));
         to
@@ -50,7 +51,7 @@ fn without_stored(
     if errors.is_empty() {
         return errors;
     }
-    // Counted, so that one stored fault does not excuse copies of itself.
+    // Stored errors are counted, so that one of them does not excuse new copies of itself.
     let mut stored: HashMap<Fault<'_>, usize> = HashMap::new();
     for error in strategy.validate_update(part, old, old) {
         *stored.entry(Fault::of(&error, old)).or_default() += 1;

@@ -85,11 +85,11 @@ impl Check {
 
     fn new(keywords: &Map<String, Value>, keyword: &str, value: &Value) -> Option<Self> {
         let count = || usize::try_from(value.as_u64()?).ok();
-        let bound = |is_maximum, exclusive| {
+        let bound = |exclusive| {
             let exclusive = keywords.get(exclusive).is_some_and(|flag| *flag == true);
             Some(Self::Bound {
                 limit: value.as_f64()?,
-                is_maximum,
+                is_maximum: keyword == "maximum",
                 exclusive,
             })
         };
@@ -113,8 +113,8 @@ impl Check {
             "enum" => Self::Enum(value.as_array().filter(|values| !values.is_empty())?.clone()),
             "format" => Self::Format(value.as_str()?.to_owned(), formats::test(value.as_str()?)?),
             "pattern" => Self::Pattern(value.as_str()?.to_owned(), OnceLock::new()),
-            "minimum" => bound(false, "exclusiveMinimum")?,
-            "maximum" => bound(true, "exclusiveMaximum")?,
+            "minimum" => bound("exclusiveMinimum")?,
+            "maximum" => bound("exclusiveMaximum")?,
             "multipleOf" => Self::MultipleOf(value.as_f64().filter(|factor| *factor > 0.0)?),
             "minLength" => Self::AtLeast(Size::Length, count()?),
             "maxLength" => Self::AtMost(Size::Length, count()?),

@@ -37,17 +37,17 @@ fn compile(source: &str) -> Result<Program, CompileError> {
 struct Subject<'a> {
     value: &'a Value,
     old: Option<&'a Value>,
-    /// The update leaves it, or something around it, as it was.
+    /// Whether the update leaves this value, or one that contains it, unchanged.
     is_unchanged: bool,
 }
 
 impl<'a> Subject<'a> {
-    fn new(schema: &Validator, value: &'a Value, old: Option<&'a Value>, is_inside_unchanged: bool) -> Self {
+    fn new(schema: &Validator, value: &'a Value, old: Option<&'a Value>, parent: Option<Self>) -> Self {
         let old = old.filter(|old| !old.is_null());
         Self {
             value,
             old,
-            is_unchanged: is_inside_unchanged || schema.is_unchanged(value, old),
+            is_unchanged: parent.is_some_and(|parent| parent.is_unchanged) || schema.is_unchanged(value, old),
         }
     }
 }
@@ -71,7 +71,7 @@ impl Validator {
         let _ = self.run_rules(
             errors,
             &root,
-            Subject::new(self, object, old, false),
+            Subject::new(self, object, old, None),
             &mut Budget::new(Budget::REQUEST),
         );
     }
@@ -114,7 +114,7 @@ impl Validator {
                     validator.run_rules(
                         errors,
                         &path,
-                        Subject::new(validator, member, old, subject.is_unchanged),
+                        Subject::new(validator, member, old, Some(subject)),
                         budget,
                     )?;
                 }
@@ -124,7 +124,7 @@ impl Validator {
                     validator.run_rules(
                         errors,
                         &path.index(index),
-                        Subject::new(validator, item, old, subject.is_unchanged),
+                        Subject::new(validator, item, old, Some(subject)),
                         budget,
                     )?;
                 }
@@ -239,13 +239,21 @@ impl Rule {
     }
 }
 
-/// Validates a rule of a CustomResourceDefinition. `is_correlatable`: its value has an old one, as no item of a plain list does.
+/// Whether a value can be matched with the stored one, so that its rules may use `oldSelf`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Correlation {
+    Possible,
+    /// The value is inside an item of a list that is not a list map.
+    Impossible,
+}
+
+/// Validates a rule of a CustomResourceDefinition.
 pub(crate) fn check(
     errors: &mut Errors,
     path: &Path<'_>,
     rule: &Value,
     scope: RuleScope<'_>,
-    is_correlatable: bool,
+    correlation: Correlation,
 ) {
     let checked = |source: &str| Ok::<_, CompileError>((compile(source)?, scope.check(source)?));
     let (at, source) = (path.field("rule"), text(rule, "rule"));
@@ -255,7 +263,7 @@ pub(crate) fn check(
         Ok((_, output)) if !matches!(output, Output::Bool | Output::Dynamic) => {
             errors.invalid(&at, source, "cel expression must evaluate to a bool")
         }
-        Ok((program, _)) if program.references("oldSelf") && !is_correlatable => {
+        Ok((program, _)) if program.references("oldSelf") && correlation == Correlation::Impossible => {
             errors.invalid(
                 &at,
                 source,

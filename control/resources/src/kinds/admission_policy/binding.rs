@@ -9,7 +9,7 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path, labels,
+        Errors, Path, fields, labels,
         meta::{self as metadata, Scope},
         names,
     },
@@ -39,10 +39,7 @@ impl Strategy for Binding {
         let mut errors = Errors::new();
         metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        match text(spec, "policyName") {
-            "" => errors.required(&path.field("policyName"), ""),
-            name => errors.invalid_each(&path.field("policyName"), name, names::dns1123_subdomain(name)),
-        }
+        fields::name(&mut errors, &path, spec, "policyName", names::dns1123_subdomain);
         if let Some(reference) = get(spec, "paramRef") {
             validate_param_ref(&mut errors, &path.field("paramRef"), reference);
         }
@@ -103,12 +100,12 @@ fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
             }
         }
     }
-    let action = text(reference, "parameterNotFoundAction");
-    errors.one_of(
-        &path.field("parameterNotFoundAction"),
-        action,
+    fields::choice(
+        errors,
+        path,
+        reference,
+        "parameterNotFoundAction",
         &["Deny", "Allow"],
-        true,
     );
 }
 

@@ -10,7 +10,7 @@ use crate::{
     validate::{
         Errors, Path,
         expression::{BOOL, Expected, compiles},
-        names,
+        fields, names,
     },
     value::{get, has, list, text},
 };
@@ -152,7 +152,7 @@ pub(super) fn mutations(errors: &mut Errors, path: &Path<'_>, spec: &Value, scop
         let (path, patch_type) = (at.index(index), text(mutation, "patchType"));
         let known = TYPES.map(|(name, ..)| name);
         if !known.contains(&patch_type) {
-            errors.one_of(&path.field("patchType"), patch_type, &known, true);
+            errors.one_of(&path.field("patchType"), patch_type, &known);
             continue;
         }
         for (name, field, expected) in TYPES {
@@ -172,11 +172,5 @@ pub(super) fn mutations(errors: &mut Errors, path: &Path<'_>, spec: &Value, scop
             }
         }
     }
-    let policy = text(spec, "reinvocationPolicy");
-    errors.one_of(
-        &path.field("reinvocationPolicy"),
-        policy,
-        &["IfNeeded", "Never"],
-        true,
-    );
+    fields::choice(errors, path, spec, "reinvocationPolicy", &["IfNeeded", "Never"]);
 }

@@ -161,7 +161,6 @@ fn validate(errors: &mut Errors, object: &Value, old: &Value) {
         &path.field("concurrencyPolicy"),
         policy,
         &["Allow", "Forbid", "Replace"],
-        true,
     );
     let (at, job_spec) = (path.field("jobTemplate.spec"), &spec["jobTemplate"]["spec"]);
     job::validate::spec(errors, &at, job_spec);

@@ -22,7 +22,7 @@ fn each_alternative(path: &Path<'_>, schema: &Value, visit: Visitor<'_>) {
     }
 }
 
-/// Visits a schema and all below it.
+/// Visits a schema and all the schemas below it.
 fn walk(path: &Path<'_>, schema: &Value, visit: Visitor<'_>) {
     visit(path, schema);
     for (name, property) in entries(schema, "properties") {

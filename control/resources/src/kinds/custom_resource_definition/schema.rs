@@ -9,7 +9,10 @@ use skiff_schema::structural::Node;
 use super::resource_schema;
 use crate::{
     Part,
-    custom::validate::{RULES, Validator, rules},
+    custom::validate::{
+        RULES, Validator,
+        rules::{self, Correlation},
+    },
     validate::{Errors, Path},
     value::{entries, flag, get, has, list, text},
 };
@@ -67,15 +70,8 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         );
     }
     let metadata = &schema["properties"]["metadata"];
-    let is_other_keyword = |(keyword, _): (&str, _)| {
-        !["type", "properties", "default", "example", "externalDocs"].contains(&keyword)
-    };
-    let keywords = metadata
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(keyword, value)| (keyword.as_str(), value));
-    if keywords.into_iter().any(is_other_keyword)
+    let allowed = ["type", "properties", "default", "example", "externalDocs"];
+    if entries(metadata, "").any(|(keyword, _)| !allowed.contains(&keyword))
         || entries(metadata, "properties").any(|(name, _)| name != "name" && name != "generateName")
     {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
@@ -88,17 +84,16 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     }
     resource_schema::no_dialect(errors, path, schema);
     resource_schema::complete(errors, path, schema);
-    node(errors, path, schema, AT_ROOT, true);
+    node(errors, path, schema, AT_ROOT, Correlation::Possible);
 }
 
-/// Validates a schema and all below it. `place` completes the message about a missing type, and `is_correlatable` says
-/// whether rules may use `oldSelf`.
-fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_correlatable: bool) {
+/// Validates a schema and all below it. `place` completes the message about a missing type.
+fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, correlation: Correlation) {
     let kind = text(schema, "type");
     if kind.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
         errors.required(&path.field("type"), &format!("must not be empty {place}"));
     }
-    errors.one_of(&path.field("type"), kind, &TYPES, false);
+    errors.empty_or_one_of(&path.field("type"), kind, &TYPES);
     if place == AT_ROOT || flag(schema, EMBEDDED) {
         resource_schema::meta_fields(errors, path, schema, place == AT_ROOT);
     }
@@ -109,13 +104,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
             is_root: place == AT_ROOT,
             optional_old_self: flag(rule, "optionalOldSelf"),
         };
-        rules::check(
-            errors,
-            &path.field(RULES).index(index),
-            rule,
-            scope,
-            is_correlatable,
-        );
+        rules::check(errors, &path.field(RULES).index(index), rule, scope, correlation);
     }
     constraints(errors, path, schema, Position::Outside);
     for (name, property) in entries(schema, "properties") {
@@ -124,7 +113,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
             &path.field("properties").key(name),
             property,
             "for specified object fields",
-            is_correlatable,
+            correlation,
         );
     }
     if let Some(additional) = schema
@@ -142,7 +131,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
                 &path.field("additionalProperties"),
                 additional,
                 "for specified object fields",
-                is_correlatable,
+                correlation,
             );
         }
     }
@@ -152,7 +141,11 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
             &path.field("items"),
             items,
             "for specified array items",
-            is_correlatable && schema[LIST_TYPE] == "map",
+            if schema[LIST_TYPE] == "map" {
+                correlation
+            } else {
+                Correlation::Impossible
+            },
         ),
         Some(_) => errors.forbidden(&path.field("items"), ONE_ITEM_SCHEMA),
         None if kind == "array" => errors.required(&path.field("items"), "must be specified"),
@@ -167,9 +160,9 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Outside,
-    /// The first item in the `allOf` of a schema that is outside.
+    /// The first item in the `allOf` of a schema whose position is `Outside`.
     FirstOfAll,
-    /// Any other, where not even `anyOf: [{type: integer}, {type: string}]` may name types.
+    /// Any other position, where not even `anyOf: [{type: integer}, {type: string}]` may name types.
     Inside,
 }
 

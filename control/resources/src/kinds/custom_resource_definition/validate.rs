@@ -10,7 +10,7 @@ use crate::{
     Part,
     custom::{is_established, validate::rules},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self as metadata, Scope},
         names, required_text, webhook,
     },
@@ -40,12 +40,8 @@ pub(super) fn create(errors: &mut Errors, crd: &Value) {
 fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
     metadata::extension_object(errors, crd, Scope::Cluster, names::dns1123_subdomain);
     group_and_name(errors, crd);
-    errors.one_of(
-        &Path::root("spec.scope"),
-        text(crd, "spec.scope"),
-        &["Cluster", "Namespaced"],
-        true,
-    );
+    let scope = text(crd, "spec.scope");
+    errors.one_of(&Path::root("spec.scope"), scope, &["Cluster", "Namespaced"]);
     for field in ["plural", "singular", "kind", "listKind"] {
         required_text(errors, &Path::root("spec.names"), &crd["spec"]["names"], field);
     }
@@ -87,7 +83,8 @@ fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
         .enumerate()
         .filter(|(_, item)| !known.contains(item))
     {
-        // The path of a stored schema's faults changes when another version is added, so ratcheting would miss them.
+        // A stored schema is not checked again: the path of its errors changes when another version is added, so ratcheting would miss
+        // them.
         let is_stored = schemas.contains(&(&item["schema"], &item["subresources"]));
         version(errors, &path.index(index), item, &shared, is_stored);
     }
@@ -104,10 +101,10 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
             &new["status"]["acceptedNames"],
         );
     }
-    // Ratcheting passes the stored object twice to learn its faults, which include those of its schemas.
+    // Ratcheting passes the stored object as both `new` and `old` to learn its errors, which must include those of its schemas.
     definition(errors, new, (!std::ptr::eq(new, old)).then_some(old));
     for field in ["spec.group", "spec.names.plural"] {
-        errors.immutable(&Path::root(field), get(new, field), get(old, field));
+        errors.immutable_field(field, new, old);
     }
     if is_established(old) {
         if has_unusable_bundle(new) && !has_unusable_bundle(old) {
@@ -119,7 +116,7 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
             );
         }
         for field in ["spec.scope", "spec.names.kind"] {
-            errors.immutable(&Path::root(field), get(new, field), get(old, field));
+            errors.immutable_field(field, new, old);
         }
     }
 }
@@ -287,9 +284,7 @@ fn scale_paths(errors: &mut Errors, path: &Path<'_>, scale: &Value) {
 }
 
 fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
-    if text(column, "name").is_empty() {
-        errors.required(&path.field("name"), "");
-    }
+    required_text(errors, path, column, "name");
     required_text(errors, path, column, "type");
     for (field, supported) in [
         ("type", "boolean,date,integer,number,string"),
@@ -340,12 +335,7 @@ fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], roo
 
 fn conversion(errors: &mut Errors, conversion: &Value) {
     let path = Path::root("spec.conversion");
-    errors.one_of(
-        &path.field("strategy"),
-        text(conversion, "strategy"),
-        &["None", "Webhook"],
-        true,
-    );
+    fields::choice(errors, &path, conversion, "strategy", &["None", "Webhook"]);
     let (config_at, config) = (
         path.field("webhookClientConfig"),
         get(conversion, "webhook.clientConfig"),

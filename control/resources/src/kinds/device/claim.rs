@@ -160,7 +160,7 @@ fn selectors(errors: &mut Errors, path: &Path<'_>, object: &Value) {
         if source.len() > MAX_BYTES {
             return errors.too_long(&at, MAX_BYTES);
         }
-        // Only selectors have `cel.bind` and `includes`, so the compiler would refuse them.
+        // Only device selectors have `cel.bind` and `includes`. The compiler lacks both, so such an expression is not checked.
         if source.contains("cel.bind") || source.contains(".includes") {
             return;
         }

@@ -297,7 +297,7 @@ fn limit_response(errors: &mut Errors, path: &Path<'_>, response: &Value) {
     }
 }
 
-/// Requires that one hash is enough to deal a hand of queues.
+/// Requires that one hash has enough bits to deal a hand of queues (shuffle sharding).
 fn sharding(errors: &mut Errors, path: &Path<'_>, queuing: &Value) {
     const MAX_QUEUES: i64 = 10_000_000;
     const MAX_BITS: f64 = 60.0;

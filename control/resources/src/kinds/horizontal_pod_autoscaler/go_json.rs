@@ -26,7 +26,7 @@ fn ordered(value: &Value) -> String {
             let mut members = Vec::from_iter(entries(value, ""));
             members.sort_by_cached_key(|(key, _)| ORDER.split(' ').position(|known| known == *key));
             let members = members.into_iter().map(|(key, member)| match key {
-                // A map, whose keys stay sorted.
+                // `matchLabels` is a Go map, so its keys stay sorted.
                 "matchLabels" => format!("\"{key}\":{member}"),
                 _ => format!("{}:{}", Value::from(key), ordered(member)),
             });

@@ -32,7 +32,7 @@ pub(super) fn spec(errors: &mut Errors, spec: &Value) {
     }
     reference(errors, &path.field("scaleTargetRef"), &spec["scaleTargetRef"]);
     let version = text(spec, "scaleTargetRef.apiVersion");
-    // The only scalable kind of the core group.
+    // ReplicationController is the only scalable kind of the core group.
     if text(spec, "scaleTargetRef.kind") != "ReplicationController"
         && version.split_once('/').is_none_or(|(group, _)| group.is_empty())
     {

@@ -90,7 +90,7 @@ impl Strategy for Job {
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         inherit_labels(new);
         meta::separate_status(part, new, old);
-        // A status brings no template of its own, or one without labels.
+        // A write to the status may bring no template, or one without labels, so the labels are inherited again from the stored one.
         inherit_labels(new);
         meta::count_changes(new, old, &["spec"]);
     }

@@ -177,6 +177,6 @@ fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, sup
             let detail = format!(r#"valid values: ["{}"]"#, supported.join(r#"" ""#));
             errors.required(&path.field(field), &detail);
         }
-        value => errors.one_of(&path.field(field), value, supported, true),
+        value => errors.one_of(&path.field(field), value, supported),
     }
 }

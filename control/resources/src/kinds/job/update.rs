@@ -5,13 +5,13 @@ use serde_json::Value;
 use super::status;
 use crate::{
     validate::{Errors, Path},
-    value::{entries, flag, get, has, int, list_mut, remove, text},
+    value::{entries, flag, has, int, list_mut, remove, text},
 };
 
 /// Reports changes to immutable fields.
 pub(super) fn spec(errors: &mut Errors, new: &Value, old: &Value) {
     let immutable = |errors: &mut Errors, field: &str| {
-        errors.immutable(&Path::root(field), get(new, field), get(old, field));
+        errors.immutable_field(field, new, old);
     };
     if text(new, "spec.completionMode") != "Indexed" {
         immutable(errors, "spec.completions");

@@ -132,7 +132,7 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             let detail = r#"only "Never" is supported when podFailurePolicy is specified"#;
             errors.invalid(&at, "OnFailure", detail);
         }
-        other => errors.one_of(&at, other, &["OnFailure", "Never"], true),
+        other => errors.one_of(&at, other, &["OnFailure", "Never"]),
     }
 }
 

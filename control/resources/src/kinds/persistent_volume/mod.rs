@@ -82,7 +82,7 @@ impl Strategy for PersistentVolume {
                 ));
             }
         }
-        // Kubernetes warns about these two only in pods.
+        // Kubernetes warns about `flocker` and `quobyte` only in pods.
         for (source, _) in entries(spec, "").filter(|(name, _)| !matches!(*name, "flocker" | "quobyte")) {
             warn::removed_source(&mut found, &path, source);
         }

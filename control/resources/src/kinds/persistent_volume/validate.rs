@@ -86,7 +86,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
             errors.immutable(&Path::root(field), get(spec, field), get(before, field));
         }
     }
-    [errors.into_vec(), create(new)].concat()
+    errors.followed_by(create(new))
 }
 
 /// Whether a volume of the built-in provisioner goes to another node, in a later epoch.
@@ -171,12 +171,8 @@ pub(crate) fn optional_name(errors: &mut Errors, path: &Path<'_>, object: &Value
 
 /// Validates `storageClassName` and `volumeMode`.
 pub(crate) fn class_and_mode(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    const MODES: &[&str] = &["Block", "Filesystem"];
     optional_name(errors, path, spec, "storageClassName");
-    let mode = spec["volumeMode"].as_str();
-    if let Some(mode) = mode.filter(|mode| !MODES.contains(mode)) {
-        errors.not_supported(&path.field("volumeMode"), mode, MODES);
-    }
+    fields::optional_choice(errors, path, spec, "volumeMode", &["Block", "Filesystem"]);
 }
 
 fn sources(spec: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
@@ -190,7 +186,7 @@ fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: 
     capacity(errors, &path.field("capacity"), &spec["capacity"]);
     let policy_path = path.field("persistentVolumeReclaimPolicy");
     let policy = text(spec, "persistentVolumeReclaimPolicy");
-    errors.one_of(&policy_path, policy, &["Delete", "Recycle", "Retain"], true);
+    errors.one_of(&policy_path, policy, &["Delete", "Recycle", "Retain"]);
     if let Some(affinity) = get(spec, "nodeAffinity") {
         let at = path.field("nodeAffinity.required");
         match get(affinity, "required") {
@@ -284,7 +280,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str)
         _ => volume_source::check(errors, path, name, source, Owner::PersistentVolume, volume_name),
     }
     for (extra, source) in sources {
-        // Kubernetes accepts this one after another source.
+        // Kubernetes accepts `flexVolume` after another source.
         if extra == "flexVolume" {
             volume_source::check(errors, path, extra, source, Owner::PersistentVolume, volume_name);
         } else {
@@ -298,7 +294,7 @@ fn csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     volume_source::driver(errors, path, source, "driver");
     required_text(errors, path, source, "volumeHandle");
     for (field, secret) in entries(source, "") {
-        // Kubernetes does not check the one for staging.
+        // Kubernetes does not check `nodeStageSecretRef`.
         if field.ends_with("SecretRef") && field != "nodeStageSecretRef" && !secret.is_null() {
             fields::name(
                 errors,

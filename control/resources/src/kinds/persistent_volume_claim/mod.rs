@@ -147,10 +147,12 @@ fn mirror_data_source(claim: &mut Value) {
             ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot") => {
                 set(claim, "spec.dataSourceRef", source);
             }
-            _ => drop(remove(claim, "spec.dataSource")),
+            _ => {
+                remove(claim, "spec.dataSource");
+            }
         },
         (None, Some(mut reference)) => {
-            // Release 0.2.0 stored the reference without it.
+            // Release 0.2.0 stored the reference without its namespace.
             remove(&mut reference, "namespace");
             set(claim, "spec.dataSource", reference.clone());
             set(claim, "spec.dataSourceRef", reference);

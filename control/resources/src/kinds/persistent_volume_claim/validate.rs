@@ -135,7 +135,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         get(new, "spec.volumeMode"),
         get(old, "spec.volumeMode"),
     );
-    [errors.into_vec(), create(new)].concat()
+    errors.followed_by(create(new))
 }
 
 /// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with the class annotation. Reports a

@@ -12,7 +12,7 @@ use crate::{
 
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// These two are followed by the name of a container.
+/// The prefixes of the seccomp and AppArmor annotations, which the name of a container follows.
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_FIELD: &str = "securityContext.seccompProfile";

@@ -114,7 +114,7 @@ impl Summary {
         summary
     }
 
-    /// Scans the init containers up to the current one. Returns whether there is one.
+    /// Scans the init containers up to the one in progress. Returns whether one is in progress.
     fn init_containers(&mut self, pod: &Value) -> bool {
         let specs = list(pod, "spec.initContainers");
         let sidecar_names: HashSet<&str> = specs
@@ -161,7 +161,7 @@ impl Summary {
 
     fn containers(&mut self, pod: &Value) {
         let mut running = false;
-        // The first container takes precedence.
+        // The loop runs backwards, because the first container's reason takes precedence.
         for status in list(pod, "status.containerStatuses").iter().rev() {
             self.count_restarts(status);
             let waiting = text(status, "state.waiting.reason");

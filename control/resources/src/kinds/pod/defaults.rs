@@ -3,13 +3,13 @@
 //! String and plain integer fields count as unset when empty or zero, as they do in Kubernetes; fields that are
 //! pointers there count as unset when absent.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{CONTAINER_LISTS, pull_policy, resources};
 use crate::{
     quantity,
     value::{
-        entries, flag, get, get_mut, int, list, list_mut, set, set_default, set_default_int,
+        entries, flag, get, get_mut, int, list, list_mut, make_object, set, set_default, set_default_int,
         set_default_text, text,
     },
 };
@@ -72,8 +72,7 @@ fn pod_spec(spec: &mut Value) {
     set_default(spec, "securityContext", json!({}));
     service_account(spec);
     newer(spec);
-    for_each_container(spec, &["initContainers", "containers"], container);
-    for_each_container(spec, &["ephemeralContainers"], container);
+    for_each_container(spec, &CONTAINER_LISTS, container);
     for volume_source in list_mut(spec, "volumes") {
         volume(volume_source);
     }
@@ -85,7 +84,7 @@ fn pod_spec(spec: &mut Value) {
     }
 }
 
-/// The defaults of a pod spec that releases up to 0.2.0 did not store.
+/// Sets the defaults of a pod spec that releases up to 0.2.0 did not store.
 pub(crate) fn newer(spec: &mut Value) {
     for_each_container(spec, &CONTAINER_LISTS, |container| {
         for env in list_mut(container, "env") {
@@ -175,14 +174,8 @@ fn add_requests(resources: &mut Value, missing: Vec<(String, Value)>) {
     if missing.is_empty() {
         return;
     }
-    if let Some(resources) = resources.as_object_mut() {
-        let requests = resources.entry("requests").or_insert_with(|| json!({}));
-        if requests.is_null() {
-            *requests = Value::Object(Map::new());
-        }
-        if let Some(requests) = requests.as_object_mut() {
-            requests.extend(missing);
-        }
+    if let Some(requests) = make_object(resources, "requests") {
+        requests.extend(missing);
     }
 }
 

@@ -16,9 +16,9 @@ const EXPRESSIONS: &str = "labelSelector.matchExpressions";
 /// Bounds the growth of a pod that has not been validated yet. With this many expressions it is too large to store.
 const MAX_MERGED: usize = 1 << 17;
 
-/// Adds the values that a new pod has for these keys to the selectors beside them.
+/// Adds a new pod's values for the label keys of each term to that term's `labelSelector`.
 ///
-/// Idempotent, because a create is prepared again when its generated name is taken.
+/// The merge is idempotent, because a create is prepared again when its generated name is taken.
 pub(super) fn merge(pod: &mut Value) {
     if !has(pod, "spec.affinity") && !has(pod, "spec.topologySpreadConstraints") {
         return;
@@ -79,7 +79,7 @@ pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, term: &Value) {
         fields::each_name(errors, path, term, field, names::qualified_name);
     }
     let matched: HashMap<&str, usize> = keys(term, MATCH).zip(0..).collect();
-    // One use of a key in the selector may be the merged one.
+    // A key may appear once in the selector, because the merge put it there.
     let mut selected: HashSet<&str> = entries(term, "labelSelector.matchLabels")
         .map(|(key, _)| key)
         .collect();

@@ -55,7 +55,7 @@ impl Strategy for Pod {
             .and_then(Value::as_str)
             .unwrap_or_else(|| qos_class(object));
         let mut status = json!({"phase": "Pending", "qosClass": class});
-        // Set here, because the scheduler ignores a gated pod.
+        // The condition is set here, because the scheduler ignores a gated pod.
         if !list(object, "spec.schedulingGates").is_empty() {
             status["conditions"] = json!([{
                 "type": "PodScheduled",

@@ -43,7 +43,7 @@ impl Strategy for Service {
         if part == Part::Main {
             keep_allocated(new, old);
             drop_outlived(new, old);
-            // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. The list would make it invalid.
+            // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. Defaulting `clusterIPs` would make it invalid.
             if needs_cluster_ip(new) || get(new, "spec.clusterIP") != get(old, "spec.clusterIP") {
                 addresses(new);
             }
@@ -182,7 +182,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         {
             carry("spec.clusterIPs", old, new);
         }
-        // The client knows only `clusterIP`: the list follows it, and validation reports any error.
+        // If a client changes only `clusterIP`, the first item of `clusterIPs` follows it, and validation reports any error.
         let single = text(new, "spec.clusterIP").to_owned();
         if single != text(old, "spec.clusterIP")
             && get(new, "spec.clusterIPs") == get(old, "spec.clusterIPs")
@@ -198,7 +198,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
     if needs_node_ports(new) && needs_node_ports(old) {
         keep_node_ports(new, old, |port| text(port, "name").to_owned());
-        // Kubernetes gives a renamed port any free number. Its former one is the least surprising.
+        // Kubernetes gives a renamed port any free node port. Keeping its former one is the least surprising choice.
         keep_node_ports(new, old, |port| {
             (text(port, "protocol").to_owned(), int(port, "port"))
         });
@@ -211,7 +211,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// Gives each port without a node port that of the stored port with the same `key`, unless another port has it now.
+/// Gives each port without a node port that of the stored port with the same `key`, unless another port has taken it.
 fn keep_node_ports<Key: Eq + Hash>(new: &mut Value, old: &Value, key: impl Fn(&Value) -> Key) {
     let taken = node_ports(new);
     let former: HashMap<Key, i64> = list(old, "spec.ports")

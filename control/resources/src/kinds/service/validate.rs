@@ -24,14 +24,12 @@ const SPEC: Path<'static> = Path::root("spec");
 pub(super) fn service(object: &Value) -> Errors {
     let mut errors = Errors::new();
     meta::object(&mut errors, object, Scope::Namespaced, names::dns1123_label);
-    let empty = Value::Null;
-    let spec = get(object, "spec").unwrap_or(&empty);
+    let spec = &object["spec"];
     let kind = text(spec, "type");
     errors.one_of(
         &SPEC.field("type"),
         kind,
         &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
-        true,
     );
     labels::labels(&mut errors, &SPEC.field("selector"), get(spec, "selector"));
     affinity(&mut errors, spec);
@@ -103,12 +101,7 @@ pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
 
 fn affinity(errors: &mut Errors, spec: &Value) {
     let affinity = text(spec, "sessionAffinity");
-    errors.one_of(
-        &SPEC.field("sessionAffinity"),
-        affinity,
-        &["ClientIP", "None"],
-        true,
-    );
+    errors.one_of(&SPEC.field("sessionAffinity"), affinity, &["ClientIP", "None"]);
     if affinity == "ClientIP" {
         let seconds = int(spec, "sessionAffinityConfig.clientIP.timeoutSeconds").unwrap_or_default();
         if !(1..=86400).contains(&seconds) {
@@ -129,11 +122,8 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
         if !addresses.is_empty() {
             errors.forbidden(&at, "may not be set for ExternalName services");
         }
-        for field in ["ipFamilies", "ipFamilyPolicy"] {
-            if has(spec, field) {
-                errors.forbidden(&SPEC.field(field), "may not be set for ExternalName services");
-            }
-        }
+        let why = "may not be set for ExternalName services";
+        fields::forbid(errors, &SPEC, spec, &["ipFamilies", "ipFamilyPolicy"], why);
         let name = text(spec, "externalName");
         let plain = name.strip_suffix('.').unwrap_or(name);
         if name.is_empty() {
@@ -233,7 +223,7 @@ fn ports(errors: &mut Errors, spec: &Value, kind: &str) {
         let number = int(found, "port").unwrap_or_default();
         port(errors, &at.field("port"), number);
         let protocol = text(found, "protocol");
-        errors.one_of(&at.field("protocol"), protocol, &["SCTP", "TCP", "UDP"], true);
+        errors.one_of(&at.field("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
         port_or_name(errors, &at.field("targetPort"), get(found, "targetPort"));
         fields::optional_name(errors, &at, found, "appProtocol", names::qualified_name);
         if !seen_ports.insert((protocol, number)) {
@@ -264,7 +254,7 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
     let policy = text(spec, "externalTrafficPolicy");
     let at = SPEC.field("externalTrafficPolicy");
     if external(object) {
-        errors.one_of(&at, policy, &["Cluster", "Local"], true);
+        errors.one_of(&at, policy, &["Cluster", "Local"]);
     } else if !policy.is_empty() {
         errors.invalid(&at, policy, "may only be set for externally-accessible services");
     }
@@ -284,19 +274,11 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
         port(errors, &SPEC.field("healthCheckNodePort"), health);
     }
     if kind != "LoadBalancer" {
-        for field in ["loadBalancerClass", "allocateLoadBalancerNodePorts"] {
-            if has(spec, field) {
-                errors.forbidden(
-                    &SPEC.field(field),
-                    "may only be used when `type` is 'LoadBalancer'",
-                );
-            }
-        }
+        let why = "may only be used when `type` is 'LoadBalancer'";
+        let refused = ["loadBalancerClass", "allocateLoadBalancerNodePorts"];
+        fields::forbid(errors, &SPEC, spec, &refused, why);
         if !list(spec, "loadBalancerSourceRanges").is_empty() {
-            errors.forbidden(
-                &SPEC.field("LoadBalancerSourceRanges"),
-                "may only be used when `type` is 'LoadBalancer'",
-            );
+            errors.forbidden(&SPEC.field("LoadBalancerSourceRanges"), why);
         }
     } else {
         let at = SPEC.field("LoadBalancerSourceRanges");

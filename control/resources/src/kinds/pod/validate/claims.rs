@@ -44,7 +44,7 @@ fn claim(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
     errors.invalid(path, claim.clone(), detail);
 }
 
-/// A container uses either a whole claim or distinct requests of it.
+/// Requires a container to use either a whole claim or distinct requests of it.
 fn uses(errors: &mut Errors, path: &Path<'_>, uses: &[Value], declared: &HashSet<&str>) {
     let mut seen: HashMap<&str, HashSet<&str>> = HashMap::new();
     for (i, used) in uses.iter().enumerate() {

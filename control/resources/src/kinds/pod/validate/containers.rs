@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{env, probes, restart, spec, volumes::Volumes};
 use crate::{
-    validate::{Errors, Path, fields, local_path, names, port, quantity},
+    validate::{Errors, Path, fields, local_path, names, port, quantity, required_text},
     value::{entries, flag, get, has, int, list, text},
 };
 
@@ -68,24 +68,17 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value, volumes: &
 }
 
 fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role, volumes: &Volumes<'_>) {
-    match text(container, "name") {
-        "" => errors.required(&path.field("name"), ""),
-        name => errors.invalid_each(&path.field("name"), name, names::dns1123_label(name)),
-    }
-    if text(container, "image").is_empty() {
-        errors.required(&path.field("image"), "");
-    }
+    fields::name(errors, path, container, "name", names::dns1123_label);
+    required_text(errors, path, container, "image");
     errors.one_of(
         &path.field("terminationMessagePolicy"),
         text(container, "terminationMessagePolicy"),
         &["File", "FallbackToLogsOnError"],
-        true,
     );
     errors.one_of(
         &path.field("imagePullPolicy"),
         text(container, "imagePullPolicy"),
         &["Always", "IfNotPresent", "Never"],
-        true,
     );
     env::env(errors, path, container, volumes);
     mounts(errors, path, container, volumes);
@@ -100,16 +93,11 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
     }
     match role {
         Role::Ephemeral => {
+            const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
             fields::each(errors, path, container, "volumeMounts", |errors, path, mount| {
-                fields::forbid(
-                    errors,
-                    path,
-                    mount,
-                    &["subPath", "subPathExpr"],
-                    "cannot be set for an Ephemeral Container",
-                );
+                fields::forbid(errors, path, mount, &["subPath", "subPathExpr"], NOT_EPHEMERAL);
             });
-            for field in [
+            let refused = [
                 "ports",
                 "livenessProbe",
                 "readinessProbe",
@@ -118,20 +106,14 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
                 "resizePolicy",
                 "restartPolicy",
                 "restartPolicyRules",
-            ] {
-                if has(container, field) {
-                    errors.forbidden(&path.field(field), "cannot be set for an Ephemeral Container");
-                }
-            }
+            ];
+            fields::forbid(errors, path, container, &refused, NOT_EPHEMERAL);
             if has(container, "resources.claims")
                 || ["limits", "requests"]
                     .iter()
                     .any(|f| entries(container, &format!("resources.{f}")).next().is_some())
             {
-                errors.forbidden(
-                    &path.field("resources"),
-                    "cannot be set for an Ephemeral Container",
-                );
+                errors.forbidden(&path.field("resources"), NOT_EPHEMERAL);
             }
         }
         Role::Init if !sidecar => {
@@ -172,7 +154,7 @@ fn ports(
             port(errors, &at.field("containerPort"), number);
         }
         let protocol = text(found, "protocol");
-        errors.one_of(&at.field("protocol"), protocol, &["SCTP", "TCP", "UDP"], true);
+        errors.one_of(&at.field("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
         let host_port = int(found, "hostPort").unwrap_or_default();
         if host_port != 0 {
             port(errors, &at.field("hostPort"), host_port);
@@ -223,7 +205,6 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
                 &options.index(i),
                 text(option, ""),
                 &["nodev", "noexec", "nosuid"],
-                true,
             );
         }
         propagation(errors, &all, mount, flag(container, "securityContext.privileged"));
@@ -392,8 +373,8 @@ fn resize_policy(errors: &mut Errors, path: &Path<'_>, policies: &[Value], spec:
         if !seen.insert(resource) {
             errors.duplicate(&path.index(i), resource);
         }
-        errors.one_of(path, resource, &["cpu", "memory"], true);
-        errors.one_of(path, restart, &["NotRequired", "RestartContainer"], true);
+        errors.one_of(path, resource, &["cpu", "memory"]);
+        errors.one_of(path, restart, &["NotRequired", "RestartContainer"]);
         if restart != "NotRequired" && text(spec, "restartPolicy") == "Never" {
             errors.invalid(
                 path,

@@ -10,15 +10,19 @@ use crate::{
 
 const MULTIPLE_SOURCES: &str = "may not have more than one field specified at a time";
 
+/// The way in which the downward API gives a value to a container.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Exposure {
+    Variable,
+    File,
+}
+
 /// `env` and `envFrom` of a container.
 pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
     let at = path.field("env");
     for (i, variable) in list(container, "env").iter().enumerate() {
         let at = at.index(i);
-        match text(variable, "name") {
-            "" => errors.required(&at.field("name"), ""),
-            name => errors.invalid_each(&at.field("name"), name, names::env_var(name)),
-        }
+        fields::name(errors, &at, variable, "name", names::env_var);
         if let Some(source) = get(variable, "valueFrom") {
             value_from(
                 errors,
@@ -67,22 +71,23 @@ fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str,
     let mut found = 0;
     if let Some(field) = get(source, "fieldRef") {
         found += 1;
-        field_ref(errors, &path.field("fieldRef"), field, false);
+        field_ref(errors, &path.field("fieldRef"), field, Exposure::Variable);
     }
     if let Some(resource) = get(source, "resourceFieldRef") {
         found += 1;
-        resource_ref(errors, &path.field("resourceFieldRef"), resource, false);
+        resource_ref(
+            errors,
+            &path.field("resourceFieldRef"),
+            resource,
+            Exposure::Variable,
+        );
     }
     for field in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(reference) = get(source, field) {
             found += 1;
             let at = path.field(field);
-            let name = text(reference, "name");
-            errors.invalid_each(&at.field("name"), name, names::dns1123_subdomain(name));
-            match text(reference, "key") {
-                "" => errors.required(&at.field("key"), ""),
-                key => errors.invalid_each(&at.field("key"), key, names::config_key(key)),
-            }
+            fields::formatted(errors, &at, reference, "name", names::dns1123_subdomain);
+            fields::name(errors, &at, reference, "key", names::config_key);
         }
     }
     if let Some(reference) = get(source, "fileKeyRef") {
@@ -103,18 +108,12 @@ fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str,
 }
 
 fn file_key_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, volumes: &Volumes<'_>) {
-    if required_text(errors, path, reference, "key") {
-        let key = text(reference, "key");
-        errors.invalid_each(&path.field("key"), key, names::env_var(key));
-    }
+    fields::name(errors, path, reference, "key", names::env_var);
     if required_text(errors, path, reference, "path") {
         no_backsteps(errors, &path.field("path"), text(reference, "path"));
     }
+    fields::name(errors, path, reference, "volumeName", names::dns1123_label);
     let at = path.field("volumeName");
-    if required_text(errors, path, reference, "volumeName") {
-        let name = text(reference, "volumeName");
-        errors.invalid_each(&at, name, names::dns1123_label(name));
-    }
     match text(reference, "volumeName") {
         name if !volumes.contains(name) => errors.not_found(&at, name),
         name if !volumes.is_empty_dir(name) => {
@@ -147,7 +146,7 @@ const FILE_FIELDS: &[&str] = &[
 ];
 
 /// Validates a reference to a field of the pod, in a variable or a file.
-pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, in_file: bool) {
+pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, exposure: Exposure) {
     if !required_text(errors, path, reference, "apiVersion") {
         return;
     }
@@ -176,8 +175,11 @@ pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value,
         }
         return;
     }
-    let supported = if in_file { FILE_FIELDS } else { ENV_FIELDS };
-    // The former name of the field.
+    let supported = match exposure {
+        Exposure::Variable => ENV_FIELDS,
+        Exposure::File => FILE_FIELDS,
+    };
+    // `spec.host` is the former name of `spec.nodeName`.
     let field = if field == "spec.host" {
         "spec.nodeName"
     } else {
@@ -209,8 +211,8 @@ const RESOURCES: &[&str] = &[
 ];
 
 /// Validates a reference to a container's resource, in a variable or a file.
-pub(super) fn resource_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, in_file: bool) {
-    if in_file && text(reference, "containerName").is_empty() {
+pub(super) fn resource_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, exposure: Exposure) {
+    if exposure == Exposure::File && text(reference, "containerName").is_empty() {
         errors.required(&path.field("containerName"), "");
         return;
     }

@@ -48,7 +48,7 @@ fn whole(pod: &Value) -> Errors {
     spec(&mut errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
     volumes::ephemeral_claim_names(&mut errors, pod);
     annotations::validate(&mut errors, &Path::root("metadata.annotations"), pod);
-    // A template may hold a placeholder that a tool replaces.
+    // Images are checked only in pods, because a template may hold a placeholder that a tool replaces.
     each_container(&Path::root("spec"), &pod["spec"], |path, container| {
         let image = text(container, "image");
         if image.trim() != image {

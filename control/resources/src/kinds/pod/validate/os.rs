@@ -11,7 +11,7 @@ use crate::{
 const OPTIONS: &str = "securityContext.windowsOptions";
 const HOST_PROCESS: &str = "securityContext.windowsOptions.hostProcess";
 const NOT_ON_WINDOWS: &str = "cannot be set for a windows pod";
-/// Fields of the security context of a pod or container.
+/// The fields of a pod's or container's security context that a Windows pod may not set.
 const LINUX_ONLY: &[&str] = &[
     "allowPrivilegeEscalation",
     "appArmorProfile",

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    validate::{Errors, Path, counter, exactly_one, port, port_or_name},
+    validate::{Errors, Path, counter, exactly_one, fields, port, port_or_name, required_text},
     value::{get, has, int, list, text},
 };
 
@@ -73,16 +73,9 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
     }
     if let Some(http) = chosen("httpGet") {
         let at = path.field("httpGet");
-        if text(http, "path").is_empty() {
-            errors.required(&at.field("path"), "");
-        }
+        required_text(errors, &at, http, "path");
         port_or_name(errors, &at.field("port"), get(http, "port"));
-        errors.one_of(
-            &at.field("scheme"),
-            text(http, "scheme"),
-            &["HTTP", "HTTPS"],
-            true,
-        );
+        fields::choice(errors, &at, http, "scheme", &["HTTP", "HTTPS"]);
         errors.enumerated(&at.field("protocol"), get(http, "protocol"), &["HTTP1", "HTTP2"]);
         for header in list(http, "httpHeaders") {
             let name = text(header, "name");

@@ -39,10 +39,7 @@ pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
             continue;
         };
         fields::supported(errors, &at, codes, "operator", &["In", "NotIn"]);
-        let count = list(codes, "values").len();
-        if count > MAX_EXIT_CODES {
-            errors.too_many(&at.field("values"), count, MAX_EXIT_CODES);
-        }
+        fields::at_most(errors, &at, codes, "values", MAX_EXIT_CODES);
     }
 }
 

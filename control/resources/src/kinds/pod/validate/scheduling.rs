@@ -20,12 +20,7 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     spread(errors, &path.field("topologySpreadConstraints"), spec);
     let at = path.field("readinessGates");
     for (i, gate) in list(spec, "readinessGates").iter().enumerate() {
-        let kind = text(gate, "conditionType");
-        errors.invalid_each(
-            &at.index(i).field("conditionType"),
-            kind,
-            names::qualified_name(kind),
-        );
+        fields::formatted(errors, &at.index(i), gate, "conditionType", names::qualified_name);
     }
     let at = path.field("schedulingGates");
     let mut seen = BTreeSet::new();
@@ -71,11 +66,10 @@ pub(crate) fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Valu
         "Exists" => {}
         _ => errors.not_supported(&path.field("operator"), operator, &["Equal", "Exists"]),
     }
-    errors.one_of(
+    errors.empty_or_one_of(
         &path.field("effect"),
         effect,
         &["NoSchedule", "PreferNoSchedule", "NoExecute"],
-        false,
     );
 }
 
@@ -87,7 +81,7 @@ pub(crate) fn node_selector(errors: &mut Errors, path: &Path<'_>, selector: &Val
     }
     for (i, term) in list(selector, "nodeSelectorTerms").iter().enumerate() {
         node_term(errors, &terms.index(i), term);
-        // A preferred term only gets a warning for these.
+        // Invalid values are errors only in a required term. A preferred term gets a warning.
         fields::each(
             errors,
             &terms.index(i),
@@ -154,25 +148,18 @@ fn node_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
         term,
         "matchExpressions",
         |errors, at, requirement| {
-            let values = list(requirement, "values").len();
             match text(requirement, "operator") {
-                "In" | "NotIn" if values == 0 => errors.required(
-                    &at.field("values"),
-                    "must be specified when `operator` is 'In' or 'NotIn'",
-                ),
-                "Exists" | "DoesNotExist" if values > 0 => errors.forbidden(
-                    &at.field("values"),
-                    "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-                ),
-                "Gt" | "Lt" if values != 1 => errors.required(
+                "In" | "NotIn" | "Exists" | "DoesNotExist" => {
+                    labels::requirement_values(errors, at, requirement)
+                }
+                "Gt" | "Lt" if list(requirement, "values").len() != 1 => errors.required(
                     &at.field("values"),
                     "must be specified single value when `operator` is 'Lt' or 'Gt'",
                 ),
-                "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
+                "Gt" | "Lt" => {}
                 other => errors.invalid(&at.field("operator"), other, "not a valid selector operator"),
             }
-            let key = text(requirement, "key");
-            errors.invalid_each(&at.field("key"), key, names::qualified_name(key));
+            fields::formatted(errors, at, requirement, "key", names::qualified_name);
         },
     );
 }
@@ -207,7 +194,7 @@ fn pod_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
     if text(term, "topologyKey").is_empty() {
         errors.required(&path.field("topologyKey"), "can not be empty");
     }
-    crate::validate::fields::formatted(errors, path, term, "topologyKey", names::qualified_name);
+    fields::formatted(errors, path, term, "topologyKey", names::qualified_name);
 }
 
 fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
@@ -228,15 +215,10 @@ fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             errors.required(&at.field("topologyKey"), "can not be empty");
         }
         label_keys::validate(errors, &at, constraint);
+        let actions = ["DoNotSchedule", "ScheduleAnyway"];
+        fields::supported(errors, &at, constraint, "whenUnsatisfiable", &actions);
         let action = text(constraint, "whenUnsatisfiable");
-        if !matches!(action, "DoNotSchedule" | "ScheduleAnyway") {
-            errors.not_supported(
-                &at.field("whenUnsatisfiable"),
-                action,
-                &["DoNotSchedule", "ScheduleAnyway"],
-            );
-        }
-        // Report all duplicates but the last.
+        // Every duplicate but the last is reported.
         if last[&(key, action)] != i {
             errors.duplicate(
                 &at.field("{topologyKey, whenUnsatisfiable}"),

@@ -21,7 +21,6 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         &path.field("restartPolicy"),
         text(spec, "restartPolicy"),
         &["Always", "OnFailure", "Never"],
-        true,
     );
     dns(errors, path, spec);
     labels::labels(errors, &path.field("nodeSelector"), get(spec, "nodeSelector"));
@@ -139,7 +138,6 @@ fn dns(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         &path.field("dnsPolicy"),
         policy,
         &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
-        true,
     );
     let at = path.field("dnsConfig");
     let servers = list(spec, "dnsConfig.nameservers");
@@ -310,47 +308,27 @@ pub(super) fn profile(errors: &mut Errors, path: &Path<'_>, context: &Value) {
             &at.field("type"),
             kind,
             &["Localhost", "RuntimeDefault", "Unconfined"],
-            true,
         );
-        let local = text(profile, "localhostProfile");
+        let module = if field == "seccompProfile" {
+            "seccomp"
+        } else {
+            "AppArmor"
+        };
+        let (at, local) = (at.field("localhostProfile"), text(profile, "localhostProfile"));
         let is_missing = !has(profile, "localhostProfile") || field == "appArmorProfile" && local.is_empty();
         if kind == "Localhost" && is_missing {
-            errors.required(
-                &at.field("localhostProfile"),
-                &format!(
-                    "must be set when {} type is Localhost",
-                    if field == "seccompProfile" {
-                        "seccomp"
-                    } else {
-                        "AppArmor"
-                    }
-                ),
-            );
+            errors.required(&at, &format!("must be set when {module} type is Localhost"));
         } else if kind == "Localhost" && field == "seccompProfile" {
-            crate::validate::local_path(errors, &at.field("localhostProfile"), local);
+            crate::validate::local_path(errors, &at, local);
         } else if kind == "Localhost" && local.trim() != local {
-            errors.invalid(
-                &at.field("localhostProfile"),
-                local,
-                "must not be padded with whitespace",
-            );
+            errors.invalid(&at, local, "must not be padded with whitespace");
         } else if kind == "Localhost" && local.len() > MAX_PROFILE_BYTES {
-            errors.too_long(&at.field("localhostProfile"), MAX_PROFILE_BYTES);
+            errors.too_long(&at, MAX_PROFILE_BYTES);
         } else if has(profile, "localhostProfile")
             && (field == "seccompProfile" || matches!(kind, "RuntimeDefault" | "Unconfined"))
         {
-            errors.invalid(
-                &at.field("localhostProfile"),
-                local,
-                &format!(
-                    "can only be set when {} type is Localhost",
-                    if field == "seccompProfile" {
-                        "seccomp"
-                    } else {
-                        "AppArmor"
-                    }
-                ),
-            );
+            let detail = format!("can only be set when {module} type is Localhost");
+            errors.invalid(&at, local, &detail);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The fields of a pod's status.
+//! Validation of a pod's status.
 
 use std::collections::{HashMap, HashSet};
 

@@ -45,7 +45,7 @@ fn unsupported_operation(part: Part, pod: &Value) -> Option<&'static str> {
     let is_static = pod["metadata"]["annotations"].get(annotations::MIRROR).is_some();
     match part.name() {
         "ephemeralcontainers" if is_static => Some("static pods do not support ephemeral containers"),
-        // Kubernetes takes unchanged claims for a change.
+        // Kubernetes mistakes a container's unchanged claims for a change, and refuses the resize.
         "resize"
             if list(pod, "spec.containers")
                 .iter()
@@ -68,7 +68,7 @@ fn by_name(items: &[Value]) -> HashMap<&str, &Value> {
         .collect()
 }
 
-/// A container that has terminated permanently cannot run again.
+/// Refuses a status in which a container that has terminated permanently runs again.
 fn terminated(errors: &mut Errors, new: &Value, old: &Value) {
     if text(old, "spec.restartPolicy") == "Never" {
         let path = Path::root("status.containerStatuses");
@@ -160,7 +160,7 @@ fn is_gated(pod: &Value) -> bool {
     !list(pod, "spec.schedulingGates").is_empty()
 }
 
-/// A gated pod may be narrowed down to fewer nodes, but not opened to others.
+/// Requires that an update of a gated pod only narrows the set of nodes that it may run on.
 fn narrowed_nodes(errors: &mut Errors, new: &Value, old: &Value) {
     const TERMS: &str =
         "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";

@@ -8,7 +8,7 @@ use super::{super::defaults::source_names, env, spec::ids};
 use crate::{
     kinds::{cluster_trust_bundle, persistent_volume_claim::validate as claim, pod_certificate_request},
     validate::{
-        Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path,
+        Errors, Path, fields, file_mode, names, no_backsteps, quantity, required_text, volume_path,
         volume_source::{self, Owner},
     },
     value::{entries, get, has, int, list, text},
@@ -56,11 +56,7 @@ pub(super) fn volumes<'a>(errors: &mut Errors, path: &Path<'_>, volumes: &'a [Va
     for (i, volume) in volumes.iter().enumerate() {
         let (at, before) = (path.index(i), errors.reasons().count());
         let name = text(volume, "name");
-        if name.is_empty() {
-            errors.required(&at.field("name"), "");
-        } else {
-            errors.invalid_each(&at.field("name"), name, names::dns1123_label(name));
-        }
+        fields::name(errors, &at, volume, "name", names::dns1123_label);
         if all.insert(name, volume).is_some() && !name.is_empty() {
             errors.duplicate(&at.field("name"), name);
         }
@@ -72,7 +68,7 @@ pub(super) fn volumes<'a>(errors: &mut Errors, path: &Path<'_>, volumes: &'a [Va
     Volumes { all, valid }
 }
 
-/// Of several sources, Kubernetes validates the first in this order and refuses the others.
+/// The order in which Kubernetes looks for a volume's source. It validates the first and refuses the others.
 const SOURCE_ORDER: &str = "emptyDir hostPath gitRepo gcePersistentDisk awsElasticBlockStore secret nfs iscsi glusterfs flocker \
     persistentVolumeClaim rbd cinder cephfs quobyte downwardAPI fc flexVolume configMap azureFile vsphereVolume photonPersistentDisk \
     portworxVolume azureDisk storageos projected scaleIO csi ephemeral image";
@@ -86,7 +82,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         return;
     };
     for extra in sources {
-        // Kubernetes misspells these two.
+        // Kubernetes misspells these two sources in this error.
         let shown = match extra {
             "cephfs" => "cephFS",
             "downwardAPI" => "downwarAPI",
@@ -139,9 +135,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
             }
         }
         "image" => {
-            if text(source, "reference").is_empty() {
-                errors.required(&at.field("reference"), "");
-            }
+            required_text(errors, &at, source, "reference");
             errors.enumerated(
                 &at.field("pullPolicy"),
                 get(source, "pullPolicy"),
@@ -237,7 +231,7 @@ fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
         }
         match (get(file, "fieldRef"), get(file, "resourceFieldRef")) {
             (Some(field), other) => {
-                env::field_ref(errors, &path.field("fieldRef"), field, true);
+                env::field_ref(errors, &path.field("fieldRef"), field, env::Exposure::File);
                 if other.is_some() {
                     errors.invalid(
                         path,
@@ -247,7 +241,12 @@ fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                 }
             }
             (None, Some(resource)) => {
-                env::resource_ref(errors, &path.field("resourceFieldRef"), resource, true);
+                env::resource_ref(
+                    errors,
+                    &path.field("resourceFieldRef"),
+                    resource,
+                    env::Exposure::File,
+                );
             }
             (None, None) => errors.required(path, "one of fieldRef and resourceFieldRef is required"),
         }
@@ -266,7 +265,7 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
         for (name, source) in entries(source, "").filter(|(_, v)| !v.is_null()) {
             found += 1;
             let at = at.field(name);
-            // A token's path may collide, with a warning.
+            // The path of a service-account token may collide with another; that only gets a warning.
             let files_of_source = list(source, "items")
                 .iter()
                 .chain((name == "clusterTrustBundle").then_some(source));

@@ -74,7 +74,7 @@ fn files<'a>(kind: &'a str, source: &'a Value) -> impl Iterator<Item = File<'a>>
 /// Reports the pairs of files of which one is at or below the other, the later one first.
 fn overlaps<'a>(files: impl Iterator<Item = File<'a>>, mut report: impl FnMut(&File<'a>, &File<'a>)) {
     let mut files: Vec<_> = files.enumerate().collect();
-    // In this order, a path is directly followed by all that are below it.
+    // In this order, a path is directly followed by all the paths below it.
     files.sort_by(|(_, a), (_, b)| a.path.split('/').cmp(b.path.split('/')));
     let pairs = files.iter().enumerate().flat_map(|(i, outer)| {
         let below = files[i + 1..]
