@@ -97,7 +97,7 @@ impl Undecodable {
 pub struct Metric;
 
 impl Metric {
-    /// The help text.
+    /// The help text of the metric.
     pub const HELP: &str = "Times that an object was skipped because it cannot be decoded";
 
     /// Returns the count of each kind.

@@ -12,7 +12,7 @@ use regex_automata::{
 
 use crate::pattern::Pattern;
 
-/// About 10 ms. An expression such as `.*name=value.*` takes a tenth of this for 16 KB of cookies.
+/// The budget of one request, which takes about 10 ms. An expression such as `.*name=value.*` takes a tenth of this for 16 KB of cookies.
 const MAX_STEPS: usize = 1 << 20;
 
 /// The work that is left for the matches of one request. A step is one visit of a state.
@@ -26,7 +26,8 @@ impl Default for Steps {
 }
 
 impl Steps {
-    /// Whether a match was given up. The results of matches with these steps then mean nothing, and the request must be refused.
+    /// Whether the steps have run out, so that a match was abandoned. The results of all matches with these steps then mean nothing, and
+    /// the request must be refused.
     pub fn are_exhausted(&self) -> bool {
         self.0.get() == 0
     }
@@ -42,7 +43,7 @@ impl Steps {
 #[derive(Debug)]
 pub struct Captures<'a> {
     value: &'a [u8],
-    /// `None` for a literal prefix, whose only group is the match.
+    /// The positions of the groups. `None` for a literal prefix, whose only group is the match.
     groups: Option<captures::Captures>,
 }
 
@@ -67,7 +68,7 @@ impl Pattern {
         }
     }
 
-    /// Returns the groups of the match in `value`. The result is `None` also if the steps run out.
+    /// Returns the groups of the match in `value`. Returns `None` if there is no match, or if the steps run out.
     pub fn captures<'a>(&self, value: &'a [u8], steps: &Steps) -> Option<Captures<'a>> {
         let Some(nfa) = &self.0.nfa else {
             return self.matches(value, steps).then(|| Captures {
@@ -75,11 +76,13 @@ impl Pattern {
                 groups: None,
             });
         };
-        // The library visits no more states than a walk to the end does. Short values need no walk to show that they fit.
+        // `PikeVM` cannot be stopped, so its work is paid for first. It visits no more states than a search to the end of the value does.
+        // For a short value, the worst case fits the budget without that search.
         let worst = nfa.states().len().saturating_mul(value.len() + 1);
-        let fits = match worst < steps.0.get() {
-            true => steps.spend(worst),
-            false => SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, Until::End)),
+        let fits = if worst < steps.0.get() {
+            steps.spend(worst)
+        } else {
+            SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, Until::End))
         };
         if !fits {
             return None;
@@ -98,7 +101,7 @@ thread_local! {
     static SCRATCH: RefCell<Scratch> = RefCell::default();
 }
 
-/// How far a search goes.
+/// The point at which a search stops.
 #[derive(Clone, Copy, PartialEq)]
 enum Until {
     FirstMatch,

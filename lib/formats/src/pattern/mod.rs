@@ -1,4 +1,5 @@
-//! Regular expressions that tenants write and that clients feed. Servers check them and nodes match them with this one crate.
+//! Regular expressions that tenants write and that are matched against the input of clients. Servers validate them and nodes match them
+//! with this one module.
 //!
 //! | cost | bound |
 //! | --- | --- |
@@ -27,7 +28,7 @@ const MAX_NFA_BYTES: usize = 64 * 1024;
 const FIXED_BYTES: usize = 2048;
 /// The most memory that one byte of an expression needs, unless a count repeats it.
 const BYTES_PER_CHARACTER: usize = 64;
-/// Templates name `$1` to `$9`. Later groups capture nothing, because each would need memory for every state.
+/// The last group that captures, because templates name only `$1` to `$9`. Each further group would need memory for every state.
 const MAX_GROUP: u32 = 9;
 
 /// A compiled expression over bytes. Clones share it.
@@ -38,7 +39,7 @@ pub struct Pattern(Arc<Compiled>);
 struct Compiled {
     text: String,
     extent: Extent,
-    /// `None` for [`Extent::Literal`].
+    /// The automaton. `None` for [`Extent::Literal`].
     nfa: Option<NFA>,
 }
 
@@ -46,9 +47,9 @@ struct Compiled {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Extent {
     Whole,
-    /// The start, in any case.
+    /// The start of the value, ignoring case.
     Prefix,
-    /// The start, and the text is no expression.
+    /// The start of the value, which must equal the text. The text is not parsed as an expression.
     Literal,
     Anywhere,
 }
@@ -56,16 +57,16 @@ enum Extent {
 /// Why a regular expression cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// It is too long, or compiles to too much.
+    /// The expression is too long, or its automaton is too large.
     #[error("the regular expression is too large")]
     TooLarge,
-    /// It is invalid, or uses look-around, backreferences or Unicode classes.
+    /// The expression is invalid, or uses look-around, backreferences or Unicode classes.
     #[error("invalid regular expression: {0}")]
     Syntax(String),
 }
 
 impl Pattern {
-    /// The [cost](Self::cost) that is compiled for one namespace before the others get their turn. It stands for about 5 ms.
+    /// The total [cost](Self::cost) that one namespace may compile before the others get their turn. Compiling that much takes about 5 ms.
     pub const SLICE: usize = 512 * 1024;
 
     /// Compiles an expression that must match a whole value.
@@ -73,12 +74,12 @@ impl Pattern {
         Self::new(text, Extent::Whole)
     }
 
-    /// Compiles an expression that must match the start of a value, in any case.
+    /// Compiles an expression that must match the start of a value, ignoring case.
     pub fn prefix(text: &str) -> Result<Self, PatternError> {
         Self::new(text, Extent::Prefix)
     }
 
-    /// Matches the values that start with exactly this text. It compiles nothing.
+    /// Returns a pattern that matches the values that start with exactly this text. Compiles nothing.
     pub fn literal_prefix(text: &str) -> Result<Self, PatternError> {
         Self::new(text, Extent::Literal)
     }
@@ -132,7 +133,7 @@ fn compile(text: &str, extent: Extent) -> Result<NFA, PatternError> {
         .unicode(false)
         .utf8(false)
         .case_insensitive(extent == Extent::Prefix)
-        // Otherwise a `%0A` would take a path out of a protected `/admin/.*$`.
+        // The dot matches a newline, because otherwise a `%0A` would take a path out of a protected `/admin/.*$`.
         .dot_matches_new_line(true)
         .build()
         .translate(text, &tree)
@@ -152,7 +153,7 @@ fn compile(text: &str, extent: Extent) -> Result<NFA, PatternError> {
         .map_err(|_| PatternError::TooLarge)
 }
 
-/// Refuses the flag `u`. It would turn on Unicode classes, whose case folding takes milliseconds for each.
+/// A visitor that refuses the flag `u`. That flag would turn on Unicode classes, whose case folding takes milliseconds for each.
 struct RefuseUnicode;
 
 impl ast::Visitor for RefuseUnicode {

@@ -106,11 +106,6 @@ impl Quantity {
         self.nanos % NANO == 0
     }
 
-    /// Whether it is a whole number of thousandths.
-    pub fn is_whole_milli(self) -> bool {
-        self.nanos % (NANO / 1000) == 0
-    }
-
     /// The difference, in the form of `self`.
     pub fn minus(self, other: Self) -> Self {
         Self {
