@@ -7,23 +7,23 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// Only nodes may post here.
+/// The path of the stream. Only nodes may post to it.
 pub const PATH: &str = "/skiff/v1/endpoints";
 
-/// The longest silence of a stream.
+/// The longest time for which a stream sends nothing.
 pub const HEARTBEAT: Duration = Duration::from_secs(60);
 
 /// Identifies one revision of one slice. Opaque to nodes.
 pub type SliceId = u64;
 
-/// The request body.
+/// The body of the request that opens a stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Each selects slices: the `namespace/name` of a Service, a [`node_key`] or an [`address_key`].
+    /// The keys that select slices. Each is the `namespace/name` of a Service, a [`node_key`] or an [`address_key`].
     pub keys: Arc<BTreeSet<String>>,
     /// The slices that the node has.
     pub held: Vec<SliceId>,
-    /// That of its last commit. A server that has reached it may answer without a quorum.
+    /// The revision of the last [`Message::Commit`] that the node has received. A server that has reached it may answer without a quorum.
     pub revision: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ pub enum Message<Slice> {
     Add(SliceId, Slice),
     /// A slice that is gone, or no longer selected.
     Remove(SliceId),
-    /// The end of a batch, which may be empty. It has no change later than this revision.
+    /// The end of a batch, which may be empty. The batch has no change later than this revision.
     Commit(u64),
 }
 

@@ -6,14 +6,14 @@
 //! - From the tenth message on, events of one object, type and reason share one Event object.
 //! - An object gets 25 writes of each type, and then one every five minutes.
 //!
-//! Unlike there, the first event of a reason is always written, so that a failing probe cannot hide an eviction.
+//! Unlike in client-go, the first event of a reason is always written, so that a failing probe cannot hide an eviction.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_tasks::shares::Cache;
 
-/// Entries in each cache. Keys are hashes, so an entry's size does not depend on names and messages.
+/// The capacity of each cache. Keys are hashes, so an entry's size does not depend on names and messages.
 const CACHE_ENTRIES: usize = 4096;
 /// An entry that is not used for this long may be evicted by any namespace. Its Event has expired by then.
 const IDLE_TIME: std::time::Duration = std::time::Duration::from_secs(3600);
@@ -25,7 +25,7 @@ const COMBINED_PREFIX: &str = "(combined from similar events): ";
 const BURST: i32 = 25;
 const REFILL_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 const MAX_MESSAGE_CHARS: usize = 1024;
-/// Leaves room for a dot and 16 hexadecimal digits in a name of 253 characters.
+/// The longest start of an Event's name. It leaves room for a dot and 16 hexadecimal digits in a name of 253 characters.
 const MAX_NAME_PREFIX: usize = 236;
 
 /// One occurrence of an event.
@@ -33,34 +33,34 @@ const MAX_NAME_PREFIX: usize = 236;
 pub struct Occurrence<'a, K> {
     /// Identifies the involved object and, if the recorder serves several, the reporting component.
     pub object: K,
-    /// The involved object's namespace, whose share of the caches it uses.
+    /// The involved object's namespace. The occurrence counts against that namespace's share of the caches.
     pub namespace: &'a str,
     /// The involved object's name, with which the Event's name begins.
     pub name: &'a str,
     /// The part of the object, such as a container; empty for all of it.
     pub field_path: &'a str,
-    /// Whether its type is `Warning`.
+    /// Whether the event's type is `Warning`.
     pub is_warning: bool,
-    /// One of a fixed set of reasons.
+    /// The reason, which must come from a fixed set.
     pub reason: &'a str,
-    /// Text of any length.
+    /// The message, of any length.
     pub message: &'a str,
     /// The time of the occurrence.
     pub at: Timestamp,
 }
 
-/// The state that an Event object is to have. With a `count` above 1 it probably exists, unless it has expired or was never written.
+/// The desired state of an Event object. With a `count` above 1 the object probably exists, unless it has expired or was never written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// Name of the Event.
     pub name: String,
     /// The latest message, shortened.
     pub message: String,
-    /// Occurrences so far, including those that were not written.
+    /// The number of occurrences so far, including those that were not written.
     pub count: i32,
     /// The time of the first occurrence.
     pub first: Timestamp,
-    /// The time of this one.
+    /// The time of the latest occurrence.
     pub last: Timestamp,
 }
 
@@ -68,11 +68,11 @@ pub struct Write {
 #[derive(Debug)]
 pub struct Correlator {
     hasher: RandomState,
-    /// By object and type: the time up to which the token bucket's refills are spent.
+    /// The token bucket of each object and type, stored as the time up to which its refills are spent.
     buckets: Cache<u64, Timestamp>,
-    /// By object, type and reason.
+    /// The series of each object, type and reason.
     series: Cache<u64, Series>,
-    /// By series, and unless combined by field path and message.
+    /// The Event objects, keyed by series and, unless they are combined, by field path and message.
     events: Cache<u64, Counted>,
     last_id: u64,
 }
@@ -120,12 +120,11 @@ impl Correlator {
         series.last = event.at;
         let is_combined = series.add(self.hasher.hash_one(&message));
 
-        let (key, message) = match is_combined {
-            true => (series_key, format!("{COMBINED_PREFIX}{message}")),
-            false => (
-                self.hasher.hash_one((series_key, event.field_path, &message)),
-                message,
-            ),
+        let (key, message) = if is_combined {
+            (series_key, format!("{COMBINED_PREFIX}{message}"))
+        } else {
+            let key = self.hasher.hash_one((series_key, event.field_path, &message));
+            (key, message)
         };
         let counted = self.events.get_or_insert_with(event.namespace, key, || {
             let nanoseconds = u64::try_from(event.at.as_nanosecond()).unwrap_or_default();
@@ -141,7 +140,8 @@ impl Correlator {
         let spent_until = self
             .buckets
             .get_or_insert_with(event.namespace, bucket_key, || Timestamp::MIN);
-        (take_token(spent_until, event.at) || is_first).then(|| Write {
+        let has_token = take_token(spent_until, event.at);
+        (has_token || is_first).then(|| Write {
             name: event_name(event.name, counted.id),
             message,
             count: counted.count,
@@ -152,7 +152,7 @@ impl Correlator {
 }
 
 impl Series {
-    /// Adds a message. Returns whether it is one too many to get an Event of its own.
+    /// Adds the hash of a message. Returns whether the series is full, so that the message goes to the combined Event.
     fn add(&mut self, message: u64) -> bool {
         if self.messages.contains(&message) {
             return false;
@@ -170,10 +170,13 @@ fn take_token(spent_until: &mut Timestamp, now: Timestamp) -> bool {
     let full = now.checked_sub(REFILL_PERIOD * BURST).unwrap_or(now);
     // The upper bound matters only after the clock was set back.
     *spent_until = (*spent_until).clamp(full, now);
-    let next = spent_until.checked_add(REFILL_PERIOD).ok();
-    next.filter(|next| *next <= now)
-        .map(|next| *spent_until = next)
-        .is_some()
+    match spent_until.checked_add(REFILL_PERIOD) {
+        Ok(next) if next <= now => {
+            *spent_until = next;
+            true
+        }
+        _ => false,
+    }
 }
 
 fn event_name(object: &str, id: u64) -> String {

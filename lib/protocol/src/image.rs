@@ -10,7 +10,7 @@ pub const GROUP: &str = "skiff.dev";
 pub const RESOURCE: &str = "images";
 /// The root of the servers' image API.
 pub const IMAGES: &str = "/skiff/v1/images";
-/// The root of the distribution API for commands. Unlike below `/v2`, repositories start with their registry.
+/// The root of the distribution API for commands. Unlike under `/v2`, the name of a repository starts with its registry.
 pub const REGISTRY: &str = "/skiff/v1/registry";
 /// The response header of a manifest push that lists the nodes with a copy, separated by commas.
 pub const NODES_HEADER: &str = "skiff-nodes";
@@ -27,7 +27,7 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The header in which a server tells a node whose share an upload uses. Releases up to 0.3.0 neither send nor read it.
+/// The header in which a server tells a node which tenant's share an upload uses. Releases up to 0.3.0 neither send nor read it.
 pub const TENANT_HEADER: &str = "skiff-tenant";
 
 /// Whether the text may name an upload, a pin or a cached blob. Such a name is safe in a path and in a URL.
@@ -44,13 +44,13 @@ pub fn repository(name: &str) -> &str {
 /// A manifest, config or layer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Blob {
-    /// `sha256:…`.
+    /// The digest, as `sha256:…`.
     pub digest: String,
     /// In bytes.
     pub size: u64,
 }
 
-/// The meaning of an image name in the cluster.
+/// The result of looking up an image name in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Resolution {
@@ -62,26 +62,26 @@ pub enum Resolution {
     Found {
         /// See [`Listed::id`].
         id: String,
-        /// The digest of its manifest or index.
+        /// The digest of the image's manifest or index.
         digest: String,
-        /// The nodes that hold it, in the order to try them.
+        /// The nodes that hold the image, in the order to try them.
         nodes: Vec<String>,
-        /// The time since the name was set. It is no timestamp, because clocks differ.
+        /// The time since the name was set. This is a duration and not a timestamp, because clocks differ.
         age: Duration,
     },
 }
 
-/// Where a node gets a blob of a registry from.
+/// The source from which a node pulls a blob of a registry's image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Turn {
-    /// From the registry. No peer will ask for it.
+    /// The node pulls from the registry, and no peer will ask it for the blob.
     Alone,
-    /// From the registry, for all nodes.
+    /// The node pulls from the registry on behalf of all nodes.
     First,
-    /// From a peer, which may still be receiving it.
+    /// The node pulls from a peer, which may still be receiving the blob.
     After {
-        /// The peer.
+        /// The name of the peer.
         node: String,
         /// The number of nodes between that peer and the registry.
         depth: u32,
@@ -100,7 +100,7 @@ pub struct Pin {
 /// Asks a node to remove the images that it does not need.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Prune {
-    /// Whether pulled images go too.
+    /// Whether images that were pulled from a registry are removed too.
     pub all: bool,
     /// The pins of all cluster images.
     pub pins: BTreeSet<String>,
@@ -121,18 +121,18 @@ pub struct Pruned {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Listed {
-    /// The digest of its config; for an index, that of the first platform.
+    /// The digest of the image's config; for an index, that of the first platform.
     pub id: String,
-    /// The digest of its manifest or index.
+    /// The digest of the image's manifest or index.
     pub digest: String,
-    /// Its tags or, if it has none, its names with a digest.
+    /// The image's tags or, if it has none, its names with a digest.
     pub names: Vec<String>,
-    /// Whether it has lost its last tag.
+    /// Whether the image has lost its last tag.
     pub is_dangling: bool,
-    /// The bytes of its blobs.
+    /// The total size of the image's blobs, in bytes.
     pub size: u64,
-    /// The ready nodes that hold it.
+    /// The ready nodes that hold the image.
     pub nodes: Vec<String>,
-    /// Whether it has fewer copies than the cluster's size allows.
+    /// Whether the image has fewer copies than the cluster's size allows.
     pub is_at_risk: bool,
 }

@@ -1,5 +1,5 @@
 //! The placement rules that the scheduler and the agent must apply alike: [`requirement_matches`] for node affinity, and
-//! [`Toleration::tolerates`] for taints. It knows no Kubernetes types.
+//! [`Toleration::tolerates`] for taints.
 //!
 //! Source: Kubernetes, "Assigning Pods to Nodes" and "Taints and Tolerations".
 
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn requirements_match_as_documented() {
-        // Whether a node matches whose label is `8`, is `ssd`, and is absent.
+        // Each case says whether three nodes match: one whose label is `8`, one whose label is `ssd`, and one without the label.
         let cases: [(&str, &[&str], [bool; 3]); 10] = [
             ("In", &["hdd", "ssd"], [false, true, false]),
             ("In", &[""], [false; 3]),

@@ -1,8 +1,8 @@
 //! The Gateway API as nodes see it: listeners and routes whose references a server has resolved and checked.
 //!
-//! A node reads [`Message`]s, one JSON value per line, from [`PATH`], and answers with a [`Report`] in an annotation of its Node.
-//! Both cross releases: add only fields that have a default, and that an older node may ignore. A new access rule must be a
-//! [`Filter`], because an unknown one closes its rule.
+//! A node reads [`Message`]s, one JSON value per line, from [`PATH`], and answers with a [`Report`] in an annotation of its Node. Both are
+//! exchanged between different releases: add only fields that have a default, and that an older node may ignore. A new access rule must be
+//! a [`Filter`], because an unknown filter makes the requests of its rule fail.
 
 mod route;
 
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::route::*;
 
-/// The stream of messages. Only nodes may read it, because it has private keys.
+/// The path of the stream of messages. Only nodes may read it, because it contains private keys.
 pub const PATH: &str = "/apis/internal.skiff.dev/v1/gatewayconfigs?watch=true";
-/// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services anyway, and open the stream
-/// when they see it. Its ports are those of the listeners on the nodes' addresses.
+/// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services anyway, and open the stream when
+/// they see this one. Its ports are those of the listeners on the nodes' addresses.
 pub const MARKER_SERVICE: (&str, &str) = ("kube-system", "skiff-gateway");
 /// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made for.
 pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";
@@ -29,7 +29,8 @@ pub enum Message {
     Set(String, Item),
     /// Removes an item.
     Remove(String),
-    /// Applies the messages so far. The first one of a stream also removes all items that were not set. Sent at least every minute.
+    /// Applies the messages so far. The first commit of a stream also removes all items that were not set. A commit is sent at least every
+    /// minute.
     Commit,
 }
 
@@ -51,14 +52,14 @@ pub enum Item {
     Roots(String),
 }
 
-/// Where listeners get their traffic.
+/// The address, port and transport on which listeners receive traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Socket {
-    /// An address of the pool; `None`: the nodes' own.
+    /// An address from the load balancer pool, or `None` for the nodes' own addresses.
     pub address: Option<IpAddr>,
     /// The port.
     pub port: u16,
-    /// UDP or TCP.
+    /// Whether the transport is UDP instead of TCP.
     pub udp: bool,
 }
 
@@ -91,29 +92,30 @@ impl Protocol {
     }
 }
 
-/// A listener. Those of one socket are compatible.
+/// A listener of a Gateway. The listeners of one socket are compatible with each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Listener {
-    /// `namespace/name` of its Gateway.
+    /// The `namespace/name` of the listener's Gateway.
     pub gateway: String,
-    /// Its address and port.
+    /// The address and port to listen on.
     pub socket: Socket,
-    /// Its protocol.
+    /// The protocol that clients speak.
     pub protocol: Protocol,
-    /// A name, a wildcard, or empty for all.
+    /// The host to serve: a name, a wildcard, or empty for all hosts.
     pub host: String,
-    /// Keys of [`Item::Certificate`]s. A listener that needs one and has none refuses its hosts, so that no other listener gets them.
+    /// Keys of [`Item::Certificate`]s. A listener that needs a certificate and has none refuses its hosts, so that no other listener gets
+    /// them.
     pub certificates: Vec<String>,
-    /// The check of client certificates.
+    /// The validation of client certificates, if the listener has any.
     pub clients: Option<Clients>,
 }
 
-/// The check of client certificates.
+/// The settings for the validation of client certificates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Clients {
-    /// The key of an [`Item::Roots`].
+    /// The key of the [`Item::Roots`] with the trusted CAs.
     pub roots: String,
-    /// Whether clients without a valid certificate pass too.
+    /// Whether clients without a valid certificate are accepted too.
     pub optional: bool,
 }
 
@@ -121,10 +123,10 @@ pub struct Clients {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// The only address of its own that the node listens on.
+    /// The node's listening address, if it listens on only one of its own.
     pub address: Option<IpAddr>,
-    /// The sockets that it serves.
+    /// The sockets that the node serves.
     pub open: Vec<Socket>,
-    /// The others, each with the cause.
+    /// The sockets that the node could not open, each with the cause.
     pub failed: Vec<(Socket, String)>,
 }

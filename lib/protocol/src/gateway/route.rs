@@ -7,46 +7,47 @@ use serde::{Deserialize, Serialize};
 /// A route that is attached to at least one listener.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Route {
-    /// Such as `HTTPRoute`.
+    /// The kind of the route, such as `HTTPRoute`.
     pub kind: String,
     /// `namespace/name`.
     pub owner: String,
-    /// The creation timestamp. Of two equal matches, the older route's wins.
+    /// The creation timestamp. Of two equal matches, that of the older route wins.
     pub created: String,
-    /// Its listeners.
+    /// The listeners that the route is attached to.
     pub attachments: Vec<Attachment>,
-    /// Its rules, in order.
+    /// The route's rules, in order.
     pub rules: Vec<Rule>,
 }
 
-/// A route's place on one listener.
+/// The attachment of a route to one listener.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
     /// The listener's key.
     pub listener: String,
-    /// The host names that both have. An empty one stands for all.
+    /// The host names that the route and the listener have in common. An empty one stands for all.
     pub hosts: Vec<String>,
-    /// For some of these host names, the namespaces whose Ingresses had the name first. Release 0.3.0 neither sends nor reads it.
+    /// Maps some of these host names to the namespaces whose Ingresses had the name first. Release 0.3.0 neither sends nor reads this
+    /// field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub yields_to: BTreeMap<String, Vec<String>>,
     /// The key of the certificate that the Gateway shows to backends. If there is no such item, backends with TLS fail.
     pub identity: Option<String>,
 }
 
-/// A rule.
+/// A rule of a route: the requests that it matches, and their handling.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rule {
-    /// Alternatives; at least one.
+    /// The matches, of which a request must satisfy one. There is at least one.
     pub matches: Vec<Match>,
-    /// In order.
+    /// The filters, in the order in which they apply.
     pub filters: Vec<Filter>,
     /// The weighted backends.
     pub backends: Vec<Backend>,
-    /// For a request with all its attempts. Zero disables it.
+    /// The timeout of a request with all its attempts. Zero disables it.
     pub request_timeout: Option<Duration>,
-    /// For one attempt.
+    /// The timeout of one attempt.
     pub attempt_timeout: Option<Duration>,
-    /// Retries.
+    /// The retry policy, if there is one.
     pub retry: Option<Retry>,
 }
 
@@ -65,49 +66,49 @@ impl Rule {
     }
 }
 
-/// When to send a request again.
+/// The policy for sending a request again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Retry {
     /// The statuses to retry.
     pub codes: Vec<u16>,
-    /// Attempts after the first.
+    /// The most attempts after the first.
     pub attempts: u32,
-    /// The pause before each.
+    /// The pause before each retry.
     pub backoff: Duration,
 }
 
 /// Conditions that must all hold.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Match {
-    /// `None` in a route without HTTP.
+    /// The condition on the path. `None` in a route without HTTP.
     pub path: Option<Text>,
-    /// The method.
+    /// The required HTTP method.
     pub method: Option<String>,
-    /// Headers by name.
+    /// The conditions on headers, each with the header's name.
     pub headers: Vec<(String, Text)>,
-    /// Query parameters by name.
+    /// The conditions on query parameters, each with the parameter's name.
     pub query: Vec<(String, Text)>,
 }
 
 /// A condition on a string.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Text {
-    /// This string.
+    /// Matches exactly this string.
     Exact(String),
-    /// A path that starts with these elements.
+    /// Matches a path that starts with these elements.
     Prefix(String),
-    /// A regular expression for the whole string.
+    /// Matches a whole string against this regular expression.
     Pattern(String),
 }
 
-/// A share of a rule's traffic.
+/// A backend, which gets a weighted share of a rule's traffic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// `None` if the reference is invalid: the share fails.
+    /// The Service port. `None` if the reference is invalid, which makes this share of the traffic fail.
     pub target: Option<Target>,
-    /// The weight.
+    /// The weight, relative to the rule's other backends.
     pub weight: u32,
-    /// Applied after those of the rule.
+    /// The backend's filters, which apply after those of the rule.
     pub filters: Vec<Filter>,
 }
 
@@ -118,20 +119,20 @@ pub struct Target {
     pub service: String,
     /// The Service's port.
     pub port: u16,
-    /// From a BackendTLSPolicy.
+    /// The TLS settings of the port's BackendTLSPolicy, if it has one.
     pub tls: Option<BackendTls>,
 }
 
-/// TLS to a backend.
+/// The settings for TLS connections to a backend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BackendTls {
-    /// The SNI, and the name to verify if there is no other.
+    /// The SNI. It is also the name to verify, unless DNS names or URIs are listed.
     pub hostname: String,
-    /// The key of an [`Item::Roots`](crate::gateway::Item::Roots); `None`: the node's CAs.
+    /// The key of an [`Item::Roots`](crate::gateway::Item::Roots), or `None` for the node's CAs.
     pub roots: Option<String>,
-    /// Accepted DNS names.
+    /// The DNS names that are accepted in the backend's certificate.
     pub dns_names: Vec<String>,
-    /// Accepted URIs.
+    /// The URIs that are accepted in the backend's certificate.
     pub uris: Vec<String>,
 }
 
@@ -151,7 +152,7 @@ pub enum Filter {
     Cors(Cors),
     /// `RequestMirror`.
     Mirror {
-        /// Where the copies go.
+        /// The Service port that gets the copies.
         target: Target,
         /// The share of requests, from 0 to 1.
         fraction: f64,
@@ -176,9 +177,9 @@ pub struct HeaderEdits {
 /// A header.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// Its name.
+    /// The header's name.
     pub name: String,
-    /// Its value.
+    /// The header's value.
     pub value: String,
 }
 
@@ -202,7 +203,7 @@ pub struct UrlEdits {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PathEdit {
-    /// Replaces all of it.
+    /// Replaces the whole path.
     pub replace_full_path: Option<String>,
     /// Replaces the matched prefix.
     pub replace_prefix_match: Option<String>,
@@ -212,16 +213,16 @@ pub struct PathEdit {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Cors {
-    /// Origins, which may have wildcards.
+    /// The allowed origins, which may have wildcards.
     pub allow_origins: Vec<String>,
     /// Whether requests may have credentials.
     pub allow_credentials: bool,
-    /// Methods.
+    /// The allowed methods.
     pub allow_methods: Vec<String>,
-    /// Request headers.
+    /// The allowed request headers.
     pub allow_headers: Vec<String>,
-    /// Response headers.
+    /// The response headers that scripts may read.
     pub expose_headers: Vec<String>,
-    /// In seconds; by default 5.
+    /// The time for which a preflight response may be cached, in seconds; by default 5.
     pub max_age: Option<u32>,
 }

@@ -1,4 +1,5 @@
-//! What it means to ignore an annotation of another ingress controller. The nodes refuse the routes of those that restrict access.
+//! Classifies the effect of ignoring an annotation of another ingress controller. The nodes refuse the routes of an Ingress with an
+//! annotation that may restrict access.
 //!
 //! Controllers borrow names from each other, so one table of names applies to all of their prefixes.
 
@@ -7,9 +8,9 @@
 pub enum Effect {
     /// A feature is missing, but no client gains access.
     Ignored,
-    /// It may restrict access to the routes of its Ingress.
+    /// The annotation may restrict access to the routes of its Ingress.
     RestrictsRoutes,
-    /// It may restrict access to the hosts of its Ingress, with the paths that other Ingresses add.
+    /// The annotation may restrict access to the hosts of its Ingress, including the paths that other Ingresses add.
     RestrictsHosts,
 }
 
@@ -143,7 +144,8 @@ pub fn review<'a>(all: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> Vec<
     let mut switches = all.clone().filter_map(|(key, value)| {
         Some((key.strip_suffix("auth-tls-verify-client")?, value.trim() == "off"))
     });
-    // The switches of further controllers count as on.
+    // Only the first `auth-tls-verify-client` can switch its controller's `auth-tls-*` annotations off. Those of further controllers count
+    // as on.
     let unverified = switches.next().filter(|(_, is_off)| *is_off);
     let unverified = unverified.map(|(prefix, _)| format!("{prefix}auth-tls-"));
     let judge = |(key, value): (&'a str, &str)| {
@@ -173,13 +175,13 @@ fn known_name(key: &str) -> Option<&str> {
 fn effect(name: &str, value: &str) -> Effect {
     let is_in = |patterns: &[&str]| patterns.iter().any(|pattern| matches(pattern, name));
     let mut items = value.split([',', ' ', '\n']);
-    // Elsewhere these words could be the name of a Secret or of a plugin.
+    // `false` and `none` mean off only for some names. Elsewhere these words could be the name of a Secret or of a plugin.
     let is_off = match value {
         "" => true,
         "false" | "False" => {
             name.contains("enable") || name.starts_with("use-") || name.starts_with("allow-any-")
         }
-        // From the guide of authentik. The nodes always send this header.
+        // This snippet is from the guide of authentik. The nodes always send this header.
         "proxy_set_header X-Forwarded-Host $http_host;" => name == "auth-snippet",
         "none" => name == "auth-type",
         _ => false,

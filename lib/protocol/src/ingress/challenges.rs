@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-/// Its namespace.
+/// The namespace of the ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// Its name.
+/// The name of the ConfigMap.
 pub const CONFIG_MAP: &str = "skiff-acme-challenges";
 
 /// Whether the text can be a token: at least 128 bits in base64url (RFC 8555, section 8.3).
@@ -16,7 +16,8 @@ pub fn is_token(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-/// Formats the answer for a host. A key authorization is `TOKEN.THUMBPRINT`. `addresses` are those of the Gateways that ask.
+/// Formats the answer for a host. A key authorization is `TOKEN.THUMBPRINT`. `addresses` are those of the Gateways that request the
+/// certificate.
 pub fn line(host: &str, key_authorization: &str, addresses: &[IpAddr]) -> String {
     let addresses: String = addresses.iter().map(|address| format!(" {address}")).collect();
     format!("{host} {key_authorization}{addresses}\n")

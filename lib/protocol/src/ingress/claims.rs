@@ -4,19 +4,22 @@
 //! creation time of their Ingress. Late ones follow by a rank that the API server records in [`ANNOTATION`]: one behind the other
 //! namespace's claims, unless a served Ingress of the same namespace has the same claim and passes on its rank.
 //!
-//! So a record that was forged through a server of release 0.2.0 gains nothing over the other Ingresses that it stored.
+//! Because late claims come last, a record that was forged through a server of release 0.2.0 gains nothing over the other Ingresses that
+//! this server stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
-/// Holds the [`Record`] of an Ingress, or the [`RouteRecord`] of a Gateway's route. The API server discards what clients write there.
+/// The annotation with the [`Record`] of an Ingress, or the [`RouteRecord`] of a Gateway's route. The API server discards what clients
+/// write there.
 pub const ANNOTATION: &str = "skiff.dev/late-claims";
-/// Lists the namespaces that may take requests from the routes of this Ingress with more specific ones, or is `*`.
+/// The annotation of an Ingress that lists the namespaces which may take requests from its routes with more specific ones. `*` stands for
+/// all namespaces.
 pub const SHARED_WITH_ANNOTATION: &str = "skiff.dev/shared-with";
 
-/// Something that an Ingress asks for. A host is spelled as in the Ingress, and is empty for all hosts.
+/// A host, path or default that an Ingress claims. A host is spelled as in the Ingress, and is empty for all hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Claim<'a> {
     /// The host of a rule, or of a `tls` entry with a Secret.
@@ -32,7 +35,7 @@ pub enum Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Paths can be long, so a record holds hashes. A collision gives both claims the later rank.
+    /// Returns the hash that stands for the claim in a record, because paths can be long. A collision gives both claims the later rank.
     fn id(self) -> u64 {
         crate::ingress::stable_hash(&match self {
             Self::Host(host) => ["host", host, ""],

@@ -1,6 +1,6 @@
 //! Decides from the IngressClasses which Ingresses the nodes serve.
 
-/// The predecessor of `spec.ingressClassName`. The field takes precedence.
+/// The legacy annotation that names the class of an Ingress. `spec.ingressClassName` takes precedence.
 pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// The name of the built-in IngressClass.
 pub const BUILT_IN_CLASS: &str = "skiff";
@@ -14,7 +14,7 @@ pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-clas
 pub struct Class {
     /// Whether `spec.controller` is [`BUILT_IN_CONTROLLER`].
     pub is_ours: bool,
-    /// Whether it is marked as the default.
+    /// Whether the class is marked as the default.
     pub is_default: bool,
 }
 

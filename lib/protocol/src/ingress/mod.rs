@@ -1,4 +1,4 @@
-//! The rules of the built-in Ingress that the API server and the agent must apply alike. It knows no Kubernetes types.
+//! The rules of the built-in Ingress that the API server and the agent must apply alike.
 //!
 //! Each module is one rule. Start at [`class::is_built_in`] in `class.rs`, which decides whether an Ingress is served at all.
 
@@ -11,19 +11,19 @@ pub mod secret_changes;
 
 /// Bounds the Secrets that one Ingress makes every node read.
 const MAX_TLS_ENTRIES: usize = 100;
-/// Applies to the rules, to their paths, and to the hosts of all `tls` entries.
+/// The limit on the rules of one Ingress, on their paths, and on the hosts of all its `tls` entries.
 const MAX_ITEMS: usize = 1000;
 
-/// The number of items in an Ingress.
+/// The numbers of items in an Ingress.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// Rules.
+    /// The number of rules.
     pub rules: usize,
-    /// Paths of all rules.
+    /// The number of paths in all rules.
     pub paths: usize,
-    /// `tls` entries.
+    /// The number of `tls` entries.
     pub tls_entries: usize,
-    /// Hosts of all `tls` entries.
+    /// The number of hosts in all `tls` entries.
     pub tls_hosts: usize,
 }
 
@@ -41,7 +41,7 @@ impl Size {
     }
 }
 
-/// FNV-1a of `parts`, each followed by a zero byte. The results are stored and sent, so this must never change.
+/// Returns the FNV-1a hash of `parts`, each followed by a zero byte. The results are stored and sent, so this function must never change.
 fn stable_hash(parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

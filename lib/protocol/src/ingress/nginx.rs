@@ -1,14 +1,14 @@
 //! The annotations of ingress-nginx that the nodes implement.
 
-/// The start of their keys.
+/// The prefix of ingress-nginx's annotation keys.
 pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
-/// With the value [`DEFAULTS`], gives the Ingresses of an IngressClass the defaults of ingress-nginx.
+/// Annotation of an IngressClass: with the value [`DEFAULTS`], its Ingresses get the defaults of ingress-nginx.
 pub const DEFAULTS_ANNOTATION: &str = "skiff.dev/defaults";
 /// The only value of [`DEFAULTS_ANNOTATION`].
 pub const DEFAULTS: &str = "ingress-nginx";
 
-/// The names of those whose value is a Secret, which every node then may read.
+/// The names of the annotations whose value names a Secret, which every node may then read.
 pub const SECRETS: [&str; 2] = ["auth-secret", "proxy-ssl-secret"];
 
 const IMPLEMENTED: &str = "
@@ -25,7 +25,7 @@ const IMPLEMENTED: &str = "
     session-cookie-max-age session-cookie-expires session-cookie-samesite session-cookie-secure
     canary canary-weight canary-weight-total canary-by-header canary-by-header-value canary-by-header-pattern canary-by-cookie";
 
-/// Returns the names, without their prefix.
+/// Returns the names of the implemented annotations, without their prefix.
 pub fn names() -> impl Iterator<Item = &'static str> {
     IMPLEMENTED.split_ascii_whitespace()
 }
@@ -36,7 +36,8 @@ pub fn is_implemented(key: &str) -> bool {
         .is_some_and(|name| names().any(|known| known == name))
 }
 
-/// Returns the Secret that `name` or `namespace/name` stands for, unless it is in another namespace or is no name.
+/// Returns the name of the Secret that `name` or `namespace/name` refers to. Returns `None` if it is in another namespace, or if the name
+/// is invalid.
 pub fn secret_name<'a>(value: &'a str, namespace: &str) -> Option<&'a str> {
     let (named, name) = value.trim().split_once('/').unwrap_or((namespace, value.trim()));
     let is_name = (1..=253).contains(&name.len())

@@ -1,7 +1,7 @@
 //! The ConfigMap with custom DNS, which every node reads.
 
-/// Its namespace.
+/// The namespace of the ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
 
-/// Its name, as on k3s and AKS.
+/// The name of the ConfigMap, which is the same as on k3s and AKS.
 pub const CONFIG_MAP: &str = "coredns-custom";

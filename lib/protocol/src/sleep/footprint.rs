@@ -1,26 +1,27 @@
-//! Where a Service's pods ran before they slept.
+//! The nodes and images that a Service's pods used before they slept.
 
 use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-/// On a Service that has slept: its [`Footprint`], as JSON.
+/// Annotation of a Service that has slept: its [`Footprint`], as JSON.
 pub const FOOTPRINT: &str = "skiff.dev/sleep-footprint";
 
 const MAX_ENTRIES: usize = 32;
 const MAX_ENTRY_BYTES: usize = 512;
 
-/// The nodes keep the images, and the scheduler prefers them for the wake. It is only a hint, because a tenant can write it.
+/// The nodes and images of a sleeping Service's pods. The nodes keep the images, and the scheduler prefers those nodes for the wake. A
+/// footprint is only a hint, because a tenant can write it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint {
     /// The nodes of the pods.
     pub nodes: BTreeSet<String>,
-    /// The images of their containers, init containers and volumes.
+    /// The images of the pods' containers, init containers and volumes.
     pub images: BTreeSet<String>,
 }
 
 impl Footprint {
-    /// Keeps at most 32 names of each kind.
+    /// Creates a footprint with at most 32 nodes and 32 images.
     pub fn new(nodes: impl IntoIterator<Item = String>, images: impl IntoIterator<Item = String>) -> Self {
         Self {
             nodes: bounded(nodes),

@@ -12,28 +12,29 @@ pub use footprint::{FOOTPRINT, Footprint};
 pub use reason::Reason;
 pub use settings::{DEFAULT_WAKE_TIMEOUT, InvalidSetting, MAX_WAKE_TIMEOUT, Monitors, Settings};
 
-/// On a Service: the idle time after which its workloads scale to zero, such as `10m`.
+/// Annotation of a Service: the idle time after which its workloads scale to zero, such as `10m`.
 pub const SLEEP_AFTER: &str = "skiff.dev/sleep-after";
-/// On a Service: the longest time for which a connection is held.
+/// Annotation of a Service: the longest time for which a connection is held.
 pub const WAKE_TIMEOUT: &str = "skiff.dev/wake-timeout";
-/// On a Service: the addresses and CIDRs of [`Monitors`], separated by commas.
+/// Annotation of a Service: the addresses and CIDRs of [`Monitors`], separated by commas.
 pub const IGNORE_SOURCES: &str = "skiff.dev/sleep-ignore-sources";
-/// On a Service: the namespaces whose pods are [`Monitors`], separated by commas.
+/// Annotation of a Service: the namespaces whose pods are [`Monitors`], separated by commas.
 pub const IGNORE_NAMESPACES: &str = "skiff.dev/sleep-ignore-namespaces";
-/// On a Service: the exact paths that [`Monitors`] request, separated by commas.
+/// Annotation of a Service: the exact paths that [`Monitors`] request, separated by commas.
 pub const IGNORE_PATHS: &str = "skiff.dev/sleep-ignore-paths";
-/// On a Service: parts of the `User-Agent` of [`Monitors`], in any case, separated by commas.
+/// Annotation of a Service: case-insensitive parts of the `User-Agent` of [`Monitors`], separated by commas.
 pub const IGNORE_USER_AGENTS: &str = "skiff.dev/sleep-ignore-user-agents";
-/// On a workload that sleep scaled to zero: the number of replicas to restore.
+/// Annotation of a workload that sleep scaled to zero: the number of replicas to restore.
 pub const SAVED_REPLICAS: &str = "skiff.dev/sleeping-replicas";
-/// The type of the Service's condition. It is `True` while asleep, and its [`Reason`] is the state.
+/// The type of the Service's sleep condition. Its status is `True` while the Service is asleep, and its [`Reason`] is the state.
 pub const CONDITION: &str = "skiff.dev/Sleeping";
-/// On an EndpointSlice whose endpoints are withdrawn: the id of that attempt to sleep.
+/// Annotation of an EndpointSlice whose endpoints are withdrawn: the ID of that attempt to sleep.
 pub const WITHDRAWAL: &str = "skiff.dev/withdrawal";
 
-/// On a server: a node posts a [`Demand`], and gets a [`Verdict`].
+/// The path on a server to which a node posts a [`Demand`]. The response is a [`Verdict`].
 pub const WAKE_PATH: &str = "/skiff/v1/wake";
-/// On a node: the leader posts a list of Service UIDs, and gets a map to their [`Activity`]. A missing Service is not idle.
+/// The path on a node to which the leader posts a list of Service UIDs. The response maps each to its [`Activity`]. A missing Service is
+/// not idle.
 pub const ACTIVITY_PATH: &str = "/skiff/activity";
 
 /// A connection or request that waits for a backend.

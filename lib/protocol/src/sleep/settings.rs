@@ -15,7 +15,7 @@ pub const DEFAULT_WAKE_TIMEOUT: Duration = Duration::from_secs(60);
 pub const MAX_WAKE_TIMEOUT: Duration = Duration::from_secs(600);
 const MIN_DURATION: Duration = Duration::from_millis(10);
 const MAX_SLEEP_AFTER: Duration = Duration::from_secs(8760 * 3600);
-/// Lists are searched for each connection or request.
+/// The most entries of a list of monitors, which is searched for each connection or request.
 const MAX_ENTRIES: usize = 32;
 const MAX_ENTRY_BYTES: usize = 256;
 

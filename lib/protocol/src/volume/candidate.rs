@@ -1,4 +1,4 @@
-//! The known copies of a volume, and how they compare. Nodes, the controller and the commands all judge by these rules.
+//! The known copies of a volume, and the rules for comparing them. Nodes, the controller and the commands all apply these rules.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub enum CopyKind {
     Incoming,
     /// A standby copy.
     Standby,
-    /// A copy that only a user deletes.
+    /// A copy that was set aside. Only a user deletes it.
     Aside,
     /// A backup.
     Backup,
@@ -29,40 +29,40 @@ pub const VOLUME_ID: Id = Id(0);
 /// A copy on a node's disk, or a backup that the owner has found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldCopy {
-    /// Its purpose.
+    /// The purpose of the copy.
     pub kind: CopyKind,
-    /// The ID in the name of its directory, or the start of a backup's ID.
+    /// The ID in the name of the copy's directory, or the start of a backup's ID.
     pub id: Id,
-    /// `None` if the copy is incomplete, or its files are gone.
+    /// The copy's content. `None` if the copy is incomplete, or its files are gone.
     pub content: Option<Content>,
 }
 
 /// Describes the files of a complete copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// Their history.
+    /// The history of the files.
     pub lineage: Lineage,
-    /// They have every write before this time. It is shown to users, and decides nothing.
+    /// The files have every write before this time. The time is shown to users, and decides nothing.
     pub time: Timestamp,
 }
 
 /// A complete copy that could become the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The node that stores it; empty for a backup.
+    /// The node that stores the copy; empty for a backup.
     pub node: String,
-    /// Its purpose.
+    /// The purpose of the copy.
     pub kind: CopyKind,
     /// See [`HeldCopy::id`].
     pub id: Id,
-    /// Its history.
+    /// The history of the copy.
     pub lineage: Lineage,
     /// See [`Content::time`].
     pub time: Timestamp,
 }
 
 impl Candidate {
-    /// Returns the candidate for a copy that a node reports, if that is complete.
+    /// Returns the candidate for a copy that a node reports, if the copy is complete.
     pub fn of(node: &str, copy: &HeldCopy) -> Option<Self> {
         let Content { lineage, time } = copy.content.clone()?;
         let node = if copy.kind == CopyKind::Backup { "" } else { node };
@@ -75,7 +75,7 @@ impl Candidate {
         })
     }
 
-    /// Returns the candidate for a restic snapshot. One of an earlier release has no lineage.
+    /// Returns the candidate for a restic snapshot. A snapshot of an earlier release has no lineage.
     pub fn of_backup(snapshot: &str, lineage: Option<Lineage>, time: Timestamp) -> Self {
         Self {
             node: String::new(),
@@ -86,7 +86,7 @@ impl Candidate {
         }
     }
 
-    /// Returns the name by which `skiff volume recover --from` chooses it.
+    /// Returns the name by which `skiff volume recover --from` chooses this candidate.
     pub fn name(&self) -> String {
         let id = self.id.to_string();
         match self.kind {
@@ -96,9 +96,10 @@ impl Candidate {
         }
     }
 
-    /// Whether it has every write of `other`.
+    /// Whether this candidate has every write of `other`.
     pub fn continues(&self, other: &Self) -> bool {
-        // An agent of release 0.3.0 stores no lineage with its standby copy, also if the owner and its backups have one.
+        // An agent of release 0.3.0 stores no lineage with its standby copy, even if the owner and its backups have one. Such a copy and a
+        // backup are compared by time.
         let is_by_time =
             |standby: &Self, backup: &Self| standby.is_old_standby() && backup.kind == CopyKind::Backup;
         if is_by_time(self, other) || is_by_time(other, self) {
@@ -111,7 +112,7 @@ impl Candidate {
         self.kind == CopyKind::Standby && self.lineage.is_unrecorded()
     }
 
-    /// Returns the entry of [`crate::volume::Placement::abandoned`] that gives it up.
+    /// Returns the entry of [`crate::volume::Placement::abandoned`] that gives this candidate up.
     pub fn abandonment(&self) -> Id {
         match self.kind {
             CopyKind::Backup => self.id,
@@ -143,7 +144,7 @@ impl Status {
         found
     }
 
-    /// Like [`Self::candidates`], with the standby copies of agents that report no lineage.
+    /// Returns [`Self::candidates`] and the standby copies of agents that report no lineage.
     pub fn choices(&self) -> Vec<Candidate> {
         let old = self.placement.standbys.iter().filter_map(|standby| {
             let time = self
@@ -162,7 +163,8 @@ impl Status {
         self.candidates().into_iter().chain(old).collect()
     }
 
-    /// Returns the copies that keep pods and backups waiting, if the owner's volume has the lineage `own`.
+    /// Returns the rivals of the owner's volume, which has the lineage `own`: the copies with writes that it lacks and that are not given
+    /// up. They keep pods and backups waiting.
     pub fn rivals(&self, own: Option<&Lineage>) -> Vec<Candidate> {
         let mut rivals = self.candidates();
         rivals.retain(|other| {
@@ -172,9 +174,10 @@ impl Status {
         rivals
     }
 
-    /// Returns the standby copy that a failover would use, and those of `candidates` that would lose writes by it.
+    /// Returns the standby copy that a failover would use, and those of `candidates` whose writes it would lose.
     ///
-    /// The owner's volume is not among them, because a failover is the decision to lose its later writes, unless nobody writes to it.
+    /// The owner's volume is not among the latter, because a failover is the decision to lose its later writes. The exception is a volume
+    /// that nobody [can write to](Self::may_be_written).
     pub fn failover<'a>(&self, candidates: &'a [Candidate]) -> Option<(&'a Candidate, Vec<&'a Candidate>)> {
         let (standby, _) = self.newest_standby()?;
         let chosen = candidates
@@ -187,7 +190,7 @@ impl Status {
         Some((chosen, candidates.iter().filter(is_lost).collect()))
     }
 
-    /// Whether the owner's volume may have changed since its report. A disputed one within reach has not.
+    /// Whether the owner's volume may have changed since its report. A disputed volume on a reachable owner has not.
     pub fn may_be_written(&self) -> bool {
         !self.is_disputed() || self.down.contains(&self.owner)
     }
@@ -196,7 +199,7 @@ impl Status {
     pub fn is_given_up(&self, other: &Candidate, own: &Lineage) -> bool {
         // A disk that was returned to an earlier state may have an abandoned tenure itself.
         let is_abandoned = self.is_abandoned(other) && other.abandonment() != own.tenure;
-        // Such a standby copy may be of this very volume, sent to an agent that has dropped the lineage.
+        // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has dropped the lineage.
         let is_incomparable = other.lineage.is_unverified() || other.is_old_standby();
         is_abandoned || is_incomparable || own.is_far_ahead_of(&other.lineage)
     }
@@ -206,7 +209,7 @@ impl Status {
         candidate.kind == CopyKind::Volume && candidate.node == self.owner
     }
 
-    /// Returns the candidate that has every write of all others within reach, except of those that a user has given up.
+    /// Returns the candidate that has every write of all other reachable ones, apart from those that a user has given up.
     pub fn newest<'a>(&self, candidates: &'a [Candidate]) -> Option<&'a Candidate> {
         let reachable = || {
             candidates
@@ -229,7 +232,8 @@ impl Status {
         is_unique.then_some(*first)
     }
 
-    /// Returns what a user gives up by choosing one of these candidates, for [`crate::volume::Action::Choose`]. The first ones count most.
+    /// Returns the IDs that a user gives up by choosing `chosen`, for [`crate::volume::Action::Choose`]. The list is limited, and earlier
+    /// candidates take precedence.
     pub fn abandoned_by(&self, chosen: &Candidate, candidates: &[Candidate]) -> Vec<Id> {
         let lost = candidates.iter().filter(|other| !chosen.continues(other));
         let mut seen = BTreeSet::new();

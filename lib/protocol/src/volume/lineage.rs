@@ -18,16 +18,16 @@ use crate::volume::Id;
 
 /// The most timelines that a lineage remembers.
 pub const MAX_TIMELINES: usize = 64;
-/// The timeline of all data that releases up to 0.3.0 wrote. Its count is the time of a copy in milliseconds.
+/// The timeline of all data that releases up to 0.3.0 wrote. Its count is the time of a copy, in milliseconds.
 const UNRECORDED: Id = Id(0);
-/// Follows [`UNRECORDED`] in a directory that pods may have used since that time.
+/// The timeline that follows [`UNRECORDED`] in a directory that pods may have used since the time of the copy.
 const UNVERIFIED: Id = Id(1);
-/// Follows [`UNRECORDED`] in a standby copy from an owner that the control plane does not know.
+/// The timeline that follows [`UNRECORDED`] in a standby copy from an owner that the control plane does not know.
 const LATER_OWNER: Id = Id(2);
 /// A count of [`UNRECORDED`] that is later than any time.
 const END_OF_TIME: u64 = (1 << 44) - 1;
 
-/// A position on a timeline.
+/// A position on a timeline: the timeline's ID and the count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation(pub Id, pub u64);
 
@@ -35,15 +35,15 @@ pub struct Generation(pub Id, pub u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Lineage {
-    /// Names the directory that pods last wrote to. It is new whenever a copy becomes the volume.
+    /// Identifies the directory that pods last wrote to. The tenure is new whenever a copy becomes the volume.
     pub tenure: Id,
-    /// The number of earlier timelines that are no longer listed.
+    /// The number of earlier timelines that have been dropped from the list.
     forgotten: u64,
-    /// How far the content has followed each timeline. There is at least one.
+    /// The last generation that the content has on each timeline. There is at least one.
     timelines: Vec<Generation>,
 }
 
-/// A text is not a [`Lineage`].
+/// The error for a text that is not a [`Lineage`].
 #[derive(Debug, thiserror::Error)]
 #[error("the lineage is invalid")]
 pub struct InvalidLineage;
@@ -88,7 +88,7 @@ impl Lineage {
         }
     }
 
-    /// Like [`Self::of_old_copy`], for a copy from a later epoch than the control plane knows. No volume continues it.
+    /// Returns the lineage of an earlier release's copy from a later epoch than the control plane knows. No volume continues it.
     pub fn of_old_copy_from_later_owner(time: Timestamp) -> Self {
         Self::of_old_copy(time).branched(LATER_OWNER)
     }
@@ -98,7 +98,8 @@ impl Lineage {
         Self::of_old_copy(Timestamp::MAX)
     }
 
-    /// Returns the lineage of any other directory of an earlier release. It had the data of `time`, and may have changed since.
+    /// Returns the lineage of an earlier release's directory that is neither a complete copy nor the owner's volume. The directory had the
+    /// data of `time`, and may have changed since.
     pub fn of_old_directory(time: Timestamp) -> Self {
         Self::of_old_copy(time).branched(UNVERIFIED)
     }
@@ -150,7 +151,7 @@ impl Lineage {
         self
     }
 
-    /// Returns the lineage of a copy that was just taken of a volume with this lineage, and the volume's from then on.
+    /// Returns two lineages: that of a copy which was just taken of a volume with this lineage, and that of the volume from then on.
     ///
     /// The copy gets a generation of its own. Otherwise an earlier state of the volume's disk would pass for its equal.
     pub fn fork(self, written: Option<Generation>, id: Id) -> (Self, Self) {
@@ -215,7 +216,8 @@ impl From<Lineage> for String {
     }
 }
 
-/// The generations that several lineages cover together. Through a chain of backups it reaches further back than one lineage does.
+/// The generations that several lineages cover together. Through a chain of backups, an ancestry reaches further back than one lineage
+/// does.
 #[derive(Debug, Default)]
 pub struct Ancestry(HashMap<Id, u64>);
 
@@ -228,7 +230,7 @@ impl Ancestry {
         }
     }
 
-    /// Adds all that a lineage covers.
+    /// Adds all generations that a lineage covers.
     pub fn add_lineage(&mut self, lineage: &Lineage) {
         self.add(lineage.timelines.iter().copied());
     }

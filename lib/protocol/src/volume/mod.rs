@@ -5,7 +5,19 @@
 //! user ◄─────── Status ──────── claim ◄── controller ◄─────────────── PersistentVolume ◄── one Report each
 //! ```
 //!
-//! A volume that uses none of these features has none of the annotations.
+//! A volume that uses none of these features has none of the annotations. The terms:
+//!
+//! - The *owner* is the node on which pods use the volume. The *epoch* counts the changes of owner.
+//! - The [`Placement`] holds the controller's orders, and a [`Report`] is one node's account of its copies. The [`Status`] is both.
+//! - A [`Handover`] changes the owner. A *move* copies the volume first; a *failover* uses a copy that exists, usually a *standby*,
+//!   which the owner updates periodically. A [`Fill`] creates the volume from another volume or from a backup.
+//! - A [`Seal`] marks a copy as complete, with the epoch and time of its data.
+//! - A [`Lineage`] is the history of a copy's content. A copy *continues* another if it has all of that copy's writes. The *tenure*
+//!   in a lineage names the directory that pods last wrote to.
+//! - A [`Candidate`] is a complete copy that could become the volume. It is a *rival* if it has writes that the volume lacks and no user
+//!   has *abandoned* them. A volume with rivals is *disputed*, and its pods wait.
+//! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a user deletes it.
+//! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their copies again.
 
 mod candidate;
 mod id;
@@ -30,7 +42,7 @@ pub const PLACEMENT: &str = "skiff.dev/placement";
 pub const REQUEST: &str = "skiff.dev/volume-request";
 /// Annotation of a claim: its [`Status`].
 pub const STATUS: &str = "skiff.dev/volume-status";
-/// Annotation of a new claim whose `dataSource` is a claim: with `true` it is filled at once, and is read-only.
+/// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and is read-only.
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";
 /// Annotation of a new claim: `CLAIM` or `CLAIM@BACKUP`, the backup of its namespace that it starts from.
 pub const RESTORE_FROM: &str = "skiff.dev/restore-from";
@@ -42,19 +54,19 @@ pub const VERSION: &str = "1";
 pub const NODE_LINEAGE: &str = "skiff.dev/volume-lineage";
 /// Annotation of a Node: the volumes of which it has a directory that no placement assigns to it, separated by spaces.
 pub const INVENTORY: &str = "skiff.dev/volume-inventory";
-/// The value that a restore gives to [`INVENTORY`], until the agent has looked again.
+/// The value that a restore gives to [`INVENTORY`], until the agent has scanned its disk again.
 pub const INVENTORY_PENDING: &str = "pending";
-/// Annotation of a PersistentVolume after a restore. No pod mounts it until the ready nodes have reported their copies.
+/// Annotation of a PersistentVolume after a restore. No pod mounts the volume until the ready nodes have reported their copies.
 pub const SURVEY: &str = "skiff.dev/volume-survey";
 /// Annotation of a Node: the bytes per second that it sends, and that it receives, as a quantity. `0` is unlimited.
 pub const TRANSFER_RATE: &str = "skiff.dev/volume-transfer-rate";
-/// Followed by a node's name, the annotation of a PersistentVolume with that node's [`Report`].
+/// The prefix of the annotation of a PersistentVolume that holds a node's [`Report`]. The node's name follows it.
 pub const REPORT_PREFIX: &str = "report.volume.skiff.dev/";
-/// Followed by a node's name, a label with an empty value of a PersistentVolume that has a [`Placement`]. There is one for each of
-/// [`Status::nodes`]. That node may get the volume, watch with the key as its selector, and patch its report.
+/// The prefix of the member labels of a PersistentVolume that has a [`Placement`]. A node's name follows it, and the value is empty. Each
+/// of [`Status::nodes`] has such a label, and may get the volume, watch with the label's key as its selector, and patch its report.
 pub const MEMBER_PREFIX: &str = "member.volume.skiff.dev/";
 
-/// An annotation is not a record of this version.
+/// The error for an annotation that is not a record of this version.
 #[derive(Debug, thiserror::Error)]
 #[error("the annotation {key} is invalid")]
 pub struct InvalidRecord {

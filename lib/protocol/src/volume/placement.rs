@@ -8,7 +8,8 @@ use crate::volume::{Answer, Id, Seal, Settings, Verification};
 /// The most entries of [`Placement::abandoned`].
 pub const MAX_ABANDONED: usize = 128;
 
-/// Where the copies of a volume belong. The owner is the label `skiff.dev/node`, which changes in the same write.
+/// The nodes on which the copies of a volume belong, and the work ordered for them. The owner is in the label `skiff.dev/node`, which
+/// changes in the same write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Placement {
@@ -18,7 +19,7 @@ pub struct Placement {
     pub settings: Settings,
     /// The change of owner in progress.
     pub handover: Option<Handover>,
-    /// The last one is kept up to date. An earlier one stays until that is complete.
+    /// The standby copies. The last one is kept up to date. An earlier one stays until the last is complete.
     pub standbys: Vec<Standby>,
     /// Copies that their nodes have yet to dispose of.
     pub retired: Vec<Retired>,
@@ -28,14 +29,15 @@ pub struct Placement {
     /// The tenures and backups whose later writes a user has given up, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<Id>,
-    /// Joins [`Self::abandoned`] when the failover or recovery in progress succeeds.
+    /// The IDs that are added to [`Self::abandoned`] when the failover or recovery in progress succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoning: Vec<Id>,
-    /// Changes when all nodes must look at their copies again, as after a restore. A report with another value is stale.
+    /// The ID of the latest survey. It changes when all nodes must scan their copies again, as after a restore. A report with another value
+    /// is stale.
     pub survey: Option<Id>,
     /// The data that the owner has yet to create the volume from.
     pub fill: Option<Fill>,
-    /// Pods get it read-only.
+    /// Whether the volume is a snapshot, which pods get read-only.
     pub is_snapshot: bool,
     /// The latest backup that was ordered.
     pub backup: Option<BackupOrder>,
@@ -75,17 +77,17 @@ impl Placement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// Chosen by the controller. It also names the incoming copy of a move.
+    /// The ID of the handover, chosen by the controller. It also names the incoming copy of a move.
     pub id: Id,
     /// The next owner.
     pub to: String,
     /// The current step.
     pub phase: Phase,
-    /// In a failover, the copy that becomes the volume. A user can choose any on a node, also on the owner.
+    /// The copy that becomes the volume, if this is a failover. A user can choose any copy on a node, even one on the owner.
     pub standby: Option<Id>,
-    /// The request that it serves; `None` if a pod or a taint caused it.
+    /// The request that the handover serves; `None` if a pod or a taint caused it.
     pub request: Option<Id>,
-    /// Shared by the moves of volumes that one pod uses.
+    /// An ID that the moves of the volumes of one pod share.
     pub group: Option<Id>,
 }
 
@@ -104,9 +106,9 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Standby {
-    /// Names its directory.
+    /// The ID in the name of the copy's directory.
     pub id: Id,
-    /// The node that stores it.
+    /// The node that stores the copy.
     pub node: String,
 }
 
@@ -114,11 +116,11 @@ pub struct Standby {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Retired {
-    /// The handover or standby copy.
+    /// The ID of the handover or standby copy.
     pub id: Id,
     /// The node that is to clean up.
     pub node: String,
-    /// The reason, which decides what it may delete.
+    /// The reason, which decides what the node may delete.
     pub cause: Cause,
 }
 
@@ -137,11 +139,11 @@ pub enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Fill {
-    /// Names the order.
+    /// The ID of the order.
     pub id: Id,
     /// The source of the content.
     pub origin: Origin,
-    /// The owner sets a volume that it has aside. Otherwise that volume ends the order.
+    /// Whether the owner sets an existing volume aside. Otherwise an existing volume ends the order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
 }
@@ -165,8 +167,8 @@ pub enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupOrder {
-    /// Names the order.
+    /// The ID of the order.
     pub id: Id,
-    /// When it was given.
+    /// The time at which the order was given.
     pub time: Timestamp,
 }

@@ -18,14 +18,15 @@ pub struct Report {
     pub copied: Option<Id>,
     /// The complete incoming and standby copies on this node.
     pub sealed: BTreeMap<Id, Seal>,
-    /// All copies on this node, and the backups that the owner's volume does not continue. `None` from release 0.3.0.
+    /// All copies on this node, and the backups that the owner's volume does not continue. `None` in a report of release 0.3.0.
     pub copies: Option<Vec<HeldCopy>>,
-    /// The value of [`crate::volume::Placement::survey`] when the node last looked at all of them.
+    /// The value of [`crate::volume::Placement::survey`] when the node last scanned all its copies.
     pub survey: Option<Id>,
-    /// The node cannot read its disk, so [`Self::copies`] is as it was before.
+    /// Whether the node cannot read its disk. [`Self::copies`] is then as it was before.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,
-    /// The owner's verdict that its volume has [rivals](crate::volume::Status::rivals). Only the owner knows that volume's latest generation.
+    /// Whether the owner has found that its volume has [rivals](crate::volume::Status::rivals). The owner decides, because only it knows
+    /// the volume's latest generation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disputed: bool,
     /// The UIDs of the pods that hold a volume which is disputed, is to be replaced, or is unassigned during a survey.
@@ -49,10 +50,10 @@ pub struct Report {
     pub verified: Option<Verification>,
 }
 
-/// Describes a complete copy.
+/// The mark of a complete copy: who made it, and how recent it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seal {
-    /// The epoch of the owner that made it.
+    /// The epoch of the owner that made the copy.
     pub epoch: u64,
     /// The copy has every write before this time, by that owner's clock.
     pub time: Timestamp,
@@ -61,9 +62,9 @@ pub struct Seal {
 /// The origin of a node's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installed {
-    /// The handover or fill.
+    /// The ID of the handover or fill that created the volume.
     pub id: Id,
-    /// The copy that became the volume.
+    /// The seal of the copy that became the volume.
     pub seal: Seal,
 }
 
@@ -71,7 +72,7 @@ pub struct Installed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// The handover or fill.
+    /// The ID of the handover or fill.
     pub id: Id,
     /// The bytes that this pass has copied or found unchanged.
     pub bytes: u64,
@@ -83,7 +84,7 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Task {
-    /// Its part in a move or failover.
+    /// The node's part in a move or failover.
     Handover,
     /// A clone, snapshot or restore.
     Fill,
@@ -101,11 +102,11 @@ pub enum Task {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
-    /// The handover, fill, standby copy or backup order.
+    /// The ID of the handover, fill, standby copy or backup order.
     pub id: Id,
     /// The cause, and the remedy if there is one.
     pub message: String,
-    /// A retry cannot succeed until somebody acts, as with a full disk.
+    /// Whether a retry cannot succeed until somebody acts, as with a full disk.
     pub is_permanent: bool,
 }
 
@@ -113,25 +114,25 @@ pub struct Failure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// Its [`crate::volume::BackupOrder`].
+    /// The ID of the [`crate::volume::BackupOrder`].
     pub order: Id,
     /// The ID of the restic snapshot.
     pub snapshot: String,
-    /// It has every write before this time.
+    /// The backup has every write before this time.
     pub time: Timestamp,
-    /// The bytes that it added to the repository.
+    /// The bytes that the backup added to the repository.
     pub added_bytes: u64,
-    /// The history of its files. `None` from release 0.3.0.
+    /// The history of the backup's files. `None` in a report of release 0.3.0.
     pub lineage: Option<Lineage>,
 }
 
 /// A backup that was restored to scratch space without an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verification {
-    /// Its [`crate::volume::BackupOrder`].
+    /// The ID of the [`crate::volume::BackupOrder`].
     pub order: Id,
     /// The ID of the restic snapshot.
     pub snapshot: String,
-    /// When the restore ended.
+    /// The time at which the trial restore ended.
     pub time: Timestamp,
 }

@@ -5,15 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::volume::Id;
 
-/// A command for a claim's volume. It is handled once.
+/// A command for a claim's volume. Each request is handled once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Request {
-    /// Chosen by the client.
+    /// The ID of the request, chosen by the client.
     pub id: Id,
-    /// The claim's UID, so that a copy of its manifest repeats nothing.
+    /// The claim's UID, so that a copy of the claim's manifest does not repeat the request.
     pub claim_uid: String,
-    /// The epoch that the client saw. A request for another one is refused.
+    /// The epoch that the client saw. A request for any epoch but the current one is refused.
     pub epoch: u64,
     /// The command.
     pub action: Action,
@@ -53,14 +53,14 @@ pub enum Action {
 pub enum Choice {
     /// A copy on a node, which becomes the owner.
     Copy {
-        /// The node.
+        /// The node that stores the copy.
         node: String,
         /// See [`crate::volume::HeldCopy::id`].
         id: Id,
     },
     /// A backup.
     Backup {
-        /// The start of its ID.
+        /// The start of the backup's ID.
         id: Id,
         /// The next owner; the controller chooses if `None`.
         node: Option<String>,
@@ -71,12 +71,12 @@ pub enum Choice {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Answer {
-    /// The request, if there was one.
+    /// The ID of the request, if there was one.
     pub request: Option<Id>,
-    /// Whether it was carried out.
+    /// Whether the request or handover was carried out.
     pub is_success: bool,
     /// One sentence for the user.
     pub message: String,
-    /// After a failover: the volume has every write before this time.
+    /// The age of the data after a failover: the volume has every write before this time.
     pub data_time: Option<Timestamp>,
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// The keys, which are the same for parameters and annotations.
+/// The keys of the settings, which are the same for parameters and annotations.
 pub const SETTING_KEYS: [&str; 9] = [
     FOLLOW_POD,
     STANDBY,
@@ -45,7 +45,7 @@ const MAX_VALUE_BYTES: usize = 253;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
-    /// The volume moves when its pod cannot run on the owner.
+    /// Whether the volume moves when its pod cannot run on the owner.
     pub follows_pod: bool,
     /// The time between two updates of the standby copy; `None` for no such copy.
     pub standby_millis: Option<u64>,
@@ -57,11 +57,11 @@ pub struct Settings {
     pub max_pause_millis: Option<u64>,
     /// The name of a backup repository.
     pub backup_repository: Option<String>,
-    /// A schedule as in a CronJob. The API server checks its syntax.
+    /// The schedule of backups, written as in a CronJob. The API server checks its syntax.
     pub backup_schedule: Option<String>,
-    /// How many backups stay for each of [`KEEP_PERIODS`]. If it is empty, all do.
+    /// The number of backups to keep for each of [`KEEP_PERIODS`]. If the map is empty, all are kept.
     pub backup_keep: BTreeMap<String, u16>,
-    /// When the latest backup is verified, in the form of [`Self::backup_schedule`].
+    /// The schedule on which the latest backup is verified, in the form of [`Self::backup_schedule`].
     pub verify_schedule: Option<String>,
 }
 
@@ -78,7 +78,7 @@ pub enum Quiesce {
     Hook,
 }
 
-/// A setting has an invalid value.
+/// The error for a setting with an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key} must be {expected}")]
 pub struct InvalidSetting {

@@ -18,12 +18,13 @@ pub struct Status {
     pub owner: String,
     /// The controller's instructions.
     pub placement: Placement,
-    /// By node.
+    /// The report of each node, by the node's name.
     pub reports: BTreeMap<String, Report>,
-    /// The volume has the annotation [`SURVEY`].
+    /// Whether the volume has the annotation [`SURVEY`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_surveying: bool,
-    /// Those of [`Self::nodes`] that are not ready, or cannot read their disk. The controller adds them for the commands, whose users may not read nodes.
+    /// The members of [`Self::nodes`] that are not ready, or cannot read their disk. The controller adds them for the commands, whose users
+    /// may not read nodes.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub down: BTreeSet<String>,
 }
@@ -53,7 +54,7 @@ impl Status {
         nodes
     }
 
-    /// Like [`Self::nodes`], without those that only hold a copy.
+    /// Returns [`Self::nodes`] without the nodes that only hold a copy.
     pub fn assigned_nodes(&self) -> BTreeSet<&str> {
         let Placement {
             handover,
@@ -69,7 +70,7 @@ impl Status {
             .collect()
     }
 
-    /// Returns the state of a standby copy; `None` until its first update is complete.
+    /// Returns the seal of a standby copy; `None` until its first update is complete.
     pub fn seal(&self, standby: &Standby) -> Option<Seal> {
         self.reports.get(&standby.node)?.sealed.get(&standby.id).copied()
     }
@@ -80,7 +81,7 @@ impl Status {
         standbys.find_map(|standby| Some((standby, self.seal(standby)?)))
     }
 
-    /// Whether a node's report lists its copies, which that of release 0.3.0 does not.
+    /// Whether a node's report lists its copies. A report of release 0.3.0 does not.
     pub fn reports_copies(&self, node: &str) -> bool {
         self.reports
             .get(node)
@@ -104,18 +105,15 @@ impl Status {
 
     /// Returns the lineage that the owner has reported for its volume, if it has one. The count of the latest timeline may lag.
     pub fn lineage(&self) -> Option<Lineage> {
-        let Some(copies) = self
-            .reports
-            .get(&self.owner)
-            .and_then(|report| report.copies.as_ref())
-        else {
+        let Some(copies) = self.owner_report().and_then(|report| report.copies.as_ref()) else {
             return Some(Lineage::of_old_volume());
         };
         let volume = copies.iter().find(|copy| copy.kind == CopyKind::Volume)?;
         Some(volume.content.as_ref()?.lineage.clone())
     }
 
-    /// Whether pods wait for the nodes to look at their copies after a restore. An owner that was down then still has to.
+    /// Whether pods wait for the nodes to scan their copies after a restore. An owner that was down during the survey still has to scan its
+    /// own.
     pub fn awaits_survey(&self) -> bool {
         let has_reported = self.reports.contains_key(&self.owner) && !self.is_stale(&self.owner);
         self.is_surveying || (self.placement.survey.is_some() && !has_reported)
@@ -131,14 +129,16 @@ impl Status {
 
     /// Whether pods and backups wait until a user has chosen among the copies.
     pub fn is_disputed(&self) -> bool {
-        self.reports
-            .get(&self.owner)
-            .is_some_and(|report| report.is_disputed)
-            && !self.placement.is_replacing()
+        self.owner_report().is_some_and(|report| report.is_disputed) && !self.placement.is_replacing()
     }
 
     /// Returns the latest backup that succeeded.
     pub fn last_backup(&self) -> Option<&Backup> {
-        self.reports.get(&self.owner)?.backup.as_ref()
+        self.owner_report()?.backup.as_ref()
+    }
+
+    /// Returns the owner's report, if it has made one.
+    pub fn owner_report(&self) -> Option<&Report> {
+        self.reports.get(&self.owner)
     }
 }
