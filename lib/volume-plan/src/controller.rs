@@ -1,4 +1,4 @@
-//! The controller's transitions. Its caller chooses the nodes, and stops the pods.
+//! The controller's transitions. The caller chooses the nodes, and stops the pods.
 
 use skiff_protocol::volume::{
     Answer, Cause, CopyKind, Fill, Handover, Id, Installed, MAX_ABANDONED, Phase, Placement, Report, Retired,
@@ -8,7 +8,7 @@ use skiff_protocol::volume::{
 /// No move starts and no standby copy is added while this many retired copies wait for their nodes.
 const MAX_RETIRED: usize = 16;
 
-/// Why a transition is not possible.
+/// The reason why a transition is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Refusal {
@@ -76,7 +76,8 @@ pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Resul
     start_takeover(status, id, (&standby.node, standby.id), request, &[])
 }
 
-/// Begins to make a node's copy the volume. It ends a move, unless that has all the data and so needs the owner no more.
+/// Begins to make a node's copy the volume. Cancels a move in progress. A move whose target has all the data needs the owner no more, and
+/// makes this fail instead.
 pub fn start_takeover(
     status: &mut Status,
     id: Id,
@@ -132,7 +133,7 @@ pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]
     Ok(())
 }
 
-/// Refuses a recovery from the latest backup, if a node within reach has a copy that this backup is not known to continue.
+/// Refuses a recovery from the latest backup if a reachable node has a copy that this backup is not known to continue.
 pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
     let candidates = status.choices();
     let mut on_nodes = candidates
@@ -145,7 +146,8 @@ pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
     }
 }
 
-/// Notes what the change that begins gives up: the later writes on the owner, and what the user has named.
+/// Records what a failover or recovery that begins gives up: the later writes on the owner, and the IDs in `abandons`, which the user has
+/// named.
 fn abandon(status: &mut Status, abandons: &[Id]) {
     let own = status
         .lineage()
@@ -177,7 +179,8 @@ pub fn restore(status: &mut Status, id: Id) -> Option<Handover> {
         .placement
         .handover
         .take_if(|handover| handover.phase < Phase::Install);
-    // This one has most likely been completed. It goes on if its target confirms that again.
+    // A handover in the phase `Install` has most likely been completed. Its target's report is dropped, so it goes on only if the target
+    // confirms that again.
     if let Some(handover) = &status.placement.handover {
         status.reports.remove(&handover.to);
     }
@@ -218,33 +221,30 @@ pub fn set_standby(status: &mut Status, node: Option<&str>, id: Id) {
         .and(status.newest_standby())
         .map(|(standby, _)| standby.clone());
     retire_standbys(status, |standby| Some(standby) != kept.as_ref());
-    let node = node.filter(|node| kept.as_ref().is_none_or(|kept| kept.node != *node));
-    status.placement.standbys.extend(node.map(|node| Standby {
-        id,
-        node: node.into(),
-    }));
+    if let Some(node) = node.map(String::from)
+        && kept.is_none_or(|kept| kept.node != node)
+    {
+        status.placement.standbys.push(Standby { id, node });
+    }
 }
 
 /// A step of a handover, or its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// [`Phase::Copy`].
+    /// The handover is in [`Phase::Copy`].
     Copy,
-    /// [`Phase::Stop`].
+    /// The handover is in [`Phase::Stop`].
     Stop,
-    /// [`Phase::Install`].
+    /// The handover is in [`Phase::Install`].
     Install,
     /// The change of owner.
     Switch,
 }
 
-/// Returns the furthest step that the reports allow. Volumes that move together advance to the least of theirs.
+/// Returns the furthest step that the reports allow. Volumes that move together advance only to the least of their reachable steps.
 pub fn reachable_step(status: &Status) -> Option<Step> {
     let handover = status.placement.handover.as_ref()?;
-    let (source, target) = (
-        status.reports.get(&status.owner),
-        status.reports.get(&handover.to),
-    );
+    let (source, target) = (status.owner_report(), status.reports.get(&handover.to));
     Some(match handover.phase {
         Phase::Copy if source.is_some_and(|report| report.copied == Some(handover.id)) => Step::Stop,
         Phase::Copy => Step::Copy,
@@ -257,11 +257,8 @@ pub fn reachable_step(status: &Status) -> Option<Step> {
 
 /// Acts on the nodes' reports, and takes a handover no further than `limit`. Drops the reports of nodes that have no part left.
 pub fn advance(status: &mut Status, limit: Step) {
-    if status
-        .placement
-        .fill
-        .as_ref()
-        .is_some_and(|fill| installed(status, &status.owner, fill.id).is_some())
+    if let Some(fill) = &status.placement.fill
+        && installed(status, &status.owner, fill.id).is_some()
     {
         status.placement.fill = None;
         confirm_abandonment(&mut status.placement);
@@ -281,15 +278,11 @@ pub fn advance(status: &mut Status, limit: Step) {
         (Some(Step::Switch), _) => switch(status),
         _ => {}
     }
-    let complete = status
-        .placement
-        .standbys
-        .last()
-        .filter(|last| status.seal(last).is_some());
-    if let Some(id) = complete
-        .map(|last| last.id)
-        .filter(|_| status.placement.handover.is_none())
+    if let Some(last) = status.placement.standbys.last()
+        && status.seal(last).is_some()
+        && status.placement.handover.is_none()
     {
+        let id = last.id;
         retire_standbys(status, |standby| standby.id != id);
     }
     let is_cleared = |retired: &Retired| {
@@ -305,7 +298,8 @@ pub fn advance(status: &mut Status, limit: Step) {
     status.reports.retain(|node, _| nodes.contains(node));
 }
 
-/// Retires the incoming and standby copies that the placement does not know, as after a restore. Their nodes keep any that is newer.
+/// Retires the incoming and standby copies that the placement does not list, as after a restore. Their nodes keep any copy that is newer
+/// than the volume.
 fn retire_unassigned(status: &mut Status) {
     if !status.is_intact() || !status.is_owner_current() || status.placement.handover.is_some() {
         return;
@@ -318,7 +312,8 @@ fn retire_unassigned(status: &mut Status) {
                     .retired
                     .iter()
                     .any(|retired| retired.id == copy.id && retired.node == *node);
-            // Release 0.3.0 left a standby copy unassigned if it might be the last, and only its time is known.
+            // Release 0.3.0 left a standby copy unassigned if it might be the last copy. Only the time of such a copy is known, so it is
+            // not retired.
             let is_comparable = copy
                 .content
                 .as_ref()
@@ -384,7 +379,7 @@ fn installed(status: &Status, node: &str, id: Id) -> Option<Installed> {
 
 fn permanent_failure(status: &Status) -> Option<String> {
     let handover = status.placement.handover.as_ref()?;
-    // The owner has no say once the target has all the data.
+    // Once the target has all the data, only its failures count, and not those of the owner.
     let node = if reachable_step(status) >= Some(Step::Install) {
         &handover.to
     } else {
@@ -420,20 +415,18 @@ fn switch(status: &mut Status) {
         data_time,
     });
     confirm_abandonment(&mut status.placement);
-    change_owner(
-        status,
-        to,
-        id,
-        seal.filter(|_| standby.is_none())
-            .map_or(Cause::Fenced, Cause::Moved),
-    );
+    let cause = match seal {
+        Some(seal) if standby.is_none() => Cause::Moved(seal),
+        _ => Cause::Fenced,
+    };
+    change_owner(status, to, id, cause);
 }
 
 fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
-    // Only an owner looks at the backups, so the next one has to before its pods start, unless this one has found nothing.
+    // Only an owner inspects the backups. So the next owner must do that before its pods start, unless this owner has done so and found
+    // none.
     let mut found = status
-        .reports
-        .get(&status.owner)
+        .owner_report()
         .into_iter()
         .flat_map(|report| report.copies.iter().flatten());
     if status.awaits_survey() || found.any(|copy| copy.kind == CopyKind::Backup) {

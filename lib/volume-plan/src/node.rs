@@ -1,4 +1,5 @@
-//! A node's decisions. Each takes a [`Status`] that was read after the node's previous change to the volume had ended.
+//! A node's decisions about its copies of a volume. Each takes a [`Status`] that was read after the node's previous change to the volume
+//! had ended.
 //!
 //! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs an entry of `retired` that
 //! names the copy. Anything else is set aside, and stays a candidate.
@@ -13,20 +14,20 @@ use skiff_protocol::volume::{
 /// A node's copies of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// All its directories, and the backups that the volume was found not to continue.
+    /// All the node's directories of the volume, and the backups that the volume was found not to continue.
     pub copies: Vec<HeldCopy>,
     /// The seals of the complete incoming and standby copies.
     pub sealed: BTreeMap<Id, Seal>,
     /// The handover or fill that created the volume.
     pub installed: Option<Installed>,
-    /// The move for which the volume was closed, and the seal of its final copy. No pod has used it since.
+    /// The move for which the volume was closed, and the seal of its final copy. No pod has used the volume since.
     ///
     /// After a restore, a volume may be closed a second time for one move. The seal tells the two states apart.
     pub closed: Option<(Id, Seal)>,
 }
 
 impl Disk {
-    /// Returns a copy.
+    /// Returns the copy with this ID.
     pub fn copy(&self, id: Id) -> Option<&HeldCopy> {
         self.copies.iter().find(|copy| copy.id == id)
     }
@@ -50,16 +51,16 @@ pub enum Change {
     Reopen,
     /// Makes a complete copy the volume, with a new tenure.
     Install {
-        /// Any copy. It may have the volume's name already.
+        /// The copy to install, of any kind. Its directory may have the volume's name already.
         copy: Id,
-        /// The handover.
+        /// The ID of the handover.
         handover: Id,
     },
     /// Ends this fill with the volume that the node has already.
     Keep(Id),
     /// Deletes an incoming or standby copy.
     Discard(Id),
-    /// Renames such a copy, so that only a user can delete it.
+    /// Renames an incoming or standby copy, so that only a user can delete it.
     SetCopyAside(Id),
     /// Deletes the volume, if it is still closed with this seal.
     Delete(Seal),
@@ -67,22 +68,22 @@ pub enum Change {
     SetAside,
 }
 
-/// Long work of the owner. Each has the ID of its entry in the placement.
+/// A long-running job of the owner. Each has the ID of its entry in the placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Job {
-    /// Copies to this node while pods run.
+    /// Copies the volume to the named node while pods run.
     Precopy(Id, String),
-    /// Copies the rest to this node, and seals its copy.
+    /// Copies the rest of the volume to the named node, and seals that node's copy.
     FinalCopy(Id, String, Seal),
     /// Creates the volume.
     Fill(Id, Origin),
-    /// Backs a checkpoint up.
+    /// Backs up a checkpoint of the volume.
     Backup(Id),
     /// Restores the latest backup to scratch space.
     Verify(Id),
     /// Looks for backups that the volume does not continue. The worker adds this job, whose failures are not reported.
     Inspect,
-    /// Sends a checkpoint to this node.
+    /// Sends a checkpoint to the standby copy on the named node.
     Standby(Id, String),
 }
 
@@ -103,15 +104,15 @@ impl Job {
 /// The answer to an owner that offers data for a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
-    /// It updates the incoming copy of a move.
+    /// The data updates the incoming copy of a move.
     Incoming,
-    /// It updates a standby copy.
+    /// The data updates a standby copy.
     Standby,
     /// The move has all its data already.
     Complete,
 }
 
-/// Why offered data is refused.
+/// The reason why offered data is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Refusal {
@@ -130,9 +131,9 @@ pub struct View<'a> {
     pub node: &'a str,
     /// The replicated state.
     pub status: &'a Status,
-    /// Its copies.
+    /// The node's copies.
     pub disk: &'a Disk,
-    /// The claim is gone, and the owner deletes the volume or has done so.
+    /// Whether the claim is gone, so that the owner deletes the volume or has done so.
     pub is_deleted: bool,
 }
 
@@ -236,7 +237,7 @@ impl View<'_> {
             .zip(owner.as_ref())
             .is_some_and(|(own, owner)| owner.covers(own));
         if !status.assigned_nodes().contains(self.node) {
-            // The directory is in nobody's way. It keeps its name for as long as it may be the one that a user is looking for.
+            // An unassigned directory is in nobody's way. It keeps its name for as long as it may be the one that a user is looking for.
             let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.tenure));
             return (is_continued || is_abandoned).then_some(Change::SetAside);
         }
@@ -248,7 +249,7 @@ impl View<'_> {
         });
         match moved {
             Some(_) if !status.is_owner_current() => None,
-            // The seal is the only proof for a move that an earlier release made.
+            // For a move that an earlier release made, the seal is the only proof that the owner has the data.
             Some((_, seal))
                 if is_continued || (owner.is_some() && own.is_some_and(Lineage::is_unverified)) =>
             {
@@ -272,10 +273,10 @@ impl View<'_> {
         };
         let (own, owner) = (&candidate.lineage, self.owner_lineage());
         match owner {
-            // The owner of a cancelled move may have died unnoticed.
+            // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have died unnoticed.
             _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
             Some(owner) if owner.covers(own) => is_retired.then_some(Change::Discard(copy.id)),
-            // The owner's last report may lack its latest checkpoints, and no further one follows.
+            // The owner's last report of a deleted volume may lack its latest checkpoints, and no further report follows.
             Some(owner)
                 if self.is_deleted && owner.head().0 == own.head().0 && !self.status.is_disputed() =>
             {
@@ -286,7 +287,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the jobs that are wanted, the most urgent first. One that needs a missing volume fails, and so reports it.
+    /// Returns the jobs that are wanted, the most urgent first. A job is returned even if the volume that it needs is missing, so that its
+    /// failure reports that.
     pub fn jobs(&self) -> Vec<Job> {
         let (placement, disk) = (&self.status.placement, self.disk);
         if !self.is_owner() {
@@ -304,9 +306,8 @@ impl View<'_> {
             return match self.closed_for(handover.id) {
                 _ if handover.phase == Phase::Install => Vec::new(),
                 Some(seal) => vec![Job::FinalCopy(handover.id, handover.to, seal)],
-                None => {
-                    Vec::from_iter((!disk.has_volume()).then_some(Job::Precopy(handover.id, handover.to)))
-                }
+                None if disk.has_volume() => Vec::new(),
+                None => vec![Job::Precopy(handover.id, handover.to)],
             };
         }
         let done = self.status.last_backup().map(|backup| backup.order);
@@ -391,7 +392,8 @@ impl View<'_> {
         };
         if let Some(earlier) = self.status.reports.get(self.node).filter(|_| self.is_owner()) {
             if self.is_deleted {
-                // The other nodes compare their copies with the volume as it was.
+                // The owner of a deleted volume repeats its earlier report, so that the other nodes compare their copies with the volume as
+                // it was.
                 (report.copies, report.is_disputed) = (earlier.copies.clone(), earlier.is_disputed);
             } else if !report.is_disputed && !self.is_compared() {
                 keep_count(&mut report, earlier);

@@ -42,7 +42,7 @@ fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
         Some(Change::Discard(STANDBY)),
         Some(Change::SetCopyAside(STANDBY)),
     );
-    // The owner's volume and its state, and the change while the claim lives and after its deletion.
+    // Each case has the owner's volume, its state, and the expected changes while the claim lives and after its deletion.
     for (volume, state, expected) in [
         ("7 0 7:9", "", [discard, discard]),
         ("7 0 7:9", "unreadable", [None, aside]),

@@ -24,7 +24,7 @@ pub struct Offer {
     to: usize,
     id: Id,
     seal: Seal,
-    /// `None` for a pass that leaves the copy incomplete.
+    /// The lineage of the offered data. `None` for a pass that leaves the copy incomplete.
     lineage: Option<Lineage>,
     rows: Rows,
 }
@@ -48,7 +48,7 @@ pub struct Disk {
 /// The state that a crash loses.
 #[derive(Default)]
 pub struct Agent {
-    /// The status that it has read, and the rows whose loss that status does not show.
+    /// The status that the agent has read, and the rows whose loss that status does not show.
     pub read: Option<(Status, Rows)>,
     receiving: Option<Offer>,
     copied: Option<Id>,
@@ -67,11 +67,11 @@ pub struct Node {
     pub agent: Agent,
     pub pod: Pod,
     pub is_cut_off: bool,
-    /// Whether it has had the chance to report its disk as it is now.
+    /// Whether the node has had the chance to report its disk as it is now.
     pub is_known: bool,
-    /// The rows that its disk has lost since its last report.
+    /// The rows that the node's disk has lost since its last report.
     pub lost: Rows,
-    /// The error of its clock.
+    /// The error of the node's clock.
     pub skew: i64,
 }
 
@@ -92,7 +92,7 @@ impl Node {
         Some(&self.volume()?.content.as_ref()?.lineage)
     }
 
-    /// Returns the rows of its complete copies.
+    /// Returns the rows of the node's complete copies.
     pub fn rows(&self) -> Rows {
         let complete = self.disk.directories.iter().filter(|copy| copy.content.is_some());
         complete.fold(0, |rows, copy| rows | copy.rows)
@@ -189,7 +189,7 @@ impl World {
         self.nodes[at].disk.directories.push(volume);
     }
 
-    /// Follows the mount of a claim. A pod may run on for long after it should have stopped.
+    /// Simulates the pod that mounts the claim. A pod may run on for long after it should have stopped.
     pub fn pod(&mut self, at: usize) {
         let (status, node) = (&self.control.status, &self.nodes[at]);
         let is_owner = status.owner == NAMES[at];
@@ -460,7 +460,7 @@ impl World {
         self.count("backup");
     }
 
-    /// Returns whether the change was made.
+    /// Applies a change to a node's disk. Returns whether the change was made.
     fn apply(&mut self, at: usize, change: Change, epoch: u64) -> bool {
         let (fresh, time) = (self.new_id(), self.clock(at));
         let (now, node) = (Seal { epoch, time }, &mut self.nodes[at]);
@@ -494,7 +494,7 @@ impl World {
         true
     }
 
-    /// Offers arrive in any order.
+    /// Delivers one of the pending offers, which arrive in any order.
     pub fn deliver(&mut self) {
         if self.offers.is_empty() {
             return;

@@ -16,7 +16,7 @@ use crate::controller::{self, Step};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// One bit for each row.
+/// A set of rows, with one bit for each.
 type Rows = u128;
 
 /// The state that a backup of the control plane has.
@@ -55,7 +55,7 @@ struct World {
     discarded: Rows,
     /// Whether the owner has had the chance to learn of all backups.
     is_repository_known: bool,
-    /// Pods stop only when they are told to.
+    /// Whether pods stop only when they are told to.
     is_calm: bool,
     /// How often each kind of event has happened, so that a test can tell that it has tested something.
     counts: BTreeMap<&'static str, u32>,
@@ -147,7 +147,7 @@ impl World {
         );
     }
 
-    /// A user's command, or a fault.
+    /// Simulates a user's command, or a fault.
     fn disturb(&mut self) {
         let (at, id) = (self.rng.random_range(0..3), self.new_id());
         let (status, node) = (&mut self.control.status, &mut self.nodes[at]);

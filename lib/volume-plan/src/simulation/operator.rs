@@ -43,7 +43,8 @@ impl Operator {
         }
     }
 
-    /// A snapshot of the server's disk returns the control plane to an earlier state without skiff noticing.
+    /// Restores an earlier state of the control plane. Unless `is_noticed`, it comes from a snapshot of the server's disk, which skiff does
+    /// not notice.
     fn restore(&self, world: &mut World, is_noticed: bool) {
         let Some(earlier) = self.control_plane_backups.choose(&mut world.rng) else {
             return;

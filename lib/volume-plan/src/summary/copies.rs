@@ -15,13 +15,13 @@ const MAX_NAMED: usize = 6;
 pub enum Relation {
     /// Both have the same data.
     Same,
-    /// The other has all its writes.
+    /// The other copy has all writes of this one.
     Earlier,
-    /// It has all writes of the other, and may have more.
+    /// This copy has all writes of the other, and may have more.
     Later,
     /// Each may have writes that the other lacks.
     Diverged,
-    /// Their records do not tell.
+    /// The records of the two copies do not show how they compare.
     Unknown,
 }
 
@@ -43,7 +43,7 @@ impl Relation {
         }
     }
 
-    /// Returns the words that stand before the other's name.
+    /// Returns the words that stand before the other copy's name, such as `earlier than`.
     pub fn words(self) -> &'static str {
         match self {
             Self::Same => "the same as",
@@ -59,15 +59,15 @@ impl Relation {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OtherCopy {
-    /// The value of `skiff volume recover --from` that chooses it.
+    /// The value of `skiff volume recover --from` that chooses this copy.
     pub name: String,
-    /// Its purpose.
+    /// The purpose of the copy.
     pub kind: CopyKind,
-    /// It has every write before this time.
+    /// The copy has every write before this time.
     pub time: Timestamp,
-    /// How it compares with the volume.
+    /// How the copy compares with the volume.
     pub relation: Relation,
-    /// All of this, for people.
+    /// The other fields as one text for people.
     #[serde(skip)]
     pub description: String,
 }
@@ -84,7 +84,7 @@ pub fn describe(status: &Status, candidate: &Candidate, other: Option<&Candidate
     };
     let age = match (candidate.kind, age(candidate.time, now)) {
         _ if candidate.time == Timestamp::UNIX_EPOCH => "of unknown age".into(),
-        // Pods may have written to these since their time was recorded.
+        // Pods may have written to a volume, or to a copy that was set aside, since its time was recorded.
         (CopyKind::Volume | CopyKind::Aside, age) => format!("at most {age} old"),
         (_, age) => format!("{age} old"),
     };
@@ -175,7 +175,7 @@ pub fn dispute(status: &Status, claim: &str, now: Timestamp) -> Option<Problem> 
 
 /// Returns the problem of a volume whose copies lack the files below a mount point.
 pub fn left_out(status: &Status) -> Option<Problem> {
-    let path = status.reports.get(&status.owner)?.left_out.as_ref()?;
+    let path = status.owner_report()?.left_out.as_ref()?;
     let message = format!(
         "{path} is a mount point, and its files are left out of backups and copies; move them into the volume"
     );

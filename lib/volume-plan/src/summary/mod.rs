@@ -17,9 +17,9 @@ pub use self::copies::{OtherCopy, Relation, describe, dispute, left_out};
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// A standby copy is stale once it is older than both this and three intervals.
+/// The least age at which a standby copy is stale. It must also be older than three intervals.
 const MIN_STALE_MILLIS: u64 = 60_000;
-/// A time further in the future shows that two clocks differ.
+/// A time further in the future than this shows that two clocks differ.
 const MAX_SKEW_SECONDS: i64 = 5;
 
 /// Reads the status on a claim. A volume without one has never left the node on which it was provisioned.
@@ -55,19 +55,19 @@ pub fn failures(status: &Status, task: Task) -> impl Iterator<Item = &Failure> {
     })
 }
 
-/// A volume at one moment.
+/// The state of a volume at one moment.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Summary {
-    /// The node on which pods use it, if that is known.
+    /// The node on which pods use the volume, if that is known.
     pub node: Option<String>,
-    /// Pods get it read-only.
+    /// Whether the volume is a snapshot, which pods get read-only.
     pub is_snapshot: bool,
-    /// When a snapshot was taken. It is known until the snapshot changes its node.
+    /// The time at which a snapshot was taken. It is known until the snapshot changes its node.
     pub snapshot_time: Option<Timestamp>,
     /// The work in progress.
     pub activity: Option<Activity>,
-    /// Its standby copies.
+    /// The volume's standby copies.
     pub standbys: Vec<StandbyCopy>,
     /// The latest backup that succeeded.
     pub last_backup: Option<LastBackup>,
@@ -87,7 +87,7 @@ pub struct Summary {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Activity {
-    /// How far it is.
+    /// The step that the work has reached.
     pub step: Step,
     /// The node that receives the data.
     pub node: String,
@@ -113,9 +113,9 @@ pub enum Step {
 /// A standby copy.
 #[derive(Debug, Serialize)]
 pub struct StandbyCopy {
-    /// The node that stores it.
+    /// The node that stores the copy.
     pub node: String,
-    /// It has every write before this time; `None` until its first update is complete.
+    /// The copy has every write before this time. `None` until its first update is complete.
     pub time: Option<Timestamp>,
 }
 
@@ -124,7 +124,7 @@ pub struct StandbyCopy {
 pub struct LastBackup {
     /// The ID of the restic snapshot.
     pub id: String,
-    /// It has every write before this time, or was verified then.
+    /// For the latest backup, the time before which it has every write. For a verified backup, the time of the verification.
     pub time: Timestamp,
 }
 
@@ -141,10 +141,7 @@ impl Summary {
     /// Summarizes the status of the claim `NAMESPACE/NAME` at the time `now`.
     pub fn of(status: &Status, claim: &str, now: Timestamp) -> Self {
         let placement = &status.placement;
-        let installed = status
-            .reports
-            .get(&status.owner)
-            .and_then(|report| report.installed);
+        let installed = status.owner_report().and_then(|report| report.installed);
         let standbys = placement.standbys.iter().map(|standby| StandbyCopy {
             node: standby.node.clone(),
             time: status.seal(standby).map(|seal| seal.time),
@@ -166,10 +163,7 @@ impl Summary {
                 time: verified.time,
             }),
             other_copies: copies::other_copies(status, now),
-            pause_millis: status
-                .reports
-                .get(&status.owner)
-                .and_then(|report| report.pause_millis),
+            pause_millis: status.owner_report().and_then(|report| report.pause_millis),
             last_outcome: placement.answer.as_ref().map(|answer| answer.message.clone()),
             problems: dispute(status, claim, now)
                 .into_iter()
@@ -189,10 +183,7 @@ impl Activity {
             Some(handover) => (Step::Switching, handover.id, &handover.to),
             None => (Step::Filling, status.placement.fill.as_ref()?.id, &status.owner),
         };
-        let progress = status
-            .reports
-            .get(&status.owner)
-            .and_then(|report| report.progress.as_ref());
+        let progress = status.owner_report().and_then(|report| report.progress.as_ref());
         let progress = progress.filter(|progress| progress.id == id);
         let (bytes, total_bytes) = progress.map_or((0, 0), |progress| (progress.bytes, progress.total_bytes));
         Some(Self {
