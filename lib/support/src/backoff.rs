@@ -36,7 +36,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Starts at `first`, and never exceeds `max`.
+    /// Creates a backoff whose delay starts at `first`, and never exceeds `max`.
     pub const fn new(first: Duration, max: Duration) -> Self {
         Self {
             first,
@@ -52,7 +52,7 @@ impl Backoff {
         delay
     }
 
-    /// Like [`Self::next_delay`], but [`jittered`].
+    /// Returns [`Self::next_delay`], [`jittered`].
     pub fn next_jittered(&mut self) -> Duration {
         jittered(self.next_delay())
     }
