@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Why a process must not go on with its tasks.
+/// The reason why a process must not go on with its tasks.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// An essential task returned, or an essential thread returned or panicked.
@@ -31,7 +31,7 @@ pub enum Failure {
 /// A task of one pod, volume or connection belongs to that pod, volume or connection instead.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
-    /// An essential task returns its name.
+    /// The running tasks. An essential task returns its name, and any other returns `None`.
     set: Arc<Mutex<JoinSet<Option<&'static str>>>>,
     spawned: Arc<Notify>,
     stop: CancellationToken,
@@ -52,7 +52,7 @@ impl Tasks {
         self.add(async { task.await.and(None) });
     }
 
-    /// Spawns a task that the process cannot work without. It goes on after [`Self::stop`]: pods may need it to terminate, or it
+    /// Spawns a task that the process cannot work without. The task goes on after [`Self::stop`]: pods may need it to terminate, or it
     /// cleans up by itself.
     pub fn spawn_essential(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.add(async move {
@@ -95,7 +95,7 @@ impl Tasks {
         handle
     }
 
-    /// Cancels the tasks that run until the stop. In the agent, those publish the node's lease, status, endpoints and announcements.
+    /// Cancels the tasks that run until the stop. In the agent, these tasks publish the node's lease, status, endpoints and announcements.
     pub fn stop(&self) {
         self.stop.cancel();
     }
@@ -108,7 +108,7 @@ impl Tasks {
     /// Waits until an essential task returns, and gives its name. Cancel-safe; only one caller may wait at a time.
     ///
     /// # Panics
-    /// With the panic of any task.
+    /// Resumes the panic of any task.
     pub async fn essential_ended(&self) -> &'static str {
         match self.failure().await {
             Failure::Ended(name) => name,

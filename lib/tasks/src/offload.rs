@@ -24,7 +24,7 @@ pub const MAX_THREADS: usize = 4096;
 
 /// Limits the calls that run at once, and so the threads and memory of a burst of pod starts.
 static SLOTS: Semaphore = Semaphore::const_new(32);
-/// A call that takes longer gives its slot up, so hung calls do not keep others from running.
+/// The time after which a call gives its slot up, so that hung calls do not keep others from running.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Limits the threads of [`on_host_path`], which can outlast their pods.
@@ -36,15 +36,15 @@ static LANES: Mutex<BTreeMap<PathBuf, Lane>> = Mutex::new(BTreeMap::new());
 
 /// Runs `work` on a blocking thread.
 ///
-/// During shutdown the runtime cancels such work, and this never returns: an error would be recorded as a failure, which the next
-/// agent would trust.
+/// During shutdown the runtime cancels such work, and this function then never returns: an error would be recorded as a failure, which the
+/// next agent would trust.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     run(work).await
 }
 
-/// Like [`blocking`], for work with any result.
+/// Runs `work` as [`blocking`] does, whatever the type of its result.
 async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let slot = SLOTS.acquire().await;
     let mut task = tokio::task::spawn_blocking(work);
@@ -66,7 +66,7 @@ async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T 
 pub struct Lane(Arc<tokio::sync::Mutex<()>>);
 
 impl Lane {
-    /// Runs `work` on a blocking thread once earlier work has ended, also work whose caller was cancelled.
+    /// Runs `work` on a blocking thread once all earlier work has ended, including work whose caller was cancelled.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = Arc::clone(&self.0).lock_owned().await;
         run(move || {
@@ -88,13 +88,13 @@ pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + 
     Lane::of(path).run(work).await
 }
 
-/// A filesystem has not responded in time.
+/// The error for a filesystem that has not responded in time.
 #[derive(Debug, thiserror::Error)]
 #[error("the filesystem of {0:?} has not responded for {HOST_PATH_TIMEOUT:?}")]
 pub struct Unresponsive(PathBuf);
 
-/// Like [`on_path`] with a timeout, for a path that a user has named. `work` may go on after its pod is gone, so it must not touch
-/// the pod's directories. Its thread counts against `namespace`, which is empty for the node's own work.
+/// Runs `work` like [`on_path`] but with a timeout, for a path that a user has named. `work` may go on after its pod is gone, so it must
+/// not touch the pod's directories. Its thread counts against `namespace`, which is empty for the node's own work.
 pub async fn on_host_path<T: Send + 'static>(
     namespace: &str,
     path: &Path,

@@ -12,7 +12,7 @@ pub struct Allowance(Arc<Mutex<Holdings>>);
 #[derive(Debug)]
 struct Holdings {
     free: usize,
-    /// Has no entry for a tenant that holds nothing.
+    /// The amount that each tenant holds. A tenant that holds nothing has no entry.
     by_tenant: HashMap<Arc<str>, usize>,
 }
 
@@ -26,7 +26,7 @@ pub struct Charge {
 }
 
 impl Allowance {
-    /// Starts with all of `size` free.
+    /// Creates an allowance with all of `size` free.
     pub fn new(size: usize) -> Self {
         Self(Arc::new(Mutex::new(Holdings {
             free: size,

@@ -26,7 +26,7 @@ impl<T> Backlog<T> {
         }
     }
 
-    /// Queues an item, and never waits. A full queue gives up the newest item of the tenant that has the most, and returns it.
+    /// Queues an item, and never waits. A full queue drops the newest item of the tenant that has the most, and returns that item.
     pub fn push(&self, tenant: &str, item: T) -> Option<T> {
         let mut turns = self.turns.lock();
         turns.push(tenant, item);

@@ -1,4 +1,4 @@
-//! A cache in which a flood evicts only the entries of those who have many.
+//! A cache in which a flood evicts only the entries of tenants that have many.
 
 use std::{
     collections::HashMap,
@@ -13,7 +13,7 @@ use lru::LruCache;
 #[derive(Debug)]
 pub struct Cache<K: Hash + Eq, V> {
     entries: LruCache<K, Entry<V>>,
-    /// By the hash of a tenant. Has no count for a tenant without entries.
+    /// The number of entries of each tenant, keyed by the tenant's hash. A tenant without entries has no count.
     counts: HashMap<u64, usize>,
     hasher: RandomState,
     capacity: usize,
@@ -61,7 +61,7 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
         self.get_or_insert_with(tenant, key, || value);
     }
 
-    /// Like [`Self::get`], but adds the result of `new` if the key is absent.
+    /// Returns the value as [`Self::get`] does, after adding the result of `new` if the key is absent.
     pub fn get_or_insert_with(&mut self, tenant: impl Hash, key: K, new: impl FnOnce() -> V) -> &mut V {
         if self.entries.len() >= self.capacity && !self.entries.contains(&key) {
             self.evict();

@@ -23,7 +23,7 @@ pub struct Permit {
 }
 
 impl Limiter {
-    /// Starts with all slots free.
+    /// Creates a limiter with all slots free.
     pub fn new(limits: Limits) -> Self {
         Self(Arc::new(Mutex::new(Turns::new(limits))))
     }
@@ -31,7 +31,7 @@ impl Limiter {
     /// Waits for a slot. A wait that is cancelled leaves nothing behind.
     pub async fn acquire(&self, tenant: &str) -> Permit {
         let (permit, granted) = self.enter(tenant);
-        // The sender is dropped unused only together with the permit.
+        // The receive cannot fail: the sender is dropped unused only together with the permit.
         let _ = granted.await;
         permit
     }

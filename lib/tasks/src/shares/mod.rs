@@ -1,12 +1,13 @@
 //! Shares a bounded resource among tenants, which are namespaces or users.
 //!
-//! [`Turns`] holds the rule, and does no I/O. [`Limiter`] applies it to permits, and [`Backlog`] to a queue that may drop items.
+//! [`Turns`] is the fair queue that applies the rules below, and does no I/O. [`Limiter`] uses it for permits, and [`Backlog`] for a queue
+//! that may drop items. A *slot* is the right to run one item.
 //!
 //! - A lone tenant can use all of its [`Limits`], and its work starts in the order of arrival.
 //! - A free slot goes to the tenant that holds the fewest, and among equals to each in turn.
 //! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
 //!
-//! [`Allowance`] and [`Cache`] share resources for which nobody waits, and [`Staging`] the time of a loop that applies changes.
+//! [`Allowance`] and [`Cache`] share resources for which nobody waits. [`Staging`] shares the time of a loop that applies changes.
 
 mod allowance;
 mod backlog;
@@ -24,13 +25,13 @@ pub use limiter::{Limiter, Permit};
 pub use staging::Staging;
 pub use turns::{Ticket, Turns};
 
-/// How much work may run at once.
+/// The limits on how much work may run at once.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The slots that all tenants share. `total - 1` further ones are reserved, one for each tenant that holds nothing. So fewer
-    /// than twice as many items run, and a total of 1 is a lock.
+    /// The number of slots that all tenants share. Another `total - 1` slots are reserved, one for each tenant that holds nothing. So fewer
+    /// than twice `total` items run, and a total of 1 is a lock.
     pub total: usize,
-    /// The most slots of one tenant.
+    /// The most slots that one tenant may hold.
     pub per_tenant: usize,
 }
 

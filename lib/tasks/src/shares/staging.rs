@@ -1,4 +1,4 @@
-//! Holds back a tenant's changes while they are prepared in slices, so that those of the others go on.
+//! Holds back a tenant's changes while they are prepared in slices, so that the changes of other tenants go on.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ impl<T: Default> Staging<T> {
         self.next.entry(tenant.to_owned()).or_default()
     }
 
-    /// Gives each tenant one call of `prepare`, which does a bounded amount of work and returns whether the batch is ready. Returns
-    /// the batches that are.
+    /// Gives each tenant one call of `prepare`, which does a bounded amount of work and returns whether the batch is ready. Removes and
+    /// returns the batches that are ready.
     pub fn advance(&mut self, mut prepare: impl FnMut(&mut T) -> bool) -> Vec<T> {
         let free = self
             .next

@@ -1,4 +1,4 @@
-//! Decides whose work starts next.
+//! The fair queue that decides which tenant's work starts next.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -16,7 +16,7 @@ struct Tenant<T> {
     name: Arc<str>,
     waiting: VecDeque<(Ticket, T)>,
     running: usize,
-    /// When the tenant began to wait, or was served last.
+    /// The logical time at which the tenant began to wait, or was last served.
     since: u64,
 }
 
@@ -27,12 +27,12 @@ impl<T> Tenant<T> {
     }
 }
 
-/// The waiting items of all tenants, and the number that each has running.
+/// A fair queue: the waiting items of all tenants, and the number of items that each tenant has running.
 #[derive(Debug)]
 pub struct Turns<T> {
     /// The limits, which may change at any time.
     pub limits: Limits,
-    /// Has no entry for a tenant without items.
+    /// The tenants that have waiting or running items.
     tenants: HashMap<Arc<str>, Tenant<T>>,
     /// The tenants with waiting items, the next to be served first.
     order: BTreeMap<(usize, u64), Arc<str>>,
@@ -42,7 +42,7 @@ pub struct Turns<T> {
 }
 
 impl<T> Turns<T> {
-    /// Starts without items.
+    /// Creates an empty queue.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -115,7 +115,7 @@ impl<T> Turns<T> {
         Some(item)
     }
 
-    /// Calls `edit` with a tenant and a new time, and brings the order and the totals in line with the result.
+    /// Calls `edit` with a tenant and a new logical time, and then updates the order and the totals.
     fn change<R>(&mut self, name: &str, edit: impl FnOnce(&mut Tenant<T>, u64) -> R) -> R {
         let mut tenant = self.tenants.remove(name).unwrap_or_else(|| Tenant {
             name: name.into(),
