@@ -26,13 +26,14 @@ use parking_lot::{Mutex, RwLock};
 const MIN_RESERVE: usize = 256;
 const MAX_RESERVE: usize = 16_384;
 
-/// Descriptors that a holder may have whenever its pool has room: one proxied connection, or two.
+/// The descriptors that a holder may always have while its pool has room: enough for one or two proxied connections.
 const MIN_SHARE: usize = 4;
 
-/// Keeps the listeners of one namespace below the number of ephemeral ports, which they would take from outbound connections.
+/// The cap on listening sockets. It keeps the listeners of one namespace below the number of ephemeral ports, which they would take from
+/// outbound connections.
 const MAX_LISTENERS: usize = 32_768;
 
-/// Requests between two readings of the limit, which prlimit(1) may change.
+/// The number of requests between two readings of the limit, which prlimit(1) may change.
 const REFRESH_INTERVAL: u32 = 32;
 
 /// The budget of this process. It is unlimited until [`Budget::follow_process_limit`] is called.
@@ -41,7 +42,7 @@ pub static DESCRIPTORS: LazyLock<Budget> = LazyLock::new(|| Budget::new(usize::M
 /// The namespace of the last pod at each address of this node. The node's pod ranges bound its size.
 static POD_NAMESPACES: LazyLock<RwLock<HashMap<IpAddr, Holder>>> = LazyLock::new(RwLock::default);
 
-/// Notes that a local pod of `namespace` has this address, so that what it holds also counts against the namespace.
+/// Records that a local pod of `namespace` has this address, so that the pod's descriptors also count against the namespace.
 pub fn note_pod(address: IpAddr, namespace: &str) {
     POD_NAMESPACES
         .write()
@@ -57,7 +58,7 @@ pub enum Pool {
     ClusterIp,
     /// Connections to node ports, host ports and external addresses.
     HostTcp,
-    /// UDP flows to the same. They are apart because their source can be forged.
+    /// UDP flows to node ports, host ports and external addresses. They have a pool of their own, because their source can be forged.
     HostUdp,
     /// Outbound connections and flows of pods.
     Egress,
@@ -105,12 +106,12 @@ pub enum Holder {
 }
 
 impl Holder {
-    /// A pod. The pods of a node share a /64, so each address counts alone.
+    /// Returns the holder for a pod. The pods of a node share a /64, so each address counts alone.
     pub fn pod(address: IpAddr) -> Self {
         Self::Address(address.to_canonical())
     }
 
-    /// A client outside the cluster. An IPv6 host can use any address of its /64.
+    /// Returns the holder for a client outside the cluster. An IPv6 host can use any address of its /64, so the /64 counts as one.
     pub fn outside(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -126,14 +127,14 @@ impl Holder {
         }
     }
 
-    /// The namespace of the object `namespace/name`.
+    /// Returns the holder for the namespace of the object `namespace/name`.
     pub fn namespace_of(object: &str) -> Self {
         let namespace = object.split('/').next();
         Self::Namespace(BuildHasherDefault::<DefaultHasher>::default().hash_one(namespace))
     }
 }
 
-/// The budget has no room for a request.
+/// The error for a request that the budget has no room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the share of the agent's open files is used up; raise its limit (`ulimit -Hn`)")]
 pub struct OverBudget;
@@ -151,11 +152,11 @@ pub struct Budget(Mutex<Ledger>);
 #[derive(Debug, Default)]
 struct Ledger {
     size: usize,
-    /// Requests since the limit was read; `None` for a fixed size.
+    /// The number of requests since the limit was read; `None` for a fixed size.
     age: Option<u32>,
     held: [usize; LABELS.len()],
     refused: [u64; LABELS.len()],
-    /// Has no entry for a holder without descriptors.
+    /// The descriptors of each holder in each pool. A holder without descriptors has no entry.
     holders: HashMap<(Pool, Holder), usize>,
     /// The sums of the holders that are pods, by their namespace.
     namespaces: HashMap<(Pool, Holder), usize>,
@@ -249,7 +250,7 @@ impl Budget {
     /// Counts `count` descriptors until the permit is dropped.
     ///
     /// # Errors
-    /// The pool or the holder has its share. The refusal is counted.
+    /// The pool or the holder has used up its share. The refusal is counted.
     pub fn take(&'static self, pool: Pool, holder: Holder, count: usize) -> Result<Permit, OverBudget> {
         let namespace = holder.pod_namespace();
         let mut ledger = self.0.lock();
@@ -315,13 +316,14 @@ pub struct Permit {
     budget: &'static Budget,
     pool: Pool,
     holder: Holder,
-    /// The holder's namespace, if it is a pod. Its address may pass to another pod before the permit is dropped.
+    /// The holder's namespace, if the holder is a pod. It is stored because the address may pass to another pod before the permit is
+    /// dropped.
     namespace: Option<Holder>,
     count: usize,
 }
 
 impl Permit {
-    /// Moves the descriptors to another holder, whatever its share.
+    /// Moves the descriptors to another holder, even if that exceeds the holder's share.
     pub fn transfer(mut self, to: Holder) -> Self {
         let namespace = to.pod_namespace();
         let mut ledger = self.budget.0.lock();

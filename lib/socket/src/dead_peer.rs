@@ -25,8 +25,8 @@ pub struct DeadPeerDetector {
 }
 
 impl DeadPeerDetector {
-    /// The peer counts as dead when it owes an ACK and has sent nothing for `limit`. That must be two seconds or more: a peer with a zero
-    /// window responds at most twice a second (tcp_invalid_ratelimit).
+    /// Creates a detector for which the peer is dead when it owes an ACK and has sent nothing for `limit`. The limit must be two seconds or
+    /// more: a peer with a zero window responds at most twice a second (tcp_invalid_ratelimit).
     pub fn new(limit: Duration) -> Self {
         let period = limit / 4;
         let mut checks = interval_at(Instant::now() + period, period);
@@ -38,7 +38,7 @@ impl DeadPeerDetector {
         }
     }
 
-    /// Ready when the peer is dead. Poll only while a read is pending: a peer cannot send while our receive buffer is full.
+    /// Returns `Ready` when the peer is dead. Poll only while a read is pending: a peer cannot send while our receive buffer is full.
     pub fn poll_gone(&mut self, cx: &mut Context<'_>, stream: &TcpStream) -> Poll<()> {
         loop {
             ready!(self.checks.poll_tick(cx));
@@ -48,7 +48,7 @@ impl DeadPeerDetector {
                         return Poll::Ready(());
                     }
                 }
-                // A kernel that does not report this closes the connection itself, after 15 minutes.
+                // An error counts as activity: a kernel that does not report activity closes the connection itself, after 15 minutes.
                 result => {
                     self.last_activity = (result.map_or(0, |activity| activity.segments), Instant::now())
                 }
@@ -88,7 +88,7 @@ mod tests {
             to_far.shutdown().await.unwrap();
         };
         let reader = async {
-            // Until the interval between zero-window probes exceeds the limit.
+            // The reader pauses until the interval between zero-window probes exceeds the limit.
             sleep(LIMIT * 3).await;
             let mut got = Vec::new();
             far.read_to_end(&mut got).await.unwrap();
