@@ -6,7 +6,7 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME},
     validate::{
-        Errors, Path,
+        Errors,
         meta::{self as metadata, NameRule, Scope},
         names,
     },
