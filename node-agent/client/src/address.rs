@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context as _;
 
-use crate::{Config, OwnAddress};
+use crate::{Config, OwnAddressFn};
 
 /// Returns the addresses of this host: the configured one or that on the route to the API server, and in a dual-stack cluster that
 /// of the IPv6 default route.
@@ -28,7 +28,7 @@ pub(crate) fn host_ips(config: &Config, server: &http::Uri) -> anyhow::Result<Ve
 
 /// Returns the source address of the route to the API server. For a server on this machine that is a loopback address, which
 /// pods cannot use, so the default route's address is returned if there is one.
-fn route_to(url: &http::Uri, own_address: OwnAddress) -> anyhow::Result<IpAddr> {
+fn route_to(url: &http::Uri, own_address: OwnAddressFn) -> anyhow::Result<IpAddr> {
     let (host, port) = host_and_port(url);
     let server = (host, port)
         .to_socket_addrs()
@@ -52,7 +52,7 @@ pub(crate) fn host_and_port(url: &http::Uri) -> (&str, u16) {
     (host, url.port_u16().unwrap_or(443))
 }
 
-fn source_address(to: SocketAddr, own_address: OwnAddress) -> io::Result<IpAddr> {
+fn source_address(to: SocketAddr, own_address: OwnAddressFn) -> io::Result<IpAddr> {
     let any: SocketAddr = if to.is_ipv4() {
         ([0, 0, 0, 0], 0).into()
     } else {

@@ -48,12 +48,13 @@ pub struct Config {
     pub is_dual_stack: bool,
     /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
     pub forwarder_port: Option<u16>,
-    /// Tells this machine's own addresses from the API's virtual IP.
-    pub own_address: OwnAddress,
+    /// Replaces the API's virtual IP with this machine's own address, which unlike the virtual IP never moves to another machine.
+    pub own_address: OwnAddressFn,
 }
 
-/// Maps a virtual IP that this machine holds to the machine's own address in that subnet, if any, and other addresses to themselves.
-pub type OwnAddress = fn(IpAddr) -> Option<IpAddr>;
+/// A function that maps a virtual IP held by this machine to the machine's own address in that subnet, if it has one. Any other address
+/// maps to itself.
+pub type OwnAddressFn = fn(IpAddr) -> Option<IpAddr>;
 
 /// This node as a client of the API.
 pub struct NodeContext {

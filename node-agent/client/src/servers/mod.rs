@@ -19,7 +19,7 @@ mod tls_source;
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket},
+    net::{SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -39,6 +39,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::OwnAddressFn;
+
 pub(crate) use connector::Connector;
 pub(crate) use forward::listen;
 pub(crate) use identity::NodeIdentity;
@@ -54,9 +56,9 @@ pub(crate) struct Servers {
     current: watch::Sender<String>,
     /// The server on this machine.
     local: Option<String>,
-    own_host_address: crate::OwnAddress,
-    /// The forwarder's own address, which it must not forward to.
-    own_address: String,
+    own_address: OwnAddressFn,
+    /// The forwarder's listening address, which the forwarder must not forward to.
+    forwarder_address: String,
     /// By server. Each connection holds a receiver, and is closed when the sender is dropped.
     connections: Mutex<HashMap<String, watch::Sender<()>>>,
     probe: probe::TlsSettings,
@@ -81,7 +83,7 @@ impl Servers {
         first: String,
         cache: PathBuf,
         tls: TlsSource,
-        own_host_address: crate::OwnAddress,
+        own_address: OwnAddressFn,
         tasks: &Tasks,
     ) -> io::Result<(Arc<Self>, Connector)> {
         listener.set_nonblocking(true)?;
@@ -91,10 +93,10 @@ impl Servers {
         known.extend(read(&cache).into_iter().filter(|server| *server != first));
         let servers = Arc::new(Self {
             known: Mutex::new(known),
-            local: is_on_this_host(&first, own_host_address).then(|| first.clone()),
-            own_host_address,
+            local: is_on_this_host(&first, own_address).then(|| first.clone()),
+            own_address,
             current: watch::Sender::new(first),
-            own_address: address.to_string(),
+            forwarder_address: address.to_string(),
             connections: Mutex::default(),
             probe: probe::TlsSettings {
                 tls,
@@ -197,8 +199,7 @@ impl Servers {
     fn is_local_alias(&self, server: &str) -> bool {
         let port = |server: &str| server.rsplit_once(':').map(|(_, port)| port.to_owned());
         let local = self.local.as_deref();
-        local.is_some_and(|local| port(local) == port(server))
-            && is_on_this_host(server, self.own_host_address)
+        local.is_some_and(|local| port(local) == port(server)) && is_on_this_host(server, self.own_address)
     }
 
     /// Returns all servers, the current one first.
@@ -207,7 +208,7 @@ impl Servers {
         let known = self.known.lock();
         let others = known.iter().filter(|server| **server != current);
         let all = std::iter::once(&current).chain(others);
-        all.filter(|server| **server != self.own_address)
+        all.filter(|server| **server != self.forwarder_address)
             .cloned()
             .collect()
     }
@@ -251,12 +252,12 @@ impl Servers {
 }
 
 /// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves.
-fn is_on_this_host(server: &str, own_address: crate::OwnAddress) -> bool {
+fn is_on_this_host(server: &str, own_address: OwnAddressFn) -> bool {
     let addresses = server.to_socket_addrs().into_iter().flatten();
     addresses
         .map(|address| address.ip())
         .filter(|ip| own_address(*ip) == Some(*ip))
-        .any(|ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
+        .any(|ip| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
 }
 
 /// Returns `host:port` of each endpoint of a slice; none if its port is out of range.
