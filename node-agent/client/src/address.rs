@@ -18,7 +18,7 @@ pub(crate) fn host_ips(config: &Config, server: &http::Uri) -> anyhow::Result<Ve
     };
     let mut all = vec![first];
     if first.is_ipv4() && config.is_dual_stack {
-        // Reserved for documentation (RFC 3849), like 192.0.2.0/24.
+        // This address is reserved for documentation (RFC 3849), so the lookup finds the default route.
         let elsewhere = SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9));
         let second = source_address(elsewhere, config.own_address).ok();
         all.extend(second.filter(|ip| !ip.is_loopback() && !ip.is_unspecified()));

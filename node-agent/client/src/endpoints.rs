@@ -1,5 +1,5 @@
-//! Follows EndpointSlices: all by a watch, or some by the stream of `skiff-endpoint-protocol`. The watch also stands in where a server
-//! has no such stream.
+//! Follows EndpointSlices: all of them through a watch, or a selection through the stream of `skiff-endpoint-protocol`. The watch is also
+//! the fallback where a server has no such stream.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,14 +28,14 @@ use tracing::{debug, warn};
 
 use crate::retry;
 
-/// The number of nodes from which they follow endpoints on demand, unless configured otherwise.
+/// The default cluster size, in nodes, from which nodes follow endpoints on demand.
 pub const LARGE_CLUSTER: u32 = 50;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The interval between attempts to replace the watch that stands in.
+/// The interval between attempts to replace the fallback watch with a stream.
 const PROBE_INTERVAL: Duration = Duration::from_secs(120);
-/// A stream lasts this long for each key and slice of its request, which bounds the load that a node's clients can cause.
+/// The minimum lifetime of a stream per key and slice in its request. It bounds the load that a node's clients can cause.
 const PACE: Duration = Duration::from_micros(50);
 
 type Keys = Arc<BTreeSet<String>>;
@@ -44,14 +44,14 @@ type Lines = BoxStream<'static, io::Result<String>>;
 /// A selection of slices.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interest {
-    /// Those of all Services.
+    /// The slices of all Services.
     All,
-    /// Those of these [keys](Subscription::keys).
+    /// The slices with these [keys](Subscription::keys).
     Only(Keys),
 }
 
 impl Interest {
-    /// Whether it includes all slices of a key.
+    /// Whether the selection includes all slices of `key`.
     pub fn has(&self, key: &str) -> bool {
         match self {
             Self::All => true,
@@ -75,13 +75,13 @@ impl Slice for EndpointSlice {
 /// Changes to apply together, the removals first.
 #[derive(Debug)]
 pub struct Update<S = EndpointSlice> {
-    /// Slices as they were once added.
+    /// The removed or replaced slices, in the form in which they were added.
     pub removed: Vec<Arc<S>>,
     /// New and changed slices.
     pub added: Vec<Arc<S>>,
-    /// The selection that is complete afterwards.
+    /// The selection that is complete once the update is applied.
     pub covers: Interest,
-    /// The size on the wire; zero for the watch.
+    /// The update's size on the wire, or zero if it came from the watch.
     pub bytes: usize,
 }
 
@@ -113,7 +113,7 @@ enum Id {
 
 enum Source {
     Stream(Lines, Keys),
-    /// It has listed.
+    /// A watch whose initial list is complete.
     Watch(BoxStream<'static, Event<EndpointSlice>>),
 }
 
@@ -129,9 +129,9 @@ struct Follower<S> {
 
 #[derive(Default)]
 struct Batch<S> {
-    /// `None` removes a slice.
+    /// The changed slices by id. `None` removes a slice.
     changes: Vec<(Id, Option<S>)>,
-    /// Set by a stream.
+    /// The revision that a stream committed. A watch has none.
     revision: Option<u64>,
     bytes: usize,
 }
@@ -156,7 +156,7 @@ impl<S: Slice> Follower<S> {
         match &mut self.source {
             None => Box::pin(self.open()).await,
             Some(Source::Stream(lines, keys)) => {
-                // Fewer keys can wait for the next stream.
+                // A selection that only shrank does not justify a new stream.
                 let is_outgrown = |wanted: &Interest| !matches!(wanted, Interest::Only(wanted) if Arc::ptr_eq(wanted, keys) || wanted.is_subset(keys));
                 let outgrown = async {
                     self.interest.wait_for(is_outgrown).await.ok()?;
@@ -167,7 +167,9 @@ impl<S: Slice> Follower<S> {
                     batch = read(lines) => Some(batch?),
                     Some(()) = outgrown => None,
                 };
-                self.source.take_if(|_| batch.is_none());
+                if batch.is_none() {
+                    self.source = None;
+                }
                 Ok(batch.map(|batch| self.apply(batch, None)))
             }
             Some(Source::Watch(events)) => {
@@ -175,7 +177,7 @@ impl<S: Slice> Follower<S> {
                     Some(event) = events.next() => match event {
                         Event::Apply(slice) => (watched(&slice), Some(slice.into())),
                         Event::Delete(slice) => (watched(&slice), None),
-                        // `Init`: the others follow it.
+                        // The event is `Init`, and `list` reads the `InitApply` and `InitDone` events that follow.
                         _ => {
                             let batch = list(events).await;
                             return Ok(Some(self.apply(batch, Some(|_| true))));
@@ -184,13 +186,11 @@ impl<S: Slice> Follower<S> {
                     Ok(()) = self.interest.changed() => return Ok(None),
                     () = sleep_until(self.next_open), if is_selective => return Box::pin(self.open()).await,
                 };
-                Ok(Some(self.apply(
-                    Batch {
-                        changes: vec![change],
-                        ..Batch::default()
-                    },
-                    None,
-                )))
+                let batch = Batch {
+                    changes: vec![change],
+                    ..Batch::default()
+                };
+                Ok(Some(self.apply(batch, None)))
             }
         }
     }
@@ -231,14 +231,14 @@ impl<S: Slice> Follower<S> {
             held: held.collect(),
         };
         self.next_open = Instant::now() + PACE * (subscription.keys.len() + subscription.held.len()) as u32;
-        // The query keeps it from queueing behind the agent's other requests.
+        // `watch=true` makes the request urgent, so that it does not queue behind the agent's other requests.
         let request = Request::post(format!("{PATH}?watch=true")).header(CONTENT_TYPE, "application/json");
         let request = request
             .body(serde_json::to_vec(&subscription)?)
             .map_err(io::Error::other)?;
         let mut lines = match timeout(OPEN_TIMEOUT, self.client.request_stream(request)).await? {
             Ok(body) => body.lines().boxed(),
-            // An older server, or more keys than a request holds.
+            // The server is too old for this stream, or there are more keys than a request can hold.
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404 | 413) => {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, status.message));
             }
@@ -295,7 +295,7 @@ async fn list<S: Slice>(events: &mut BoxStream<'static, Event<EndpointSlice>>) -
     }
 }
 
-/// Reads a stream to its next commit. Cancelling it spoils the stream.
+/// Reads a stream to its next commit. Not cancel-safe: the stream is unusable after a cancellation.
 async fn read<S: Slice>(lines: &mut Lines) -> io::Result<Batch<S>> {
     let mut batch = Batch::default();
     loop {
@@ -303,21 +303,17 @@ async fn read<S: Slice>(lines: &mut Lines) -> io::Result<Batch<S>> {
             .await?
             .ok_or(io::ErrorKind::UnexpectedEof)??;
         batch.bytes += line.len() + 1;
-        batch
-            .changes
-            .push(match serde_json::from_str::<Message<S>>(&line)? {
-                Message::Add(id, mut slice) => {
-                    slice.trim();
-                    (Id::Streamed(id), Some(slice))
-                }
-                Message::Remove(id) => (Id::Streamed(id), None),
-                Message::Commit(revision) => {
-                    return Ok(Batch {
-                        revision: Some(revision),
-                        ..batch
-                    });
-                }
-            });
+        match serde_json::from_str::<Message<S>>(&line)? {
+            Message::Add(id, mut slice) => {
+                slice.trim();
+                batch.changes.push((Id::Streamed(id), Some(slice)));
+            }
+            Message::Remove(id) => batch.changes.push((Id::Streamed(id), None)),
+            Message::Commit(revision) => {
+                batch.revision = Some(revision);
+                return Ok(batch);
+            }
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::{
-    Api, Client,
+    Api, Client, Resource as _,
     api::{Patch, PatchParams, PostParams},
 };
 use parking_lot::Mutex;
@@ -19,10 +19,10 @@ use skiff_tasks::Tasks;
 use skiff_tasks::shares::{Backlog, Limits};
 use tracing::debug;
 
-/// The name of Kubernetes' node agent, because tools filter on it.
+/// The component that events name as their source. It is "kubelet" because tools filter on that name.
 const COMPONENT: &str = "kubelet";
 
-/// Events that wait to be written. Beyond it, the namespace with the most loses one. Source: the kubelet's queue.
+/// The limit on queued events, as in the kubelet. Beyond it, the namespace with the most events loses one.
 const QUEUE: usize = 1000;
 /// The events of a namespace are written one at a time, so that their counts arrive in order.
 const WRITERS: Limits = Limits {
@@ -33,7 +33,7 @@ const WRITERS: Limits = Limits {
 /// Queues events for writing. Cheap to clone; never blocks.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    /// Applied before the queue, so that one object's flood does not crowd out the events of others.
+    /// Filters events before the queue, so that one object's flood does not crowd out the events of others.
     correlator: Arc<Mutex<Correlator>>,
     backlog: Arc<Backlog<Queued>>,
 }
@@ -69,45 +69,26 @@ impl Recorder {
     /// Records an event about a pod or, with `field`, about a part of it (`spec.containers{web}`).
     pub fn pod(&self, pod: &Pod, field: Option<String>, warning: bool, reason: &str, message: String) {
         let about = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Pod".into()),
-            name: pod.metadata.name.clone(),
-            namespace: pod.metadata.namespace.clone(),
-            uid: pod.metadata.uid.clone(),
             resource_version: pod.metadata.resource_version.clone(),
             field_path: field,
+            ..pod.object_ref(&())
         };
         self.record(about, warning, reason, message);
     }
 
     /// Records an event about a Service.
     pub fn service(&self, service: &Service, warning: bool, reason: &str, message: String) {
-        let about = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Service".into()),
-            name: service.metadata.name.clone(),
-            namespace: service.metadata.namespace.clone(),
-            uid: service.metadata.uid.clone(),
-            ..ObjectReference::default()
-        };
-        self.record(about, warning, reason, message);
+        self.record(service.object_ref(&()), warning, reason, message);
     }
 
     /// Records an event about the node.
     pub fn node(&self, node: &Node, warning: bool, reason: &str, message: String) {
-        let about = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Node".into()),
-            name: node.metadata.name.clone(),
-            uid: node.metadata.uid.clone(),
-            ..ObjectReference::default()
-        };
-        self.record(about, warning, reason, message);
+        self.record(node.object_ref(&()), warning, reason, message);
     }
 
     /// Records an event about any object.
     pub fn record(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
-        // Held until the event is queued, so that counts are written in order.
+        // The lock is held until the event is queued, so that counts are written in order.
         let mut correlator = self.correlator.lock();
         let Some(write) = correlator.observe(&Occurrence {
             object: (&about.kind, &about.namespace, &about.name, &about.uid),

@@ -40,7 +40,7 @@ pub struct Config {
     pub node_name: String,
     /// The kubeconfig with the node's client certificate. The list of servers and the forwarder's port are saved beside it.
     pub kubeconfig: PathBuf,
-    /// The fingerprint of that certificate's key, by which the server knows this node.
+    /// The fingerprint of the client certificate's key, by which the server knows this node.
     pub key: String,
     /// The node's address; `None`: the source address of the route to the API server.
     pub node_ip: Option<IpAddr>,
@@ -74,7 +74,7 @@ pub struct NodeContext {
     pub node_count: watch::Sender<u32>,
     /// Changes whenever the kubeconfig gets another certificate.
     pub renewals: watch::Receiver<u64>,
-    /// Notified of each 401 from a server.
+    /// Is notified of each 401 response from a server.
     pub unauthorized: Arc<Notify>,
     /// The settings for tunnels and packet streams to the API server.
     pub uplink: skiff_streaming::tunnel::Config,
@@ -85,7 +85,7 @@ pub struct NodeContext {
     host_ips: watch::Sender<Vec<IpAddr>>,
     /// The API server that this node joined.
     server: http::Uri,
-    /// Locked while the port in this file is the forwarder's.
+    /// The file that holds the forwarder's port. It stays locked while that port is current.
     port_file: File,
 }
 

@@ -1,4 +1,4 @@
-//! The lists and watches that a node needs to start pods and serve Services.
+//! Tracks the lists and watches that a node needs before it can start pods and serve Services.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 type Reasons = BTreeSet<String>;
 
-/// The reasons why the node cannot do its work. It is not Ready while there are any. Clones share them.
+/// The reasons why the node cannot do its work. The node is not Ready while there are any. Clones share the reasons.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness(watch::Sender<Reasons>);
 
@@ -25,7 +25,7 @@ impl Readiness {
         }
     }
 
-    /// Follows the reasons.
+    /// Returns a receiver of the reasons why the node is not Ready.
     pub fn reasons(&self) -> watch::Receiver<Reasons> {
         self.0.subscribe()
     }

@@ -31,7 +31,7 @@ const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
 /// The server-side timeout of a watch, which is then resumed. The client accepts less than 295.
 const WATCH_SECONDS: std::ops::Range<u32> = 240..295;
 
-/// Returns the backoff for API requests, which ends at `max`. Use its jittered delays.
+/// Returns the backoff for API requests, capped at `max`. Use its jittered delays.
 pub fn backoff(max: Duration) -> Backoff {
     Backoff::new(FIRST_DELAY, max)
 }
@@ -44,7 +44,7 @@ pub fn watch<K: Watched>(api: Api<K>, config: watcher::Config) -> BoxStream<'sta
     watch_needed(api, config, Readiness::default())
 }
 
-/// Like [`watch`], for a kind without which the node cannot work. The node is not Ready while the server keeps refusing it.
+/// Watches like [`watch`], for a kind that the node cannot work without. The node is not Ready while the server refuses the watch.
 pub fn watch_needed<K: Watched>(
     api: Api<K>,
     config: watcher::Config,
@@ -97,14 +97,16 @@ impl Failures {
     /// Notes a failure, and returns the delay before the next attempt.
     fn add(&mut self, error: &watcher::Error) -> Duration {
         warn!(%error, resource = %self.resource, "watch failed; retrying");
-        if std::mem::replace(&mut self.last, Instant::now()).elapsed() >= RESET_AFTER {
+        if self.last.elapsed() >= RESET_AFTER {
             self.end();
         }
+        self.last = Instant::now();
         if !is_refusal(error) {
             (self.refused_since, self.obstacle) = (None, None);
-        } else if self.refused_since.get_or_insert(self.last).elapsed() >= REFUSAL_LIMIT
-            && self.obstacle.is_none()
-        {
+            return self.backoff.next_jittered();
+        }
+        let refused_since = *self.refused_since.get_or_insert(self.last);
+        if refused_since.elapsed() >= REFUSAL_LIMIT && self.obstacle.is_none() {
             let reason = format!(
                 "the API server refuses the node's watch of {}; see the agent's log",
                 self.resource

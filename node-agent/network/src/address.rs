@@ -1,4 +1,4 @@
-//! Pod address allocation. No I/O except for saving and loading.
+//! Allocates pod addresses. The only I/O is saving and loading the allocations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ const FORMAT: Format = Format {
 pub struct PodAddress {
     /// Every pod has one.
     pub v4: Ipv4Addr,
-    /// Set in a dual-stack cluster.
+    /// The IPv6 address, in a dual-stack cluster.
     pub v6: Option<Ipv6Addr>,
 }
 

@@ -1,8 +1,8 @@
 //! Floating addresses that this host temporarily answers for: each is added to the interface whose subnet contains it, and
 //! announced to the neighbours.
 //!
-//! The address has a lifetime in the kernel. Unless renewed it expires, whatever happens to the agent: two hosts must not answer
-//! for the same one.
+//! Each address has a lifetime in the kernel and expires unless renewed, whatever happens to the agent. Two hosts must never answer for the
+//! same address.
 
 use std::{fs::File, io, io::Write as _, net::Ipv4Addr, time::Duration};
 
@@ -27,7 +27,7 @@ const ARP_BYTES: usize = 28;
 /// The metric that marks an address as the API's virtual IP. A /32 has no prefix route, so the metric has no other effect.
 const API_METRIC: u32 = 6443;
 
-/// The user of a floating address. Neither touches the addresses of the other.
+/// The user of a floating address: the LoadBalancer pool or the API's virtual IP. Neither touches the addresses of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Pool,
@@ -38,7 +38,7 @@ impl PodNetwork {
     /// Whether an interface of the host is in the network that an address belongs to.
     ///
     /// # Errors
-    /// `AddrInUse` when the host has the address as one of its own; the kernel's errors.
+    /// `AddrInUse` if the address is one of the host's own, or an error from the kernel.
     pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
         let found = self.host.run(move || interface_for(address, Owner::Pool)).await;
         let found = found.map_err(|source| Error::new("enter the host namespace", source))?;
@@ -105,7 +105,7 @@ fn at(address: Ipv4Addr) -> impl Fn(io::Error) -> Error {
 pub(crate) struct InterfaceAddress {
     pub interface: u32,
     pub net: Ipv4Net,
-    /// `None` for one of the host's own.
+    /// The user of a floating address, or `None` for one of the host's own addresses.
     pub owner: Option<Owner>,
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn nearest(all: &[InterfaceAddress], address: Ipv4Addr) -> Option<&In
     let beside = all.iter().filter(|known| {
         known.interface != LOOPBACK && known.net.prefix_len() < 31 && known.net.contains(&address)
     });
-    // The first of equals, which is the primary address.
+    // On a tie `min_by_key` returns the first address, which is the primary one.
     beside.min_by_key(|known| 32 - known.net.prefix_len())
 }
 

@@ -1,7 +1,7 @@
 //! One HTTP/2 connection, on which no request waits for another.
 //!
-//! hyper queues a request beyond the server's limit of streams until one ends, which a watch does after minutes. So streams are
-//! counted here. The connection's window covers the windows of all streams, so an unread response stops only itself.
+//! hyper queues a request beyond the server's stream limit until a stream ends, which for a watch takes minutes. This module therefore
+//! counts streams. The connection's window covers the windows of all streams, so an unread response stops only itself.
 
 use std::{
     future::poll_fn,
@@ -31,17 +31,17 @@ use tokio_rustls::TlsConnector;
 
 use super::Dialing;
 
-/// The limit of all skiff servers. A lower one in the server's settings is followed.
+/// The stream limit of all skiff servers. A lower limit in the server's settings takes precedence.
 pub(super) const MAX_STREAMS: usize = 250;
-/// The limit until those settings arrive (RFC 9113, section 6.5.2).
+/// The stream limit until the server's settings arrive (RFC 9113, section 6.5.2).
 const FIRST_STREAMS: usize = 100;
-/// The unread bytes of one response. They allow 5 MB/s at a round trip of 50 ms.
+/// The flow-control window of one response, which allows 5 MB/s at a round trip of 50 ms.
 pub(super) const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The silence before a ping, which finds a dead server behind a live load balancer. Longer than the period of the lease, so a
-/// healthy node sends none.
+/// The idle time before a ping, which detects a dead server behind a live load balancer. It is longer than the lease's renewal period, so a
+/// healthy node sends no pings.
 const PING_AFTER: Duration = Duration::from_secs(12);
-/// With [`PING_AFTER`], it leaves time to renew the lease of 40 s on a new connection.
+/// The wait for a ping's answer. Added to [`PING_AFTER`], it leaves time to renew the lease of 40 s on a new connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A failed attempt to connect, which all requests that waited for it share.
@@ -72,12 +72,10 @@ impl Connection {
             let socket = TokioIo::new(socket.await?);
             settings().handshake(socket).await.map_err(io::Error::other)
         };
-        // Boxed, or its memory would stay with the task.
+        // The future is boxed so that its memory is freed after the handshake, not when the task ends.
         let connecting = Box::pin(tokio::time::timeout(CONNECT_TIMEOUT, connecting));
-        let (handshake, max_streams) = (
-            Arc::new(Handshake::new()),
-            Arc::new(AtomicUsize::new(FIRST_STREAMS)),
-        );
+        let handshake = Arc::new(Handshake::new());
+        let max_streams = Arc::new(AtomicUsize::new(FIRST_STREAMS));
         let this = Self {
             handshake: Arc::clone(&handshake),
             slots: Slot::default(),
@@ -86,15 +84,17 @@ impl Connection {
         tokio::spawn(async move {
             let (sender, mut connection) = match connecting.await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(connected) => connected,
-                Err(error) => return drop(handshake.set(Err(ConnectError(error.into())))),
+                Err(error) => {
+                    let _ = handshake.set(Err(ConnectError(error.into())));
+                    return;
+                }
             };
-            drop((handshake.set(Ok(sender)), handshake));
-            // It is polled for each request. Its error also reaches the requests.
+            let _ = handshake.set(Ok(sender));
+            drop(handshake);
+            // Each request wakes the connection, which keeps the limit current. The connection's error also reaches the requests.
             let _ = poll_fn(|cx| {
-                max_streams.store(
-                    connection.current_max_send_streams().min(MAX_STREAMS),
-                    Ordering::Relaxed,
-                );
+                let limit = connection.current_max_send_streams().min(MAX_STREAMS);
+                max_streams.store(limit, Ordering::Relaxed);
                 connection.poll_unpin(cx)
             })
             .await;

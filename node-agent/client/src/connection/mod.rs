@@ -1,6 +1,6 @@
 //! The API client of a node. All its requests and watches share one HTTP/2 connection.
 //!
-//! `http2.rs` keeps them from delaying each other. Upgraded streams, such as the tunnel and transfers of images, have their own
+//! `http2.rs` keeps requests from delaying each other. Upgraded streams, such as the tunnel and image transfers, have their own
 //! connections, so no bulk data queues ahead of a heartbeat.
 
 mod http2;
@@ -25,10 +25,10 @@ use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
 
 use self::http2::Connection;
 
-/// Concurrent requests that are not urgent. Many pods may start at once, and the server queues a node's requests in order.
+/// The limit on concurrent non-urgent requests. Many pods may start at once, and the server queues a node's requests in order.
 const MAX_REQUESTS: usize = 16;
 
-/// Where a node renews its certificate.
+/// The API path at which a node renews its certificate.
 pub(crate) const RENEW_PATH: &str = "/skiff/v1/renew";
 
 type Dialing = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
@@ -42,14 +42,15 @@ pub struct Transport {
     tls: Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
     /// The connections that take new requests, oldest first.
     open: Mutex<Vec<Connection>>,
-    /// By the namespace that a request is about.
+    /// Shares the permits for non-urgent requests among the namespaces that the requests are about.
     permits: Limiter,
-    /// Notified of each 401.
+    /// Is notified of each 401 response.
     pub(crate) unauthorized: Arc<Notify>,
 }
 
 impl Transport {
-    /// Opens nothing yet. Each connection calls `dial` for a socket to the server at `address`, and `tls` for the node's credentials.
+    /// Creates a transport without connecting. Each connection calls `dial` for a socket to the server at `address`, and `tls` for the
+    /// node's credentials.
     pub fn new<S, F>(
         address: SocketAddr,
         dial: impl Fn() -> F + Send + Sync + 'static,
@@ -100,7 +101,7 @@ impl Transport {
 
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let (mut slot, mut answer) = self.reserve().send(request).await?;
-        // A GOAWAY shows only when the next request comes back unsent. One that the server may have seen is not repeated.
+        // A GOAWAY shows only when the next request comes back unsent. A request that the server may have seen is not repeated.
         if let Some(unsent) = answer.as_mut().err().and_then(|error| error.take_message()) {
             (slot, answer) = self.reserve().send(unsent).await?;
         }
@@ -141,7 +142,7 @@ fn namespace(uri: &Uri) -> &str {
         .unwrap_or_default()
 }
 
-/// Heartbeats, renewals, watches and demands never queue behind pods.
+/// Whether a request bypasses the permits. Heartbeats, renewals, watches and wake requests must not queue behind requests for pods.
 fn is_urgent(uri: &Uri) -> bool {
     let path = uri.path();
     path.starts_with("/apis/coordination.k8s.io/")

@@ -37,7 +37,7 @@ enum Fault {
 struct Setup {
     transport: Arc<Transport>,
     client: Client,
-    /// One for each connection so far; closed when it has ended.
+    /// Injects faults, with one sender per connection so far. A sender is closed when its connection has ended.
     faults: Arc<Mutex<Vec<mpsc::UnboundedSender<Fault>>>>,
 }
 

@@ -1,6 +1,6 @@
 //! Decodes the items of lists and watches one by one, so that an undecodable item fails nothing but itself.
 //!
-//! Such an item is reported, and its reader sees it as deleted. Where that would open access or remove data, the reader gets a
+//! An undecodable item is reported, and its reader sees it as deleted. Where that would open access or remove data, the reader gets a
 //! [stand-in](stand_in) instead.
 
 mod stand_in;
@@ -127,7 +127,7 @@ impl<'de, K: Watched> Deserialize<'de> for Item<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let mut object = Value::deserialize(source)?;
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            // They are often the larger half of an object, and no part of the agent reads them.
+            // Managed fields are often the larger half of an object, and no part of the agent reads them.
             metadata.remove("managedFields");
         }
         Ok(match skiff_formats::decode::from_value(&mut object) {
@@ -143,12 +143,9 @@ impl<'de, K: Watched> Deserialize<'de> for Item<K> {
 
 fn legible_metadata(metadata: &Value) -> ObjectMeta {
     let fields = metadata.as_object().into_iter().flatten();
-    let legible = fields.filter(|field| {
-        let alone = Value::from_iter([(field.0.clone(), field.1.clone())]);
-        ObjectMeta::deserialize(&alone).is_ok()
-    });
-    let legible: Value = legible
+    let legible: Value = fields
         .map(|(name, value)| (name.clone(), value.clone()))
+        .filter(|field| ObjectMeta::deserialize(&Value::from_iter([field.clone()])).is_ok())
         .collect();
     ObjectMeta::deserialize(&legible).unwrap_or_default()
 }

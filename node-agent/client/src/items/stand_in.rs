@@ -19,17 +19,17 @@ pub(super) fn of(kind: &str) -> Option<fn(&RawItem) -> Value> {
     }
 }
 
-/// A pod without a spec, which no valid pod is. The node keeps its containers and files as they are.
+/// Builds a pod without a spec, which no valid pod lacks. The node keeps the containers and files of such a pod as they are.
 fn pod(item: &RawItem) -> Value {
     json!({"metadata": item.metadata})
 }
 
-/// A policy that isolates all pods of the namespace, and allows nothing.
+/// Builds a policy that isolates all pods of the namespace and allows nothing.
 fn network_policy(item: &RawItem) -> Value {
     json!({"metadata": item.metadata, "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}})
 }
 
-/// An Ingress that refuses every client on all hosts and paths that are legible, so that no other route gets their requests.
+/// Builds an Ingress that refuses every client on all legible hosts and paths, so that no other route gets their requests.
 fn ingress(item: &RawItem) -> Value {
     let mut metadata = item.metadata.clone();
     let annotations = metadata.annotations.get_or_insert_default();

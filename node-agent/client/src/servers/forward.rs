@@ -24,14 +24,14 @@ use tracing::warn;
 
 use super::Servers;
 
-/// Tried in descending order when no port is requested, then any free port. Each cluster on a machine has its own port.
+/// The ports that are tried, in descending order, when none is requested. Each cluster on a machine has its own port.
 const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server may take to accept before the next one is tried in parallel.
 const STAGGER_DELAY: Duration = Duration::from_millis(150);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a server may leave data or a keepalive probe unacknowledged. Needed because a watch is idle for minutes, and the kernel
-/// retransmits for 15 minutes.
+/// How long a server may leave data or a keepalive probe unacknowledged. Without this limit a dead server would go unnoticed: a watch is
+/// idle for minutes, and the kernel retransmits for 15 minutes.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn parse_port(file: &str) -> Option<u16> {

@@ -143,7 +143,7 @@ impl NodeIdentity {
 
     /// Requests a certificate and starts to use it. Returns the new kubeconfig.
     ///
-    /// One that starts after `valid_at` is discarded: using it would close connections that a wrong clock cannot open again.
+    /// A certificate that starts after `valid_at` is discarded: using it would close connections that a wrong clock cannot open again.
     async fn renew(
         &self,
         transport: &Arc<Transport>,

@@ -51,7 +51,7 @@ const SERVER_NAME: &str = "kubernetes";
 
 /// The list of API servers, and the one in use.
 pub(crate) struct Servers {
-    /// Each as `host:port`, the kubeconfig's server first.
+    /// All servers as `host:port`, with the kubeconfig's server first.
     known: Mutex<Vec<String>>,
     current: watch::Sender<String>,
     /// The server on this machine.
@@ -59,25 +59,25 @@ pub(crate) struct Servers {
     own_address: OwnAddressFn,
     /// The forwarder's listening address, which the forwarder must not forward to.
     forwarder_address: String,
-    /// By server. Each connection holds a receiver, and is closed when the sender is dropped.
+    /// One sender per server. Each forwarded connection holds a receiver, and is closed when the sender is dropped.
     connections: Mutex<HashMap<String, watch::Sender<()>>>,
     probe: probe::TlsSettings,
     probe_timeout: timeout::ProbeTimeout,
     /// The CAs to trust, as the cluster announces them.
     authorities: watch::Sender<Option<String>>,
-    /// Notified when a connection attempt fails, to probe the current server at once.
+    /// Is notified when a connection attempt fails, so that the current server is probed at once.
     probe_now: Notify,
-    /// Notified when the server list changes.
+    /// Is notified when the server list changes.
     list_changed: Notify,
-    /// Notified when the server on this machine is used again.
+    /// Is notified when the server on this machine is used again.
     failed_back: Notify,
     cache: PathBuf,
     node_count: watch::Sender<u32>,
 }
 
 impl Servers {
-    /// Starts the forwarder on `listener`. `first` is the server of the kubeconfig; others that were known at the last run
-    /// are read from `cache`. Also returns the connector to use instead.
+    /// Starts the forwarder on `listener`. `first` is the server of the kubeconfig; the other servers of the last run are read from
+    /// `cache`. The returned connector reaches the forwarder without its port.
     pub(crate) fn start(
         listener: std::net::TcpListener,
         first: String,

@@ -65,7 +65,7 @@ pub(super) async fn run(servers: Arc<Servers>) {
             .map(|server| {
                 let settings = &servers.probe;
                 async move {
-                    let status = async { readiness(&mut connect(&server, settings).await?).await }.await;
+                    let status = probe_once(&server, settings).await;
                     (server, status)
                 }
             })
@@ -107,7 +107,8 @@ async fn choose(
     fastest.or_else(|| last_resort(refusing, current))
 }
 
-/// Picks one of the servers that refuse this node's certificate, preferring `current`. They still renew one that is not valid yet.
+/// Picks one of the servers that refuse this node's certificate, preferring `current`. Such a server still renews a certificate that is not
+/// valid yet.
 fn last_resort(refusing: Vec<String>, current: &str) -> Option<String> {
     refusing.into_iter().min_by_key(|server| server != current)
 }
@@ -131,12 +132,9 @@ async fn wait_for_local<'a>(servers: &'a Servers, current: &str) -> &'a str {
     };
     loop {
         tokio::time::sleep(FAILBACK_INTERVAL).await;
-        let probe = async {
-            is_ready(&mut connect(local, &servers.probe).await?)
-                .await
-                .then_some(())
-        };
-        if let Ok(Some(())) = tokio::time::timeout(timeout::MIN, probe).await {
+        if let Ok(Some(StatusCode::OK)) =
+            tokio::time::timeout(timeout::MIN, probe_once(local, &servers.probe)).await
+        {
             return local;
         }
     }
@@ -151,7 +149,8 @@ async fn wait_for_failure(servers: &Servers, server: &str, probe_now: &Notify) {
     };
     loop {
         let begun = Instant::now();
-        if tokio::time::timeout(timeout.get(), is_ready(&mut connection)).await != Ok(true) {
+        let status = tokio::time::timeout(timeout.get(), readiness(&mut connection)).await;
+        if status != Ok(Some(StatusCode::OK)) {
             return;
         }
         timeout.record(begun.elapsed());
@@ -178,8 +177,9 @@ async fn connect(server: &str, settings: &TlsSettings) -> Option<ProbeConnection
     Some(sender)
 }
 
-async fn is_ready(connection: &mut ProbeConnection) -> bool {
-    readiness(connection).await == Some(StatusCode::OK)
+/// Probes a server over a new connection.
+async fn probe_once(server: &str, settings: &TlsSettings) -> Option<StatusCode> {
+    readiness(&mut connect(server, settings).await?).await
 }
 
 async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
@@ -190,7 +190,7 @@ async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
     connection.ready().await.ok()?;
     let response = connection.send_request(request).await.ok()?;
     let status = response.status();
-    // Drains the body, so that the connection can be reused.
+    // The body is drained so that the connection can be reused.
     http_body_util::BodyExt::collect(response.into_body())
         .await
         .ok()?;

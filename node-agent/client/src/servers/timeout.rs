@@ -16,7 +16,7 @@ const MAX: Duration = Duration::from_secs(8);
 const FACTOR: u32 = 4;
 const HALF_LIFE: Duration = Duration::from_secs(15);
 
-/// The timeout when it was last raised, and when that was.
+/// The probe timeout, stored as its value at the last raise and the time of that raise. It decays with [`HALF_LIFE`].
 pub(super) struct ProbeTimeout(Mutex<(Duration, Instant)>);
 
 impl Default for ProbeTimeout {

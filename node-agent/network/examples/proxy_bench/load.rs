@@ -156,7 +156,7 @@ fn idle(to: SocketAddr, count: usize) -> Result<()> {
         let stream = TcpStream::connect(to).with_context(|| format!("connection {}", kept.len()))?;
         kept.push(stream);
     }
-    // The last one is connected, so the proxy has seen all of them.
+    // The last connection is established, so the proxy has seen all of them.
     ensure!(!kept.is_empty(), "no connection wanted");
     println!("{{\"count\": {count}}}");
     io::stdin().lock().read_line(&mut String::new())?;

@@ -69,8 +69,7 @@ fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
     Ok(among(&chains).or(is_off.then_some(Obstacle::ForwardingOff)))
 }
 
-/// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which this task then
-/// owns.
+/// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which this task then owns.
 pub(super) async fn watch(
     masquerade: Masquerade,
     relay: Relay,

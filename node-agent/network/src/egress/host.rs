@@ -21,7 +21,7 @@ use crate::{
     pod,
 };
 
-/// Name of the nftables table in the node namespace that blocks connections to that address of the host.
+/// The name of the nftables table in the node namespace that blocks connections to the host's address among the pods.
 const TABLE: &str = "skiff-host";
 
 /// The host's addresses among the pods of its node.
@@ -29,7 +29,7 @@ pub(crate) fn address(config: &Config) -> PodAddress {
     config.pod_cidr.pair(config.pod_cidr.v4.network())
 }
 
-/// Gives the host access, unless it has other routes for the cluster's addresses.
+/// Gives the host access to pods and Services, unless it has other routes for the cluster's addresses.
 pub(super) async fn grant_access(
     config: &Config,
     names: &Names,
@@ -129,7 +129,7 @@ fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refu
             return Ok(());
         }
     }
-    // Link scope, so that it is not mistaken for an address at which others reach the host.
+    // The address has link scope, so that it is not mistaken for an address at which others reach the host.
     let address = link::add_address(index, own, IpNet::from(own).prefix_len(), AddressScope::Link);
     let routes = ranges.map(|range| route(index, own, range).offer());
     link::ensure(&[address].into_iter().chain(routes).collect::<Vec<_>>())
