@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use parking_lot::RwLock;
 use skiff_support::AtomicFile;
 
-use crate::{DualRange, Error, PodNetwork, link, netlink::Refused, node};
+use crate::{DualRange, Error, PodNetwork, link, netlink::Refused, node, run_in_node};
 
 /// Keeps the ranges for an agent that starts without the API, one per line, in the network's directory.
 pub(crate) const FILE: &str = "added-ranges";
@@ -73,20 +73,18 @@ impl PodNetwork {
         let mut gone = networks(old);
         gone.retain(|range| !wanted.contains(range));
         let (add, remove) = (wanted.clone(), gone.clone());
-        let routed = self.node.run(move || -> Result<(), Refused> {
+        run_in_node(&self.node, move || -> Result<(), Refused> {
             for range in remove {
                 link::remove_route(&node::unreachable(range))?;
             }
             let routes = add.into_iter().map(|range| node::unreachable(range).request());
             link::ensure(&routes.collect::<Vec<_>>())
-        });
-        routed
-            .await
-            .map_err(|source| Error::new("enter the node namespace", source))??;
+        })
+        .await?;
         if let Some(egress) = &*self.egress.lock().await {
             egress.update_ranges(&self.config, wanted, gone).await?;
         }
         self.write_host_routes().await?;
-        save(&self.config.dir, new).map_err(|source| Error::new("write the added pod ranges", source))
+        save(&self.config.dir, new).map_err(Error::of("write the added pod ranges"))
     }
 }

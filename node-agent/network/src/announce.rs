@@ -17,7 +17,8 @@ use rtnetlink::AddressMessageBuilder;
 use crate::{
     Error, PodNetwork,
     link::{self, Interface, LOOPBACK},
-    netlink::{Refused, Request, attribute},
+    netlink::{Request, attribute},
+    run_in_host,
     tunnel::offload::HEADER_BYTES as OFFLOAD_BYTES,
 };
 
@@ -40,9 +41,8 @@ impl PodNetwork {
     /// # Errors
     /// `AddrInUse` if the address is one of the host's own, or an error from the kernel.
     pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
-        let found = self.host.run(move || interface_for(address, Owner::Pool)).await;
-        let found = found.map_err(|source| Error::new("enter the host namespace", source))?;
-        Ok(found.map_err(at(address))?.is_some())
+        let find = move || interface_for(address, Owner::Pool).map_err(at(address));
+        Ok(run_in_host(&self.host, find).await?.is_some())
     }
 
     /// Answers for an address for `lifetime` (whole seconds), and announces it to the neighbours. Calling it again renews the
@@ -51,11 +51,7 @@ impl PodNetwork {
     /// # Errors
     /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
     pub async fn answer_for(&self, address: Ipv4Addr, lifetime: Duration) -> Result<(), Error> {
-        let answering = self
-            .host
-            .run(move || answer(address, Owner::Pool, lifetime))
-            .await;
-        answering.map_err(|source| Error::new("enter the host namespace", source))?
+        run_in_host(&self.host, move || answer(address, Owner::Pool, lifetime)).await
     }
 
     /// Stops answering for an address added by [`Self::answer_for`]. Idempotent.
@@ -63,8 +59,7 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refused the request.
     pub async fn stop_answering_for(&self, address: Ipv4Addr) -> Result<(), Error> {
-        let removed = self.host.run(move || withdraw(address, Owner::Pool)).await;
-        removed.map_err(|source| Error::new("enter the host namespace", source))?
+        run_in_host(&self.host, move || withdraw(address, Owner::Pool)).await
     }
 }
 
@@ -88,10 +83,7 @@ pub(crate) fn withdraw(address: Ipv4Addr, owner: Owner) -> Result<(), Error> {
             0,
             &RouteNetlinkMessage::DelAddress(message(known.interface, address)),
         );
-        let gone = |error: &io::Error| error.raw_os_error() == Some(libc::EADDRNOTAVAIL);
-        link::open()
-            .map_err(Refused::of("open netlink"))?
-            .execute(&[request], gone)?;
+        link::execute_ignoring(libc::EADDRNOTAVAIL, &[request])?;
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ use crate::{
     syn::{ForwardTable, Groups, Handshake, Syn, Verdict},
 };
 
-/// Handshakes held at once, of which one source address may have a quarter. Their dials draw on the descriptor budget.
+/// The limit on handshakes held at once, of which one source address may have a quarter. Their dials draw on the descriptor budget.
 const MAX_HELD: usize = 16_384;
 
 /// A client that gives up sends nothing, so it counts as gone when its next retransmission is this late.
@@ -286,8 +286,9 @@ impl Gate {
             Verdict::Refuse(error) => {
                 debug!(%from, %to, %error, "refused a connection");
                 let packet = match error.kind() {
-                    io::ErrorKind::NetworkUnreachable => syn.unreachable(true),
-                    io::ErrorKind::HostUnreachable => syn.unreachable(false),
+                    kind @ (io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable) => {
+                        syn.unreachable(kind)
+                    }
                     _ => syn.reset(),
                 };
                 send(&raw.refuse, &packet, from.ip());
@@ -332,7 +333,7 @@ impl Gate {
     }
 }
 
-/// Whether this process's proxy would get the connection. Another one could not claim what is dialled here.
+/// Whether this process's proxy would get the connection. The proxy of another process could not claim a connection dialled here.
 fn is_accepting() -> bool {
     matches!(succession::phase(), Phase::Serving | Phase::Retired)
 }

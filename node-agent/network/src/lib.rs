@@ -139,15 +139,41 @@ impl Error {
             source,
         }
     }
+
+    /// Returns a constructor for `map_err`.
+    fn of(operation: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::new(operation, source)
+    }
 }
 
 impl From<Refused> for Error {
     fn from(refused: Refused) -> Self {
-        Self {
-            operation: refused.what,
-            source: refused.source,
-        }
+        Self::new(refused.what, refused.source)
     }
+}
+
+/// Runs `work` on the thread of the node namespace.
+async fn run_in_node<T: Send + 'static, E: Into<Error> + Send + 'static>(
+    node: &Namespace,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, Error> {
+    let outcome = node
+        .run(work)
+        .await
+        .map_err(Error::of("enter the node namespace"))?;
+    outcome.map_err(Into::into)
+}
+
+/// Runs `work` on the thread of the host namespace.
+async fn run_in_host<T: Send + 'static, E: Into<Error> + Send + 'static>(
+    host: &Namespace,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, Error> {
+    let outcome = host
+        .run(work)
+        .await
+        .map_err(Error::of("enter the host namespace"))?;
+    outcome.map_err(Into::into)
 }
 
 /// The namespaces of the node's pods, by their IPv4 addresses.
@@ -160,7 +186,7 @@ pub struct PodNetwork {
     node: Arc<Namespace>,
     host: Arc<Namespace>,
     node_address: PodAddress,
-    /// Creates sockets in pods.
+    /// The thread that creates sockets in pods.
     dialers: SharedThread,
     /// Connects pods; a thread of its own, so that no new connection waits for the kernel's routing lock.
     builders: SharedThread,
@@ -168,12 +194,12 @@ pub struct PodNetwork {
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
     stand_in: stand_in::StandIn,
-    /// Notified when a pod has been attached or detached.
+    /// Is notified when a pod has been attached or detached.
     pods_changed: tokio::sync::Notify,
     egress: tokio::sync::Mutex<Option<Egress>>,
     egress_status: watch::Receiver<EgressStatus>,
     peer_network: peer_network::PeerNetwork,
-    /// Shared with the relays of outbound connections.
+    /// The policy rules, shared with the relays of outbound connections.
     rules: policy::Shared,
     rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
@@ -196,19 +222,16 @@ impl PodNetwork {
                 io::Error::new(io::ErrorKind::InvalidInput, text),
             ));
         }
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
-        std::fs::create_dir_all(&config.dir).map_err(at("create the network's directory"))?;
-        let in_use = node::is_kept(&config.dir).map_err(at("find the node namespace"))?;
+        std::fs::create_dir_all(&config.dir).map_err(Error::of("create the network's directory"))?;
+        let in_use = node::is_kept(&config.dir).map_err(Error::of("find the node namespace"))?;
         let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4, in_use)
-            .map_err(at("read the addresses in use"))?;
+            .map_err(Error::of("read the addresses in use"))?;
         let node_address = config.pod_cidr.pair(addresses.node());
-        let host = Namespace::current("host").map_err(at("start a thread in the host namespace"))?;
+        let host = Namespace::current("host").map_err(Error::of("start a thread in the host namespace"))?;
         let node = node::find_or_create("node", &mount_point(&config.dir))
-            .map_err(at("create the node namespace"))?;
+            .map_err(Error::of("create the node namespace"))?;
         let for_node = config.clone();
-        node.run(move || node::set_up(&for_node, node_address))
-            .await
-            .map_err(at("enter the node namespace"))??;
+        run_in_node(&node, move || node::set_up(&for_node, node_address)).await?;
         let attached = addresses
             .pods()
             .flat_map(|(_, pod)| config.pod_cidr.pair(pod).all());
@@ -241,7 +264,7 @@ impl PodNetwork {
                 None
             }
         };
-        let hopper = |name| SharedThread::start(name, &node).map_err(at("start a thread for pods"));
+        let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
         let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
         let network = Self {
@@ -341,7 +364,7 @@ impl PodNetwork {
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
         let is_new = self.addresses.lock().await.get(pod_uid).is_none();
         if is_new {
-            // The previous agent's proxy would not know the pod's policies.
+            // A new pod waits for the handover, because the previous agent's proxy would not know its policies.
             succession::reached(Phase::Serving).await;
         }
         let address = {
@@ -359,9 +382,7 @@ impl PodNetwork {
             }
             address
         };
-        let again = netns
-            .try_clone()
-            .map_err(|source| Error::new("keep the pod's namespace", source))?;
+        let again = netns.try_clone().map_err(Error::of("keep the pod's namespace"))?;
         let builder = self.builders.namespace(pod_uid, again);
         let wire = self.peer_network.wire();
         let both = self.config.pod_cidr.pair(address);
@@ -369,7 +390,7 @@ impl PodNetwork {
         let pod = self.dialers.namespace(pod_uid, netns);
         self.pods.write().insert(address, Arc::clone(&pod));
         if self.peer_network.wire() != wire {
-            // The settings changed for all pods before this one was registered.
+            // The link settings changed for all pods before this pod was registered, so it missed the change.
             self.rewire_pod(address, &pod).await;
         }
         self.pods_changed.notify_waiters();
@@ -427,7 +448,7 @@ impl PodNetwork {
     /// next agent starts with these rules.
     ///
     /// # Errors
-    /// The kernel refused them, and the previous rules stay in force; or they could not be saved for the next agent.
+    /// The kernel refused the rules, and the previous ones stay in force; or the rules could not be saved for the next agent.
     pub async fn set_rules(&self, mut rules: policy::Rules) -> Result<(), Error> {
         // The host always reaches its pods, as the node itself does.
         let host = egress::host::address(&self.config).all().map(IpNet::from);
@@ -436,21 +457,21 @@ impl PodNetwork {
             ports: None,
         };
         let restricted = rules.values_mut().filter_map(|pod| pod.ingress.as_mut());
-        restricted.for_each(|ingress| ingress.push(host.clone()));
+        for ingress in restricted {
+            ingress.push(host.clone());
+        }
         let rules = Arc::new(rules);
         self.enforce(&rules).await?;
         *self.rules.write() = Arc::clone(&rules);
         self.rules_file
             .save(&rules)
-            .map_err(|source| Error::new("write the rules of network policies", source))
+            .map_err(Error::of("write the rules of network policies"))
     }
 
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
         let (new, families) = (Arc::clone(rules), self.config.families());
-        let applied = self.node.run(move || policy::apply(&new, families)).await;
-        applied.map_err(|source| Error::new("enter the node namespace", source))??;
-        Ok(())
+        run_in_node(&self.node, move || policy::apply(&new, families)).await
     }
 
     /// Whether a connection is allowed by the rules of either end that is a pod of this node. This node itself may
@@ -488,9 +509,9 @@ impl PodNetwork {
         if let Some(egress) = self.egress.lock().await.take() {
             outcome = egress.stop(&self.node, &self.host).await;
         }
-        // By name, to include those of untracked pods: a socket may keep the namespace alive after us.
-        let removed = self.node.run(|| -> Result<(), Error> {
-            let interfaces = link::list().map_err(|source| Error::new("list interfaces", source))?;
+        // All interfaces are listed, to include those of untracked pods: a socket may keep the namespace alive after this process.
+        let removed = run_in_node(&self.node, || -> Result<(), Error> {
+            let interfaces = link::list().map_err(Error::of("list interfaces"))?;
             for interface in interfaces
                 .iter()
                 .filter(|interface| interface.index != link::LOOPBACK)
@@ -499,10 +520,7 @@ impl PodNetwork {
             }
             Ok(())
         });
-        let removed = removed
-            .await
-            .map_err(|source| Error::new("enter the node namespace", source));
-        outcome = outcome.and(removed.and_then(|removed| removed));
+        outcome = outcome.and(removed.await);
         *addresses = Addresses::new(self.config.pod_cidr.v4);
         for file in [
             ADDRESSES,
@@ -519,7 +537,7 @@ impl PodNetwork {
         }
         let kept = node::forget(&self.config.dir.join(stand_in::NAMESPACE))
             .and(node::forget(&mount_point(&self.config.dir)));
-        outcome.and(kept.map_err(|source| Error::new("remove the node namespace", source)))
+        outcome.and(kept.map_err(Error::of("remove the node namespace")))
     }
 
     /// Whether an address is in a pod or Service range of the cluster.
@@ -530,7 +548,7 @@ impl PodNetwork {
     fn save(&self, addresses: &Addresses) -> Result<(), Error> {
         addresses
             .save(&self.config.dir.join(ADDRESSES))
-            .map_err(|source| Error::new("write the addresses in use", source))
+            .map_err(Error::of("write the addresses in use"))
     }
 }
 
@@ -538,8 +556,8 @@ impl PodNetwork {
 const ADDRESSES: &str = "addresses.json";
 
 impl Dialer for PodNetwork {
-    /// The pod's own namespace; the node's for an address of the cluster that is no pod here (it is unreachable, and must not be
-    /// tried from the host); the host's for all others, such as pods on the host's network.
+    /// Returns the namespace to dial `backend` from. That is the pod's own for a local pod. Any other address of the cluster gets the
+    /// node's, because it must not be tried from the host. All others, such as pods on the host's network, get the host's.
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         match self.pod(backend) {
             Some(pod) => pod,

@@ -39,11 +39,17 @@ pub(crate) fn open() -> io::Result<Netlink> {
 
 /// Executes `requests`, ignoring objects that already exist.
 pub(crate) fn ensure(requests: &[Request]) -> Result<(), Refused> {
-    let mut netlink = open().map_err(|source| Refused {
-        what: "open netlink".into(),
-        source,
-    })?;
-    netlink.execute(requests, |error| error.raw_os_error() == Some(libc::EEXIST))
+    execute_ignoring(libc::EEXIST, requests)
+}
+
+/// Executes `requests` in the calling thread's namespace. A request that fails with `errno` counts as done.
+pub(crate) fn execute_ignoring(errno: i32, requests: &[Request]) -> Result<(), Refused> {
+    let mut netlink = open().map_err(Refused::of("open netlink"))?;
+    netlink.execute(requests, |error| error.raw_os_error() == Some(errno))
+}
+
+fn set_link(what: String, message: LinkMessage) -> Request {
+    Request::route(what, 0, &RouteNetlinkMessage::SetLink(message))
 }
 
 /// A veth pair: `name` here and up, `peer` in the namespace behind `netns` (still down: the kernel makes that end first,
@@ -52,7 +58,7 @@ pub(crate) fn add_veth(name: &str, peer: &str, netns: BorrowedFd<'_>) -> Request
     add_veth_in_group(name, 0, peer, netns)
 }
 
-/// As [`add_veth`], with `name` in an interface group. 0 is the default one.
+/// Creates a veth pair like [`add_veth`], with `name` in an interface group. The default group is 0.
 pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: BorrowedFd<'_>) -> Request {
     let other = LinkUnspec::new_with_name(peer)
         .setns_by_fd(netns.as_raw_fd())
@@ -89,25 +95,17 @@ pub(crate) fn set_group(index: u32, group: u32) -> Request {
     let message = LinkUnspec::new_with_index(index)
         .append_extra_attribute(LinkAttribute::Group(group))
         .build();
-    Request::route(
-        format!("set the group of interface {index}"),
-        0,
-        &RouteNetlinkMessage::SetLink(message),
-    )
+    set_link(format!("set the group of interface {index}"), message)
 }
 
 pub(crate) fn set_mtu(index: u32, mtu: u32) -> Request {
     let message = LinkUnspec::new_with_index(index).mtu(mtu).build();
-    Request::route(
-        format!("set MTU {mtu} of interface {index}"),
-        0,
-        &RouteNetlinkMessage::SetLink(message),
-    )
+    set_link(format!("set MTU {mtu} of interface {index}"), message)
 }
 
-/// The largest segment size that sockets pass to an interface: the usual one, or a large one for interfaces whose traffic stays on this
-/// machine, where each segment is one pass through the whole stack. Before a tunnel or a network card, large ones would be split in
-/// software. The kernel's own limit is a little higher.
+/// The largest segment size that sockets pass to an interface. Large segments suit traffic that stays on this machine, where each segment
+/// is one pass through the whole stack. Before a tunnel or a network card they would be split in software. The kernel's own limit is a
+/// little higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Segments {
     Usual = 65_536,
@@ -119,10 +117,9 @@ pub(crate) fn set_segments(index: u32, segments: Segments) {
     let message = LinkUnspec::new_with_index(index)
         .append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(segments as u32))
         .build();
-    let request = Request::route(
+    let request = set_link(
         format!("let interface {index} take segments of {} bytes", segments as u32),
-        0,
-        &RouteNetlinkMessage::SetLink(message),
+        message,
     );
     if let Err(error) = ensure(&[request]) {
         tracing::debug!(%error, "segments stay as they are");
@@ -131,21 +128,13 @@ pub(crate) fn set_segments(index: u32, segments: Segments) {
 
 pub(crate) fn set_up(index: u32) -> Request {
     let message = LinkUnspec::new_with_index(index).up().build();
-    Request::route(
-        format!("set interface {index} up"),
-        0,
-        &RouteNetlinkMessage::SetLink(message),
-    )
+    set_link(format!("set interface {index} up"), message)
 }
 
 /// Sets an interface's alias, a free-form note.
 pub(crate) fn set_alias(index: u32, alias: &str) -> Request {
     let message = LinkUnspec::new_with_index(index).alias(alias).build();
-    Request::route(
-        format!("set alias of interface {index}"),
-        0,
-        &RouteNetlinkMessage::SetLink(message),
-    )
+    set_link(format!("set alias of interface {index}"), message)
 }
 
 /// Deletes the interface `name` of the calling thread's namespace, and with it its peer. Idempotent.
@@ -156,15 +145,11 @@ pub(crate) fn delete(name: &str) -> Result<(), Refused> {
         0,
         &RouteNetlinkMessage::DelLink(message),
     );
-    let mut netlink = open().map_err(|source| Refused {
-        what: "open netlink".into(),
-        source,
-    })?;
-    netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV))
+    execute_ignoring(libc::ENODEV, &[request])
 }
 
-/// Like [`delete`], without holding up the namespace's thread. The kernel answers after two RCU grace periods, some 25 ms, which
-/// concurrent deletions share.
+/// Deletes an interface like [`delete`], without blocking the namespace's thread. The kernel answers after two RCU grace periods, some 25
+/// ms, which concurrent deletions share.
 pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> Result<(), Refused> {
     static THREADS: Semaphore = Semaphore::const_new(16);
     let _thread = THREADS.acquire().await;
@@ -173,7 +158,7 @@ pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> 
     let (Some(interface), mut netlink) = found.flatten().map_err(Refused::of(&what))? else {
         return Ok(());
     };
-    // By index, because the name may pass to a new interface meanwhile.
+    // The request names the index, because the name may pass to a new interface meanwhile.
     let message = LinkUnspec::new_with_index(interface.index).build();
     let request = Request::route(&what, 0, &RouteNetlinkMessage::DelLink(message));
     let delete = move || netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV));
@@ -186,13 +171,13 @@ pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> 
 pub(crate) struct Interface {
     pub index: u32,
     pub name: String,
-    /// Index of the veth peer, in its namespace.
+    /// The index of the veth peer, in the peer's namespace.
     pub peer: Option<u32>,
     /// Ready to send.
     pub running: bool,
     /// A note made by [`set_alias`].
     pub alias: Option<String>,
-    /// See [`add_veth_in_group`].
+    /// The interface group, as set by [`add_veth_in_group`].
     pub group: u32,
     /// The Ethernet address.
     pub hardware_address: Option<[u8; 6]>,
@@ -217,11 +202,9 @@ pub(crate) fn find(name: &str) -> io::Result<Option<Interface>> {
 /// Returns the index of an interface that must exist in the calling thread's namespace.
 pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
     let found = find(name).and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()));
-    let found = found.map_err(|source| Refused {
-        what: format!("find interface {name}"),
-        source,
-    })?;
-    Ok(found.index)
+    Ok(found
+        .map_err(Refused::of(&format!("find interface {name}")))?
+        .index)
 }
 
 /// Waits until the interface `name` of `namespace` can send.
@@ -424,8 +407,7 @@ pub(crate) fn remove_route(route: &Route) -> Result<(), Refused> {
         0,
         &RouteNetlinkMessage::DelRoute(route.message()),
     );
-    let mut netlink = open().map_err(Refused::of("open netlink"))?;
-    netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ESRCH))
+    execute_ignoring(libc::ESRCH, &[request])
 }
 
 /// Whether the calling thread's namespace has a route for `address`, other than the default one, that leads to another interface than this.
@@ -480,7 +462,7 @@ pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
 /// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign: none from router
 /// advertisements, and none derived from the hardware address.
 pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
-    // No link-local addresses (IN6_ADDR_GEN_MODE_NONE).
+    // `addr_gen_mode` 1 is IN6_ADDR_GEN_MODE_NONE, which turns link-local addresses off.
     let settings = [
         ("disable_ipv6", "0"),
         ("accept_ra", "0"),
@@ -502,7 +484,7 @@ pub(crate) fn set_congestion_control() {
     const NAME: &str = "ipv4/tcp_congestion_control";
     let inherited = fs::read_to_string(format!("/proc/sys/net/{NAME}")).unwrap_or_default();
     if inherited.trim().starts_with("bbr") && sysctl(NAME, "cubic").is_err() {
-        // Always available.
+        // Every kernel has reno.
         let _ = sysctl(NAME, "reno");
     }
 }

@@ -91,7 +91,7 @@ impl Log {
             };
             let requests = [
                 ask(Attributes::default().bytes(1, &[BIND])),
-                // Deliver each packet at once: by default the kernel batches a hundred.
+                // A queue threshold of 1 delivers each packet at once; by default the kernel batches a hundred.
                 ask(Attributes::default().bytes(2, &copied).number(5, 1)),
             ];
             socket.execute(&requests, |_| false)?;

@@ -20,8 +20,8 @@ use nix::sys::socket::{
 use parking_lot::Mutex;
 
 const HEADER_BYTES: usize = 16;
-/// Larger than any reply to our requests, dumps included (the kernel sends those in pieces of at most 32 KiB), and than the longest
-/// IP packet that a rule logs.
+/// The size of the receive buffer. It exceeds any reply to our requests (dumps come in pieces of at most 32 KiB), and the longest IP packet
+/// that a rule logs.
 const RECEIVE_BYTES: usize = 68 * 1024;
 /// The rules of a node with many pods are one message, larger than a socket takes by default.
 const SEND_BYTES: usize = 8 << 20;
@@ -128,8 +128,8 @@ struct IdleSocket {
     sequence: u32,
 }
 
-/// While the kernel frees replaced packet rules, closing any netfilter socket blocks for some 10 ms, and so does any rule change
-/// meanwhile. So sockets are reused, and a thread closes them when the changes are over.
+/// The netfilter sockets that wait for reuse. While the kernel frees replaced packet rules, closing any netfilter socket blocks for some 10
+/// ms, and so does any rule change meanwhile. Sockets are therefore reused, and a thread closes them when the changes are over.
 static IDLE: Mutex<Vec<IdleSocket>> = Mutex::new(Vec::new());
 
 static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
@@ -234,7 +234,7 @@ impl Netlink {
         let Some(last) = requests.last() else {
             return Ok(());
         };
-        // Not reusable until all replies have arrived.
+        // The socket is not reusable until all replies have arrived.
         let netns = self.netns.take();
         let first = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
@@ -286,7 +286,7 @@ impl Netlink {
         Ok(replies)
     }
 
-    /// Like [`Self::query`], but passes on one reply at a time, for large results.
+    /// Queries like [`Self::query`], but passes on one reply at a time, for large results.
     pub fn query_each(&mut self, request: &Request, mut each: impl FnMut(Reply)) -> io::Result<()> {
         let netns = self.netns.take();
         self.sequence = self.sequence.wrapping_add(1);
@@ -379,7 +379,7 @@ impl Attributes {
     }
 }
 
-/// Types and values of a row of attributes, up to the first that is truncated.
+/// Returns the types and values of a row of attributes, up to the first truncated one.
 pub(crate) fn attributes(mut row: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let (header, _) = row.split_first_chunk::<4>()?;

@@ -33,7 +33,7 @@ pub fn mount_point(dir: &Path) -> PathBuf {
     dir.join("node-netns")
 }
 
-/// The namespace that an earlier agent left at `path`, or a new one.
+/// Returns the namespace that an earlier agent left at `path`, or creates one.
 pub(crate) fn find_or_create(name: &str, path: &Path) -> io::Result<Arc<Namespace>> {
     if let Some(kept) = open_kept(path)? {
         info!("taking over the {name} namespace");
@@ -52,7 +52,7 @@ pub(crate) fn find_or_create(name: &str, path: &Path) -> io::Result<Arc<Namespac
         )
     })?;
     if let Err(error) = kept {
-        // Pods work all the same, but a restarted agent has to reconnect them.
+        // Pods work without the bind mount, but a restarted agent has to reconnect them.
         warn!(path = %path.display(), %error, "{name} namespace will not outlive this agent");
     }
     Ok(node)
@@ -73,7 +73,7 @@ fn open_kept(path: &Path) -> io::Result<Option<OwnedFd>> {
     Ok((kind == NSFS_MAGIC).then(|| file.into()))
 }
 
-/// Takes a namespace's bind mount away. Idempotent.
+/// Removes a namespace's bind mount. Idempotent.
 pub(crate) fn forget(path: &Path) -> io::Result<()> {
     while open_kept(path)?.is_some() {
         umount2(path, MntFlags::MNT_DETACH)?;
@@ -106,15 +106,12 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         ("ipv4/conf/default/send_redirects", "0"),
     ];
     for (name, value) in settings {
-        link::sysctl(name, value).map_err(|source| Refused {
-            what: "set up the node namespace".into(),
-            source,
-        })?;
+        link::sysctl(name, value).map_err(Refused::of("set up the node namespace"))?;
     }
     match config.pod_cidr.v6 {
         Some(_) => set_up_ipv6()?,
         // One address family less to guard. Not there when booted without it.
-        None => drop(link::sysctl("ipv6/conf/default/disable_ipv6", "1")),
+        None => _ = link::sysctl("ipv6/conf/default/disable_ipv6", "1"),
     }
     let _ = link::sysctl("ipv4/ip_unprivileged_port_start", "0");
     link::set_congestion_control();
@@ -154,7 +151,7 @@ const MULTICAST: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0,
 /// Name of the nftables table that ensures that pods send from their own addresses.
 const GUARD: &str = "skiff-guard";
 
-/// Sets up IPv6. It has no `rp_filter`; a rule does the same.
+/// Sets up IPv6 in the node namespace. IPv6 has no `rp_filter`, so an nftables rule does that job.
 fn set_up_ipv6() -> Result<(), Refused> {
     link::use_given_ipv6()?;
     let settings = [
@@ -166,8 +163,8 @@ fn set_up_ipv6() -> Result<(), Refused> {
     for (name, value) in settings {
         link::sysctl(name, value).map_err(Refused::of("set up IPv6 in the node namespace"))?;
     }
-    // Neighbour discovery uses link-local addresses. Any other packet from one would pass for an outsider's, to which no
-    // policy applies.
+    // Neighbour discovery uses link-local addresses. Any other packet from such an address is dropped: it would pass for an outsider's, to
+    // which no policy applies.
     let guard = vec![
         Rule::new().from(LINK_LOCAL).to(LINK_LOCAL).accept(),
         Rule::new().from(LINK_LOCAL).to(MULTICAST).accept(),

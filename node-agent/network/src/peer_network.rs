@@ -23,7 +23,7 @@ use crate::{
     tunnel::{self, OVERHEAD_BYTES, Peer, Tunnel},
 };
 
-/// The size that IPv4 guarantees, with room for the tunnel's overhead. No path is assumed to be smaller.
+/// The smallest MTU that pods get, which is the packet size that IPv4 guarantees. No path is assumed to be smaller.
 const MIN_MTU: u32 = 576;
 /// The minimum MTU of IPv6; an interface with less has no IPv6.
 const MIN_MTU_V6: u32 = 1280;
@@ -37,7 +37,7 @@ pub(crate) struct PeerNetwork {
     tunnel: Mutex<Option<Arc<Tunnel>>>,
     /// The MTU of pods' interfaces; 0 for the kernel's default.
     mtu: AtomicU32,
-    /// Whether the kernel routes pods' packets to the world, or to other nodes.
+    /// Whether packets to the world leave by an interface of the host, instead of through sockets of the agent.
     is_world_routed: bool,
     has_peers: AtomicBool,
 }
@@ -117,17 +117,14 @@ impl PodNetwork {
                 std::io::ErrorKind::NotConnected.into(),
             )
         })?;
-        if self
-            .peer_network
-            .has_peers
-            .swap(!peers.is_empty(), Ordering::Relaxed)
-            == peers.is_empty()
-        {
-            // Before routes to them exist.
+        let has_peers = !peers.is_empty();
+        let had_peers = self.peer_network.has_peers.swap(has_peers, Ordering::Relaxed);
+        if has_peers != had_peers {
+            // The segment size depends on whether there are peers, and must change before routes to them exist.
             self.rewire().await;
         }
         tunnel.set_peers(peers).await?;
-        // Not their announced addresses, which may be behind a router and unreachable.
+        // The MTU is measured to the endpoints in use. The peers' announced addresses may be behind a router and unreachable.
         let ends: Vec<Ipv4Addr> = tunnel
             .endpoints()
             .into_iter()
@@ -204,8 +201,8 @@ impl PodNetwork {
             let ways = ends.into_iter().filter_map(|end| tunnel::path(end).ok());
             ways.map(|(_, mtu)| mtu).min()
         });
-        let found = found.await.map_err(|source| Error::new("find the MTU", source))?;
-        // No route yet: assume Ethernet's MTU until there is one.
+        let found = found.await.map_err(Error::of("find the MTU"))?;
+        // Without a route to any of the hosts, Ethernet's MTU is assumed.
         let way = found.unwrap_or(1500).min(65_000);
         let smallest = match self.config.pod_cidr.v6 {
             None => MIN_MTU,
@@ -232,7 +229,7 @@ impl PodNetwork {
 
     pub(crate) async fn rewire_pod(&self, address: Ipv4Addr, pod: &Namespace) {
         if let Err(error) = pod::set_wire(&self.node, pod, address, self.peer_network.wire()).await {
-            // The pod may be being removed.
+            // The failure is expected for a pod that is being removed.
             tracing::debug!(%address, %error, "set up the interface of a pod again");
         }
     }

@@ -27,7 +27,7 @@ const KEPT_PRIORITY: u32 = 100;
 /// The settings of pods' interfaces. They change when other nodes come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LinkSettings {
-    /// `None` for the kernel's default.
+    /// The MTU, or `None` for the kernel's default.
     pub mtu: Option<u32>,
     /// At the pod's end; the node's end always takes large ones: sockets that send there are the proxy's.
     pub segments: Segments,
@@ -124,7 +124,7 @@ pub(crate) fn routes_to_pod(index: u32, node: PodAddress, pod: PodAddress) -> Ve
         })
         .collect();
     if pod.v6.is_some() {
-        // The pod's gateway, and the link-local source that neighbour solicitations need.
+        // This address is the pod's gateway, and the link-local source that neighbour solicitations need.
         let gateway = link::add_address(index, GATEWAY_V6.into(), 64, AddressScope::Link);
         requests.insert(0, gateway);
     }
@@ -220,7 +220,7 @@ fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
             link::sysctl("ipv4/ping_group_range", "0 65535")
                 .or_else(|_| link::sysctl("ipv4/ping_group_range", "0 0"))
         });
-        // Replies to the proxy are routed by its mark: those of servers, and the refusal where there is none.
+        // Replies to the proxy are routed by its mark. That includes the kernel's reset where no server listens.
         let _ = link::sysctl("ipv4/tcp_fwmark_accept", "1");
         let _ = link::sysctl("ipv4/fwmark_reflect", "1");
         let _ = link::sysctl("ipv6/fwmark_reflect", "1");

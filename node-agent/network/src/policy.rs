@@ -55,7 +55,7 @@ pub struct PortRange {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allow {
-    /// The addresses at the other end, ascending and disjoint; none: any.
+    /// The addresses at the other end, ascending and disjoint. `None` allows any address.
     pub others: Option<Vec<AddressRange>>,
     /// Ports at the receiving end; none: any protocol and port.
     pub ports: Option<Vec<PortRange>>,
@@ -115,6 +115,13 @@ impl Flow {
             port: backend.port(),
         }
     }
+}
+
+/// The direction of traffic, seen from the pod whose rules apply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Direction {
+    Ingress,
+    Egress,
 }
 
 impl Allow {
@@ -211,45 +218,46 @@ pub(crate) fn apply(rules: &Rules, families: &[Family]) -> Result<(), crate::net
             .map(|family| table(rules, *family, resetting.contains(family)));
         nftables::replace(&tables.collect::<Vec<_>>())
     };
-    // Each family's `reject` is a kernel module. Without it, the rules must still be enforced.
+    // Each family's `reject` expression is a kernel module that may be missing. The rules must be enforced without it too.
     replace(families)
         .or_else(|_| replace(&[Family::V4]))
         .or_else(|_| replace(&[]))
 }
 
-/// The rules about addresses of a family. With `resets`, a denied TCP connection is refused instead of ignored.
+/// Builds the policy table of a family. With `resets`, a denied TCP connection is refused instead of ignored.
 fn table(rules: &Rules, family: Family, resets: bool) -> Table<'static> {
     let mut chains = Vec::new();
     let mut sets = Vec::new();
-    // Most pods have the same rules as others, and a starting pod waits for the whole table.
-    let mut shared: BTreeMap<(&str, &[Allow]), String> = BTreeMap::new();
+    // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits for the whole table.
+    let mut shared: BTreeMap<(Direction, &[Allow]), String> = BTreeMap::new();
     // Answers belong to connections that were allowed.
     let mut forward = vec![Rule::new().answers().accept()];
     for (address, pod) in rules {
         if Family::of(*address) != family {
             continue;
         }
-        let directions = [("out", &pod.egress, true), ("in", &pod.ingress, false)];
-        for (direction, allowed, is_egress) in directions {
+        for (direction, allowed) in [
+            (Direction::Egress, &pod.egress),
+            (Direction::Ingress, &pod.ingress),
+        ] {
             let Some(allowed) = allowed else { continue };
             let own = IpNet::from(*address);
-            let own_packets = if is_egress {
-                Rule::new().from(own)
-            } else {
-                Rule::new().to(own)
+            let (prefix, own_packets) = match direction {
+                Direction::Egress => ("out", Rule::new().from(own)),
+                Direction::Ingress => ("in", Rule::new().to(own)),
             };
             if let Some(name) = shared.get(&(direction, allowed)) {
                 forward.push(own_packets.jump(name));
                 continue;
             }
-            let name = chain_name(direction, *address);
+            let name = chain_name(prefix, *address);
             forward.push(own_packets.jump(&name));
             shared.insert((direction, allowed), name.clone());
-            // Only SYNs: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
+            // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
             let reset = resets.then(|| Rule::new().opens_connection().reset());
             let rules = allowed
                 .iter()
-                .flat_map(|allow| allowing(allow, family, is_egress, &mut sets))
+                .flat_map(|allow| allowing(allow, family, direction, &mut sets))
                 .chain(reset)
                 .chain([Rule::new().drop()])
                 .collect();
@@ -271,14 +279,13 @@ fn table(rules: &Rules, family: Family, resets: bool) -> Table<'static> {
 }
 
 /// Returns the rules that accept the traffic of `allow`; the addresses go into their own set.
-fn allowing(allow: &Allow, family: Family, is_egress: bool, sets: &mut Vec<Set>) -> Vec<Rule> {
+fn allowing(allow: &Allow, family: Family, direction: Direction, sets: &mut Vec<Set>) -> Vec<Rule> {
     let mut rule = Rule::new();
     if let Some(others) = &allow.others {
         let name = format!("s{}", sets.len());
-        rule = if is_egress {
-            rule.destination_in(family, &name)
-        } else {
-            rule.source_in(family, &name)
+        rule = match direction {
+            Direction::Egress => rule.destination_in(family, &name),
+            Direction::Ingress => rule.source_in(family, &name),
         };
         let ranges = others
             .iter()

@@ -58,7 +58,7 @@ impl RulesFile {
     pub fn save(&self, rules: &Rules) -> io::Result<()> {
         AtomicFile::new(&self.path).unsynced().write_with(|file| {
             file.write_all(&serde_json::to_vec(rules)?)?;
-            // Moved only after the write, so that a failed write leaves the file that makes the next agent fail closed.
+            // The unreadable file is moved only after the write, so that after a failed write it still makes the next agent fail closed.
             if self.is_unreadable.load(Relaxed) {
                 match fs::rename(&self.path, self.path.with_file_name(UNREADABLE)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

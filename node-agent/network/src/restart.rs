@@ -18,12 +18,12 @@ impl PodNetwork {
         }
     }
 
-    /// Frees what a successor needs to start. The runtime that started this network must have ended. Traffic goes on.
+    /// Frees the resources that a successor needs to start. The runtime that started this network must have ended. Traffic goes on.
     pub async fn retire(&self) {
         if let Some(translation) = &self.translation {
             translation.release();
         }
-        // On this thread, so that changes which were already queued have ended too.
+        // The sockets are closed on the namespace's thread, so that changes which were already queued there have ended too.
         let _ = self.node.run(netlink::close_idle).await;
     }
 
@@ -35,7 +35,7 @@ impl PodNetwork {
         }
     }
 
-    /// Closes what open connections do not need.
+    /// Closes the sockets that established connections do not need.
     pub async fn release(&self) {
         if let Some(hold) = &self.hold {
             hold.release().await;

@@ -1,7 +1,7 @@
 //! The namespace that stands in for a rootless host among the pods. `hostNetwork` pods get their sockets for cluster addresses there.
 //!
-//! It is connected like a pod, with the address that a root host has, so Services, policies and other nodes treat both alike. Sockets of the
-//! node namespace would let a pod bind Service addresses.
+//! The namespace is connected like a pod, with the address that a root host has, so Services, policies and other nodes treat both alike.
+//! Sockets of the node namespace would let a pod bind Service addresses.
 
 use std::{
     net::IpAddr,
@@ -17,7 +17,7 @@ use skiff_support::AtomicFile;
 
 use crate::{Error, HostRoutes, PodNetwork, added_ranges, egress::host, nftables, node, pod};
 
-/// Lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier release started read it too.
+/// The name of the routes file, which has lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier release started read it too.
 pub(crate) const ROUTES: &str = "host-routes";
 pub(crate) const NAMESPACE: &str = "host-netns";
 
@@ -29,9 +29,9 @@ pub fn stand_in_files(dir: &Path) -> (PathBuf, PathBuf) {
 #[derive(Default)]
 pub(crate) struct StandIn {
     pub namespace: OnceLock<Arc<Namespace>>,
-    /// The host's own networks within the cluster's ranges. They win, as their routes would on a root node.
+    /// The host's own networks within the cluster's ranges. They take precedence, as their routes would on a root node.
     overlaps: RwLock<Vec<IpNet>>,
-    /// Holds the routes that were last written.
+    /// Serializes changes of the stand-in, and holds the routes that were last written.
     changing: tokio::sync::Mutex<String>,
 }
 
@@ -43,7 +43,7 @@ impl PodNetwork {
     pub async fn attach_host(&self) -> Result<(), Error> {
         let changing = self.stand_in.changing.lock().await;
         if self.stand_in.namespace.get().is_none() {
-            let failed = |source| Error::new("create the namespace for hostNetwork pods", source);
+            let failed = Error::of("create the namespace for hostNetwork pods");
             let kept = node::find_or_create("stand-in", &self.config.dir.join(NAMESPACE));
             let kept = kept
                 .and_then(|kept| kept.as_fd().try_clone_to_owned())
@@ -60,7 +60,7 @@ impl PodNetwork {
                 self.peer_network.wire(),
             )
             .await?;
-            // The settings may have changed meanwhile.
+            // The link settings may have changed while the stand-in was being connected.
             self.rewire_pod(own.v4, self.stand_in.namespace.get_or_init(|| namespace))
                 .await;
         }
@@ -85,7 +85,7 @@ impl PodNetwork {
         if self.stand_in.namespace.get().is_none() {
             return Ok(());
         }
-        let failed = |source| Error::new("write the routes of hostNetwork pods", source);
+        let failed = Error::of("write the routes of hostNetwork pods");
         let cluster = added_ranges::networks(&[&self.config.ranges()[..], &self.added.get()].concat());
         let host = self
             .host

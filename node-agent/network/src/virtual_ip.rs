@@ -10,16 +10,16 @@ use ipnet::Ipv4Net;
 
 use crate::announce::{self, InterfaceAddress, Owner};
 
-/// Why this machine cannot hold a virtual IP.
+/// The reason why this machine cannot hold a virtual IP.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An interface has the address, and no server added it.
     #[error("this machine already has that address; choose an unused one")]
     OwnAddress,
-    /// ARP cannot reach its neighbours.
+    /// No interface is in the address's subnet, so ARP cannot announce it.
     #[error("no interface of this machine is in its subnet; choose an unused address in the servers' subnet")]
     NoInterface,
-    /// No host can have it.
+    /// The address is the network or broadcast address of this subnet.
     #[error("it is the network or broadcast address of {0}")]
     NotAHost(Ipv4Net),
     /// The kernel refused a request.
@@ -43,10 +43,9 @@ impl From<crate::Error> for Error {
 /// # Errors
 /// See [`Error`](enum@Error).
 pub fn check(address: Ipv4Addr) -> Result<(), Error> {
-    let all =
-        announce::addresses().map_err(|source| crate::Error::new("list this machine's addresses", source))?;
+    let all = announce::addresses().map_err(crate::Error::of("list this machine's addresses"))?;
     skiff_sys::net::packet_socket(choose_interface(&all, address)?, libc::ETH_P_IP as u16)
-        .map_err(|source| crate::Error::new("open a packet socket, which needs CAP_NET_RAW", source))?;
+        .map_err(crate::Error::of("open a packet socket, which needs CAP_NET_RAW"))?;
     Ok(())
 }
 

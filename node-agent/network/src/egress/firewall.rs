@@ -16,6 +16,7 @@ use super::{
 use crate::{
     Error,
     nftables::{self, BaseChain},
+    run_in_host,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ fn among(chains: &[BaseChain]) -> Option<Obstacle> {
 
 /// Looks for an obstacle in the calling thread's namespace, and restores our table if it was flushed.
 fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
-    let chains = nftables::base_chains().map_err(|source| Error::new("list nftables chains", source))?;
+    let chains = nftables::base_chains().map_err(Error::of("list nftables chains"))?;
     if !masquerade.is_among(&chains) {
         info!("restoring the host's masquerading rules, which were flushed");
         masquerade.write_rules()?;
@@ -79,18 +80,16 @@ pub(super) async fn watch(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let ours = masquerade.clone();
-        let inspected = relay.host.run(move || inspect(&ours)).await;
-        let obstacle =
-            match inspected.unwrap_or_else(|source| Err(Error::new("enter the host namespace", source))) {
-                Ok(obstacle) => obstacle,
-                Err(error) => {
-                    warn!(
-                        error = &error as &dyn std::error::Error,
-                        "failed to inspect the host's firewall"
-                    );
-                    continue;
-                }
-            };
+        let obstacle = match run_in_host(&relay.host, move || inspect(&ours)).await {
+            Ok(obstacle) => obstacle,
+            Err(error) => {
+                warn!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to inspect the host's firewall"
+                );
+                continue;
+            }
+        };
         if let Some(found) = obstacle.as_ref().filter(|_| may_move) {
             may_move = false;
             masquerade.leave_forwarding_on(&relay.host).await;

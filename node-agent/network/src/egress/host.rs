@@ -18,7 +18,7 @@ use crate::{
     link::{self, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    pod,
+    pod, run_in_host, run_in_node,
 };
 
 /// The name of the nftables table in the node namespace that blocks connections to the host's address among the pods.
@@ -39,30 +39,26 @@ pub(super) async fn grant_access(
     names.connect(node, host).await?;
     let own = address(config);
     let of_node = config.pod_cidr.pair(Addresses::new(config.pod_cidr.v4).node());
-    let prepared = node.run(move || -> Result<(), Refused> {
+    run_in_node(node, move || -> Result<(), Refused> {
         nftables::replace(&own.all().map(one_way).collect::<Vec<_>>())?;
         let index = link::index_of(UPLINK)?;
         let mut requests = vec![link::set_up(index)];
         requests.extend(pod::routes_to_pod(index, of_node, own));
         link::ensure(&requests)
-    });
-    prepared
-        .await
-        .map_err(|source| Error::new("enter the node namespace", source))??;
+    })
+    .await?;
     link::wait_until_running(host, &names.host).await?;
     let ranges = config.cluster_cidr.all().zip(config.service_cidr.all());
     let families: Vec<_> = own.all().zip(ranges).collect();
     let name = names.host.clone();
-    let routed = host.run(move || -> Result<(), Refused> {
+    run_in_host(host, move || -> Result<(), Refused> {
         let index = link::index_of(&name)?;
         for (own, (pods, services)) in families {
             route_to_node(index, own, [pods.trunc(), services.trunc()])?;
         }
         Ok(())
-    });
-    Ok(routed
-        .await
-        .map_err(|source| Error::new("enter the host namespace", source))??)
+    })
+    .await
 }
 
 /// Adds the host's routes to the added pod ranges, and removes those to ranges that are `gone`.
@@ -75,7 +71,7 @@ pub(super) async fn update_ranges(
 ) -> Result<(), Error> {
     let (own, name) = (address(config), names.host.clone());
     let services: Vec<IpNet> = config.service_cidr.all().collect();
-    let routed = host.run(move || -> Result<(), Refused> {
+    run_in_host(host, move || -> Result<(), Refused> {
         let index = link::index_of(&name)?;
         for (own, services) in own.all().zip(services) {
             let is_of_family = |range: &&IpNet| Family::of(range.addr()) == Family::of(own);
@@ -87,10 +83,8 @@ pub(super) async fn update_ranges(
             }
         }
         Ok(())
-    });
-    Ok(routed
-        .await
-        .map_err(|source| Error::new("enter the host namespace", source))??)
+    })
+    .await
 }
 
 /// The host's route to a range of the cluster.

@@ -8,10 +8,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdSocket},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Once},
     time::Duration,
 };
 
@@ -32,7 +29,7 @@ use crate::{
     Error,
     log::{ECHO_REQUESTS, Log},
     nftables::{self, Chain, Family, Rule, Table},
-    policy,
+    policy, run_in_node,
     tunnel::offload,
 };
 
@@ -140,12 +137,12 @@ fn reply(key: Key, answer: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the rule that logs echo requests to us and drops them: the kernel would otherwise answer them itself.
-pub(super) fn shown(family: Family) -> Rule {
+pub(super) fn log_requests(family: Family) -> Rule {
     requests(family).log(group(family)).drop()
 }
 
 /// Returns the rule that drops echo requests where they cannot be logged.
-pub(super) fn lost(family: Family) -> Rule {
+pub(super) fn drop_requests(family: Family) -> Rule {
     requests(family).drop()
 }
 
@@ -162,7 +159,7 @@ struct Flow {
 
 type Flows = Arc<Mutex<HashMap<Key, Flow>>>;
 
-/// The state of the forwarding task.
+/// The state of the task that forwards echo requests.
 struct EchoRelay {
     log: Log,
     node: Arc<Namespace>,
@@ -171,13 +168,13 @@ struct EchoRelay {
     rules: policy::Shared,
     flows: Flows,
     shares: Arc<SlotLimiter>,
-    refused: AtomicBool,
+    refusal_warning: Once,
 }
 
-/// Forwards the echo requests of a family that [`shown`] logs.
+/// Starts forwarding the echo requests of a family that [`log_requests`] logs.
 pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> {
-    let opened = relay.node.run(move || {
-        // Check that the kernel supports the rule.
+    let opened = run_in_node(&relay.node, move || {
+        // A trial table shows whether the kernel supports the rule.
         let tried = Table {
             name: "skiff-echo",
             family,
@@ -185,26 +182,25 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<Task, Error> 
             chains: vec![Chain {
                 name: "shown".into(),
                 hook: None,
-                rules: vec![shown(family)],
+                rules: vec![log_requests(family)],
             }],
         };
         nftables::replace(std::slice::from_ref(&tried))?;
         nftables::remove(tried.name, family)?;
         Log::open(&[group(family)], MAX_PACKET_BYTES)
     });
-    let at = |operation: &'static str| move |source| Error::new(operation, source);
-    let opened = opened.await.map_err(at("enter the node namespace"))??;
+    let opened = opened.await?;
     let carrier = Arc::new(EchoRelay {
-        log: opened.watched().map_err(at("watch for echo requests"))?,
+        log: opened.watched().map_err(Error::of("watch for echo requests"))?,
         node: Arc::clone(&relay.node),
         host: Arc::clone(&relay.host),
         inside: relay.inside.clone(),
         rules: Arc::clone(&relay.rules),
         flows: Flows::default(),
         shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2),
-        refused: AtomicBool::new(false),
+        refusal_warning: Once::new(),
     });
-    // It ends when the process retires, because the successor needs the nflog group.
+    // The task ends when the process retires, because the successor needs the nflog group.
     Ok(Task::from(tokio::spawn(carrier.run())))
 }
 
@@ -252,12 +248,14 @@ impl EchoRelay {
             socket.connect(&SocketAddr::new(key.far, 0).into())?;
             io::Result::Ok(StdSocket::from(socket))
         });
-        let made = made.await?.inspect_err(|error| {
-            if error.kind() == io::ErrorKind::PermissionDenied && !self.refused.swap(true, Ordering::Relaxed) {
-                warn!("pods cannot ping external hosts: the host's sysctl net.ipv4.ping_group_range excludes this user");
-            }
-        })?;
-        let to_world = Arc::new(UdpSocket::from_std(made)?);
+        let made = made.await?;
+        if let Err(error) = &made
+            && error.kind() == io::ErrorKind::PermissionDenied
+        {
+            self.refusal_warning.call_once(|| {
+warn!("pods cannot ping external hosts: the host's sysctl net.ipv4.ping_group_range excludes this user"); });
+        }
+        let to_world = Arc::new(UdpSocket::from_std(made?)?);
         // The kernel builds the IP header, and fragments packets that are too large for the pod's interface.
         let made = self.node.run(move || {
             let far = SocketAddr::new(key.far, 0);
@@ -272,8 +270,9 @@ impl EchoRelay {
         let task = tokio::spawn(async move {
             let mut buffer = vec![0; MAX_PACKET_BYTES as usize];
             while let Ok(Ok(length)) = timeout(IDLE, answers.recv(&mut buffer)).await {
-                let sent = reply(key, &buffer[..length]).map(|message| to_pod.send(&message));
-                if let Some(Err(error)) = sent {
+                if let Some(message) = reply(key, &buffer[..length])
+                    && let Err(error) = to_pod.send(&message)
+                {
                     debug!(?key, %error, "echo reply not delivered");
                 }
             }

@@ -1,5 +1,5 @@
-//! IPv6 egress: through sockets while the host has an IPv6 route to the world, and refused at once while it has none, so that
-//! clients fall back to IPv4.
+//! IPv6 egress. It goes through sockets while the host has an IPv6 default route, and is refused at once while it has none, so that clients
+//! fall back to IPv4.
 
 use std::{
     io,
@@ -11,7 +11,7 @@ use ipnet::Ipv6Net;
 use skiff_netns_proxy::{netns::Namespace, succession::Task};
 use tracing::{info, warn};
 
-use super::{Listeners, Relay, to_sockets};
+use super::{Delivery, Listeners, Relay, to_sockets};
 use crate::{
     Error, LINK_LOCAL,
     nftables::{Family, Rule},
@@ -45,7 +45,12 @@ impl Ipv6Egress {
     /// Enables or disables pods' IPv6 egress.
     async fn set(&self, has_way: bool) -> Result<(), Error> {
         let rules = carried(has_way.then_some(self.taken));
-        self.relay.hand_over(Family::V6, rules, has_way).await
+        let delivery = if has_way {
+            Delivery::Local
+        } else {
+            Delivery::Unrouted
+        };
+        self.relay.hand_over(Family::V6, rules, delivery).await
     }
 
     async fn follow(self, mut has_way: bool) {
@@ -72,7 +77,7 @@ impl Ipv6Egress {
 async fn has_way(host: &Namespace) -> bool {
     let looked = host.run(|| -> io::Result<()> {
         let socket = UdpSocket::bind(("::", 0))?;
-        // Reserved for documentation (RFC 3849): only the route to it is looked up.
+        // This address is reserved for documentation (RFC 3849). Connecting only looks up the route to it.
         socket.connect(("2001:db8::1", 9))
     });
     matches!(looked.await, Ok(Ok(())))

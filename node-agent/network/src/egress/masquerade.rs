@@ -1,8 +1,8 @@
 //! Egress by the kernel, for root: a veth pair between node and host namespace, masqueraded on both sides.
 //!
-//! Masqueraded twice, so that it needs no route of the host to pod addresses, which could clash with one of its own, and everything
-//! of ours in the host namespace is one interface, one nftables table and the forwarding switch. Where there are such routes
-//! (`host`), they are for the host's own processes: the table blocks packets that the host forwards.
+//! Masquerading twice avoids host routes to pod addresses, which could clash with the host's own routes. It also limits our state in the
+//! host namespace to one interface, one nftables table and the forwarding switch. The routes that the `host` module adds serve only the
+//! host's own processes: the table blocks packets that the host forwards.
 
 use std::{fs, net::IpAddr, sync::Arc};
 
@@ -19,14 +19,15 @@ use crate::{
     Config, Error,
     link::{self, Route},
     nftables::{self, BaseChain, Chain, Family, Hook, Rule, Table},
+    run_in_host, run_in_node,
     syn::Groups,
 };
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-/// Alias of a host interface: the last such interface to be removed turns forwarding off again. It is stored there because it must
-/// live exactly as long, whatever happens to the agent and its directory.
+/// The alias that marks a host interface whose network turned forwarding on. Removing the last such interface turns forwarding off again.
+/// The mark is an alias because it must live as long as the interface, whatever happens to the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
-/// Replaces that alias once another program, such as Docker, may rely on forwarding.
+/// The alias that replaces [`WAS_OFF`] once another program, such as Docker, may rely on forwarding.
 const IS_SHARED: &str = "forwarding is shared";
 
 #[derive(Clone, Debug)]
@@ -53,7 +54,7 @@ impl Masquerade {
         match masquerade.set_up(node, host, hold).await {
             Ok(()) => Ok(masquerade),
             Err(error) => {
-                // Report the first failure.
+                // The setup's error is the one to report, so an error of the cleanup is ignored.
                 let _ = masquerade.stop(node, host).await;
                 Err(error)
             }
@@ -66,10 +67,9 @@ impl Masquerade {
         host: &Arc<Namespace>,
         hold: Option<Groups>,
     ) -> Result<(), Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
         self.names.connect(node, host).await?;
         let ours = self.clone();
-        host.run(move || -> Result<(), Error> {
+        run_in_host(host, move || -> Result<(), Error> {
             let names = &ours.names;
             let index = link::index_of(&names.host)?;
             link::ensure(&[link::add_address(
@@ -81,13 +81,10 @@ impl Masquerade {
             forward(index)?;
             ours.write_rules()
         })
-        .await
-        .map_err(at("enter the host namespace"))??;
+        .await?;
 
         let names = self.names.clone();
-        node.run(move || route_outbound(UPLINK, &names, hold))
-            .await
-            .map_err(at("enter the node namespace"))??;
+        run_in_node(node, move || route_outbound(UPLINK, &names, hold)).await?;
         Ok(link::wait_until_running(host, &self.names.host).await?)
     }
 
@@ -130,16 +127,15 @@ impl Masquerade {
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         let outside = self.remove_from(host).await;
         let inside = node.run(|| nftables::remove(TABLE, Family::V4)).await;
-        let inside = inside.map_err(|source| Error::new("enter the node namespace", source))?;
+        let inside = inside.map_err(Error::of("enter the node namespace"))?;
         outside.and(inside.map_err(Error::from))
     }
 
     /// Removes everything of ours from the host's namespace. Idempotent.
     pub async fn remove_from(self, host: &Namespace) -> Result<(), Error> {
         let name = self.names.host;
-        let outside = host.run(move || -> Result<(), Error> {
-            let noted =
-                link::find(&name).map_err(|source| Error::new("find the host's interface", source))?;
+        run_in_host(host, move || -> Result<(), Error> {
+            let noted = link::find(&name).map_err(Error::of("find the host's interface"))?;
             let was_off = noted.is_some_and(|interface| interface.alias.as_deref() == Some(WAS_OFF));
             let interface = link::delete(&name);
             let table = nftables::remove(&name, Family::V4);
@@ -147,10 +143,8 @@ impl Masquerade {
                 switch_forwarding("0")?;
             }
             Ok(interface.and(table)?)
-        });
-        outside
-            .await
-            .map_err(|source| Error::new("enter the host namespace", source))?
+        })
+        .await
     }
 }
 
@@ -165,7 +159,7 @@ pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups
     };
     link::ensure(&[
         link::set_up(index),
-        // Universe scope: masquerading uses no other.
+        // The address has universe scope, because masquerading uses no address of another scope.
         link::add_address(index, names.node_address.into(), 30, AddressScope::Universe),
         default.request(),
     ])?;
@@ -176,7 +170,7 @@ pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups
 
 /// The host interfaces of all networks on this host.
 fn others() -> Result<Vec<link::Interface>, Error> {
-    let mut all = link::list().map_err(|source| Error::new("list interfaces", source))?;
+    let mut all = link::list().map_err(Error::of("list interfaces"))?;
     all.retain(|interface| is_own_name(&interface.name));
     Ok(all)
 }
@@ -187,7 +181,7 @@ fn forward(index: u32) -> Result<(), Error> {
     let off = !is_forwarding()?;
     let noted = |interface: &link::Interface| interface.alias.as_deref() == Some(WAS_OFF);
     if off || others()?.iter().any(noted) {
-        // The alias comes first: without it, forwarding would stay on forever.
+        // The alias is set first: without it, forwarding would stay on forever.
         link::ensure(&[link::set_alias(index, WAS_OFF)])?;
     }
     if off { switch_forwarding("1") } else { Ok(()) }
@@ -196,12 +190,9 @@ fn forward(index: u32) -> Result<(), Error> {
 /// Whether the calling thread's namespace forwards IPv4.
 pub(super) fn is_forwarding() -> Result<bool, Error> {
     let value = fs::read_to_string(FORWARDING);
-    Ok(value
-        .map_err(|source| Error::new("read the host's ip_forward", source))?
-        .trim()
-        == "1")
+    Ok(value.map_err(Error::of("read the host's ip_forward"))?.trim() == "1")
 }
 
 fn switch_forwarding(value: &str) -> Result<(), Error> {
-    fs::write(FORWARDING, value).map_err(|source| Error::new("switch the host's ip_forward", source))
+    fs::write(FORWARDING, value).map_err(Error::of("switch the host's ip_forward"))
 }

@@ -40,7 +40,7 @@ use crate::{
     link::{self, LOOPBACK, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    policy,
+    policy, run_in_node,
     syn::Groups,
 };
 
@@ -80,7 +80,7 @@ pub struct Status {
     pub obstacle: Option<Obstacle>,
 }
 
-/// The running egress; stops forwarding when dropped.
+/// The running egress, which stops forwarding when dropped.
 pub(crate) struct Egress {
     ipv4: Ipv4Egress,
     status: watch::Receiver<Status>,
@@ -88,13 +88,13 @@ pub(crate) struct Egress {
     watcher: Option<AbortOnDropHandle<()>>,
     /// The cluster's address families.
     families: &'static [Family],
-    /// The names of the link through which root's host reaches the cluster.
+    /// The names of the veth pair through which the host reaches the cluster. `None` when rootless.
     way_in: Option<uplink::Names>,
     relay: Relay,
     _tasks: Vec<Task>,
 }
 
-/// The IPv4 egress.
+/// The resources of the IPv4 egress mode in use.
 enum Ipv4Egress {
     Sockets { _tasks: Vec<Task> },
     Masquerade(masquerade::Masquerade),
@@ -175,8 +175,8 @@ impl Egress {
         wanted: Vec<IpNet>,
         gone: Vec<IpNet>,
     ) -> Result<(), Error> {
-        for (family, (prerouting, is_wanted)) in &*self.relay.installed.lock().await {
-            self.relay.install(*family, prerouting, *is_wanted).await?;
+        for (family, (prerouting, delivery)) in &*self.relay.installed.lock().await {
+            self.relay.install(*family, prerouting, *delivery).await?;
         }
         if let Some(names) = &self.way_in
             && let Err(error) = host::update_ranges(config, names, &self.relay.host, wanted, gone).await
@@ -199,7 +199,7 @@ impl Egress {
         self.status.clone()
     }
 
-    /// Removes its state from both namespaces.
+    /// Removes the egress state from both namespaces.
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         if let Some(watcher) = self.watcher {
             // It must not restore what is removed below.
@@ -226,7 +226,7 @@ pub(crate) fn uplink_address(config: &Config) -> IpAddr {
     uplink::Names::of(&config.dir).node_address.into()
 }
 
-/// The egress table of a family: the chain of the mode in use, and those that hold SYNs.
+/// Builds the egress table of a family from the chain of the mode in use and the chains that hold SYNs.
 fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
     let holding = hold.into_iter().flat_map(|groups| groups.input_chains(family));
     Table {
@@ -239,8 +239,7 @@ fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
 
 /// Removes the rules of a family.
 async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
-    let removed = node.run(move || nftables::remove(TABLE, family)).await;
-    Ok(removed.map_err(|source| Error::new("enter the node namespace", source))??)
+    run_in_node(node, move || nftables::remove(TABLE, family)).await
 }
 
 impl Ipv4Egress {
@@ -298,8 +297,7 @@ impl Ipv4Egress {
     /// Removes the leftovers of an earlier agent that used another mode.
     async fn clear(config: &Config, way: Way, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         if way != Way::Sockets {
-            let removed = node.run(|| link::remove_route(&delivered(Family::V4))).await;
-            removed.map_err(|source| Error::new("enter the node namespace", source))??;
+            run_in_node(node, || link::remove_route(&delivered(Family::V4))).await?;
         }
         if way != Way::Pasta {
             pasta::remove_interface(node).await?;
@@ -313,7 +311,7 @@ impl Ipv4Egress {
 }
 
 /// The last arguments of [`Relay::hand_over`], to install them again when the pod ranges change.
-type InstalledRules = HashMap<Family, (Vec<Rule>, bool)>;
+type InstalledRules = HashMap<Family, (Vec<Rule>, Delivery)>;
 
 /// The settings and shared state of egress through sockets.
 #[derive(Clone)]
@@ -341,13 +339,12 @@ struct Listeners {
 impl Relay {
     /// Opens the listeners for a family's outbound traffic.
     async fn listen(&self, family: Family) -> Result<(Listeners, Vec<Task>), Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
         let (tcp_port, tcp) = tcp::start(family, self)
             .await
-            .map_err(at("listen for outbound TCP connections"))?;
+            .map_err(Error::of("listen for outbound TCP connections"))?;
         let (udp_port, udp) = udp::start(family, &self.node, &self.host, self.inside.clone(), &self.rules)
             .await
-            .map_err(at("listen for outbound UDP datagrams"))?;
+            .map_err(Error::of("listen for outbound UDP datagrams"))?;
         let echo = icmp::start(family, self).await.inspect_err(|error| {
             // Everything but ping works without it.
             warn!(
@@ -363,16 +360,21 @@ impl Relay {
         Ok((taken, [tcp, udp].into_iter().chain(echo).collect()))
     }
 
-    /// Applies `prerouting` to a family's outbound traffic and, if `is_wanted`, delivers all of it locally.
-    async fn hand_over(&self, family: Family, prerouting: Vec<Rule>, is_wanted: bool) -> Result<(), Error> {
+    /// Applies `prerouting` to a family's outbound traffic, and remembers the arguments for the next change of the pod ranges.
+    async fn hand_over(
+        &self,
+        family: Family,
+        prerouting: Vec<Rule>,
+        delivery: Delivery,
+    ) -> Result<(), Error> {
         let mut installed = self.installed.lock().await;
-        self.install(family, &prerouting, is_wanted).await?;
-        installed.insert(family, (prerouting, is_wanted));
+        self.install(family, &prerouting, delivery).await?;
+        installed.insert(family, (prerouting, delivery));
         Ok(())
     }
 
     /// The cluster's own traffic passes before `prerouting` sees it.
-    async fn install(&self, family: Family, prerouting: &[Rule], is_wanted: bool) -> Result<(), Error> {
+    async fn install(&self, family: Family, prerouting: &[Rule], delivery: Delivery) -> Result<(), Error> {
         let prerouting = self
             .inside
             .pass(family)
@@ -383,16 +385,14 @@ impl Relay {
             Chain::at(Hook::Prerouting, "prerouting", prerouting),
             self.hold,
         );
-        let take_listen_fds = self.node.run(move || hand_over(table, is_wanted));
-        Ok(take_listen_fds
-            .await
-            .map_err(|source| Error::new("enter the node namespace", source))??)
+        run_in_node(&self.node, move || hand_over(table, delivery)).await
     }
 
     /// IPv4.
     async fn start(&self) -> Result<Vec<Task>, Error> {
         let (taken, tasks) = self.listen(Family::V4).await?;
-        self.hand_over(Family::V4, carried(taken), true).await?;
+        self.hand_over(Family::V4, carried(taken), Delivery::Local)
+            .await?;
         Ok(tasks)
     }
 }
@@ -407,14 +407,22 @@ fn delivered(family: Family) -> Route {
     }
 }
 
-fn hand_over(table: Table<'_>, is_wanted: bool) -> Result<(), Refused> {
+fn hand_over(table: Table<'_>, delivery: Delivery) -> Result<(), Refused> {
     let family = table.family;
     nftables::replace(&[table])?;
-    if is_wanted {
-        link::ensure(&[delivered(family).request()])
-    } else {
-        link::remove_route(&delivered(family))
+    match delivery {
+        Delivery::Local => link::ensure(&[delivered(family).request()]),
+        Delivery::Unrouted => link::remove_route(&delivered(family)),
     }
+}
+
+/// The routing of a family's outbound packets in the node namespace.
+#[derive(Clone, Copy)]
+enum Delivery {
+    /// The packets are delivered locally, where our listeners get them.
+    Local,
+    /// The packets have no route.
+    Unrouted,
 }
 
 /// Lets a socket bind to foreign addresses and receive their packets.
@@ -488,9 +496,9 @@ fn to_sockets(family: Family, taken: Listeners) -> [Rule; 3] {
         to(libc::IPPROTO_TCP, taken.tcp),
         to(libc::IPPROTO_UDP, taken.udp),
         if taken.echo {
-            icmp::shown(family)
+            icmp::log_requests(family)
         } else {
-            icmp::lost(family)
+            icmp::drop_requests(family)
         },
     ]
 }

@@ -19,14 +19,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{masquerade, uplink::Names};
-use crate::{Config, Error, link, nftables::Family, node, syn::Groups};
+use crate::{Config, Error, link, nftables::Family, node, run_in_node, syn::Groups};
 
 const PROGRAM: &str = "pasta";
 /// The interface that pasta creates in the node namespace.
 pub(super) const INTERFACE: &str = "pasta";
-/// Timeout for the interface to appear.
+/// The timeout for pasta's interface to appear.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before a restart; doubles up to [`MAX_RESTART_DELAY`].
+/// The first delay before a restart of pasta. It doubles up to [`MAX_RESTART_DELAY`].
 const FIRST_RESTART_DELAY: Duration = Duration::from_millis(200);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 
@@ -72,8 +72,7 @@ impl Pasta {
 /// Removes the interface, with which a pasta of an earlier agent ends if it is still there. The egress table stays until it is
 /// replaced, since it also holds SYNs.
 pub(super) async fn remove_interface(node: &Namespace) -> Result<(), Error> {
-    let cleared = node.run(|| link::delete(INTERFACE)).await;
-    Ok(cleared.map_err(|source| Error::new("enter the node namespace", source))??)
+    run_in_node(node, || link::delete(INTERFACE)).await
 }
 
 /// The parameters for starting pasta.
@@ -91,7 +90,7 @@ struct Launcher {
 impl Launcher {
     async fn launch(&self) -> Result<PastaProcess, Error> {
         remove_interface(&self.node).await?;
-        let log = File::create(&self.log).map_err(|source| Error::new("write the log of pasta", source))?;
+        let log = File::create(&self.log).map_err(Error::of("write the log of pasta"))?;
         let mut command = self.command(log);
         // On a thread that lives as long as the process: it is the parent whose death ends pasta.
         let spawned = self
@@ -100,7 +99,7 @@ impl Launcher {
             .await
             .and_then(|spawned| spawned);
         let running = spawned.and_then(PastaProcess::new);
-        let mut running = running.map_err(|source| Error::new("start pasta", source))?;
+        let mut running = running.map_err(Error::of("start pasta"))?;
         let connected = tokio::select! {
             connected = self.connect() => connected,
             () = running.ended() => Err(Error::new("start pasta", io::Error::other(self.last_output_line()))),
@@ -178,11 +177,10 @@ impl Launcher {
             }
         }
         let (names, hold) = (self.names.clone(), self.hold);
-        let led = self
-            .node
-            .run(move || masquerade::route_outbound(INTERFACE, &names, hold))
-            .await;
-        led.map_err(|source| Error::new("enter the node namespace", source))?
+        run_in_node(&self.node, move || {
+            masquerade::route_outbound(INTERFACE, &names, hold)
+        })
+        .await
     }
 
     /// Restarts pasta whenever it exits.
@@ -254,7 +252,7 @@ impl PastaProcess {
 
 impl Drop for PastaProcess {
     fn drop(&mut self) {
-        // Both are no-ops for a reaped process.
+        // Both calls do nothing for a process that is already reaped.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

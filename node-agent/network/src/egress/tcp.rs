@@ -30,12 +30,12 @@ static SHED: ShedCounter = ShedCounter::new(
     "Outbound connections reset for want of descriptors, or of a share of them",
 );
 
-/// How many outbound connections were not served.
+/// Returns the count of outbound connections that were shed.
 pub(crate) fn metrics() -> Exposition {
     SHED.metrics()
 }
 
-/// Caps the connections of one pod. The process's budget bounds those of all.
+/// Returns the limiter that caps the connections of each pod. The process's descriptor budget caps their total.
 fn shares(families: usize) -> Arc<SlotLimiter> {
     let (descriptors, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     shares_of(usize::try_from(descriptors).unwrap_or(usize::MAX), families)
@@ -167,7 +167,7 @@ impl Outbound {
     async fn connect_late(&self, client: &TcpStream, to: SocketAddr) -> io::Result<TcpStream> {
         tokio::select! {
             connected = self.connect(to) => connected,
-            // Reset by the pod. One that has only half-closed may still want the answer.
+            // The pod has reset the connection. A pod that has only half-closed it may still want the answer.
             _ = client.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     }
@@ -181,12 +181,9 @@ impl Outbound {
             None => self.admit(from, to).map(|share| (None, share)),
         };
         match admitted {
-            Ok((world, share)) => drop(tokio::spawn(Arc::clone(self).carry(
-                client,
-                (from, to),
-                world,
-                share,
-            ))),
+            Ok((world, share)) => {
+                tokio::spawn(Arc::clone(self).carry(client, (from, to), world, share));
+            }
             Err(error) => {
                 abort(&client);
                 debug!(%from, %to, %error, "outbound connection refused");

@@ -36,9 +36,9 @@ use crate::{nftables::Family, policy};
 const IDLE: Duration = Duration::from_secs(120);
 const IDLE_LOOKUP: Duration = Duration::from_secs(10);
 
-/// Limit on concurrent flows; each costs two descriptors. Datagrams of further flows are dropped.
+/// The limit on concurrent flows, each of which costs two descriptors. Datagrams of further flows are dropped.
 const MAX_FLOWS: usize = 4096;
-/// Limit per pod, so that a flood from one leaves room for others.
+/// The limit on flows per pod, so that a flood from one pod leaves room for others.
 const MAX_FLOWS_PER_POD: usize = 1024;
 
 const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
@@ -88,12 +88,11 @@ pub(crate) async fn start(
                 Ok((length, key)) if inside.may_leave(key.far.ip()) => {
                     let data = &buffer[..length];
                     // Sent before the flow's own socket was there to take it.
-                    let known = flows
-                        .lock()
-                        .get(&key)
-                        .map(|flow| SockRef::from(&*flow.to_world).send(data));
-                    if known.is_none()
-                        && policy::may_leave(&rules, key.pod, key.far, libc::IPPROTO_UDP)
+                    if let Some(flow) = flows.lock().get(&key) {
+                        let _ = SockRef::from(&*flow.to_world).send(data);
+                        continue;
+                    }
+                    if policy::may_leave(&rules, key.pod, key.far, libc::IPPROTO_UDP)
                         && let Err(error) = begin(&node, &host, &flows, &shares, key, data).await
                     {
                         debug!(?key, %error, "outbound UDP flow not begun");

@@ -10,14 +10,14 @@ use std::{
 use skiff_netns_proxy::netns::Namespace;
 use skiff_support::AtomicFile;
 
-use crate::{Error, link};
+use crate::{Error, link, run_in_host};
 
 /// The node namespace's end of the pair.
 pub(super) const UPLINK: &str = "uplink";
 /// The name prefix of all networks' host interfaces.
 const PREFIX: &str = "skiff-";
 const NUMBERS: u32 = 4096;
-/// The file in the network's directory with its number, if that is not the one of its hash.
+/// The file in the network's directory that holds the network's number, if that differs from the directory's hash.
 const NUMBER_FILE: &str = "uplink-number";
 
 /// Whether an interface or nftables table of the host is that of a node network.
@@ -38,7 +38,8 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Returns those of the network in `dir`, which no two networks share: the claimed ones, or else those of the directory's hash.
+    /// Returns the names of the network in `dir`, from its claimed number or else from the directory's hash. No two networks share a
+    /// directory.
     pub fn of(dir: &Path) -> Self {
         let claimed = fs::read_to_string(dir.join(NUMBER_FILE)).ok();
         let number = claimed.and_then(|text| text.trim().parse().ok());
@@ -58,15 +59,14 @@ impl Names {
         }
     }
 
-    /// Moves the network in `dir` to the next free number if another network has its own. Creating the interface is the claim.
+    /// Moves the network in `dir` to the next free number if another network uses its number. Creating the interface claims a number.
     pub async fn claim(dir: &Path, node: &Namespace, host: &Namespace) -> Result<(), Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
         let into = node
             .as_fd()
             .try_clone_to_owned()
-            .map_err(at("keep the node namespace"))?;
+            .map_err(Error::of("keep the node namespace"))?;
         let dir = dir.to_owned();
-        let claimed = host.run(move || {
+        run_in_host(host, move || {
             let first = Self::of(&dir).number;
             for names in (first..first + NUMBERS).map(|number| Self::numbered(&dir, number)) {
                 link::ensure(&[link::add_veth_in_group(
@@ -75,43 +75,44 @@ impl Names {
                     UPLINK,
                     into.as_fd(),
                 )])?;
-                let found = link::find(&names.host).map_err(at("find the host's interface"))?;
+                let found = link::find(&names.host).map_err(Error::of("find the host's interface"))?;
                 match found.map(|interface| interface.group) {
                     // Releases up to 0.2.0 set no group.
                     Some(group) if names.number == first && [0, names.group].contains(&group) => {
                         return Ok(());
                     }
-                    // It has just gone with an earlier agent's namespace.
+                    // The interface has just disappeared with an earlier agent's namespace.
                     None if names.number == first => return Ok(()),
                     Some(group) if group == names.group => {
                         let saved = AtomicFile::new(&dir.join(NUMBER_FILE))
                             .unsynced()
                             .write(names.number.to_string());
-                        return saved.map_err(at("record the number of the host's interface"));
+                        return saved.map_err(Error::of("record the number of the host's interface"));
                     }
                     _ => {}
                 }
             }
-            Err(at("name the host's interface")(io::ErrorKind::AddrInUse.into()))
-        });
-        claimed.await.map_err(at("enter the host namespace"))?
+            Err(Error::of("name the host's interface")(
+                io::ErrorKind::AddrInUse.into(),
+            ))
+        })
+        .await
     }
 
     /// Creates the veth pair, or adopts an earlier agent's.
     pub async fn connect(&self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
         let uplink = node
             .run(|| link::find(UPLINK))
             .await
             .and_then(|found| found)
-            .map_err(at("find the uplink interface"))?;
+            .map_err(Error::of("find the uplink interface"))?;
         let into: OwnedFd = node
             .as_fd()
             .try_clone_to_owned()
-            .map_err(at("keep the node namespace"))?;
+            .map_err(Error::of("keep the node namespace"))?;
         let (name, group) = (self.host.clone(), self.group);
-        let connected = host.run(move || -> Result<(), Error> {
-            let known = link::find(&name).map_err(at("find the host's interface"))?;
+        run_in_host(host, move || -> Result<(), Error> {
+            let known = link::find(&name).map_err(Error::of("find the host's interface"))?;
             let paired = match (&uplink, &known) {
                 (Some(inside), Some(outside)) => {
                     inside.peer == Some(outside.index) && outside.peer == Some(inside.index)
@@ -125,18 +126,17 @@ impl Names {
                 link::ensure(&[link::add_veth_in_group(&name, group, UPLINK, into.as_fd())])?;
             }
             Ok(())
-        });
-        connected.await.map_err(at("enter the host namespace"))?
+        })
+        .await
     }
 
     /// Removes the pair, and with it all addresses and routes by it. Idempotent.
     pub async fn disconnect(self, host: &Namespace) -> Result<(), Error> {
-        let deleted = host.run(move || link::delete(&self.host)).await;
-        Ok(deleted.map_err(|source| Error::new("enter the host namespace", source))??)
+        run_in_host(host, move || link::delete(&self.host)).await
     }
 }
 
-/// FNV-1a: the same in every build, unlike the standard library's hasher.
+/// Hashes a path with FNV-1a, which is the same in every build, unlike the standard library's hasher.
 fn hash(dir: &Path) -> u32 {
     let bytes = dir.as_os_str().as_encoded_bytes().iter();
     bytes.fold(0x811c_9dc5, |hash, byte| {

@@ -31,7 +31,7 @@ use crate::{
 
 const TABLE: &str = "skiff-loopback";
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
-/// For each host.
+/// The limit on forwarded loopback connections per host.
 const MAX_CONNECTIONS: usize = 1024;
 
 pub(super) async fn start(
@@ -41,7 +41,7 @@ pub(super) async fn start(
 ) -> Result<Task, Error> {
     let (listener, address) = listen(host)
         .await
-        .map_err(|source| Error::new("listen for loopback connections", source))?;
+        .map_err(Error::of("listen for loopback connections"))?;
     let tcp = || {
         Rule::new()
             .from(LOOPBACK)
@@ -88,6 +88,8 @@ async fn listen(host: &Namespace) -> io::Result<(TcpListener, SocketAddr)> {
 async fn forward(client: TcpStream, machine: &Namespace) -> io::Result<()> {
     // The local address of a transparently accepted connection is the client's destination.
     let connected = timeout(MAX_CONNECT_TIME, machine.tcp_connect(client.local_addr()?, None)).await?;
-    let server = connected.inspect_err(|_| abort(&client))?;
-    relay(client, server, &ByteCounts::default()).await
+    if connected.is_err() {
+        abort(&client);
+    }
+    relay(client, connected?, &ByteCounts::default()).await
 }

@@ -1,7 +1,7 @@
 //! A network of hosts on one machine, each a network namespace.
 //!
-//! It is a [`PodNetwork`] whose pods are the hosts, and whose node namespace is their router. It changes nothing in the machine's own
-//! namespace, even for root.
+//! The network is a [`PodNetwork`] whose pods are the hosts, and whose node namespace is their router. It changes nothing in the machine's
+//! own namespace, even for root.
 
 mod loopback;
 
@@ -62,7 +62,7 @@ impl Lan {
         let create = || Namespace::create("host")?.as_fd().try_clone_to_owned();
         let netns = existing
             .map_or_else(create, Ok)
-            .map_err(|source| Error::new("create a network namespace", source))?;
+            .map_err(Error::of("create a network namespace"))?;
         let host = network.builders.namespace(&address.to_string(), netns);
         let (address, wire) = (network.config.pod_cidr.pair(address), network.peer_network.wire());
         pod::connect(&network.node, network.node_address, &host, address, wire).await?;
@@ -112,5 +112,5 @@ async fn install(namespace: &Namespace, name: &'static str, chain: Chain) -> Res
         chains: vec![chain],
     };
     let replaced: io::Result<_> = namespace.run(move || nftables::replace(&[table])).await;
-    Ok(replaced.map_err(|source| Error::new("enter a namespace", source))??)
+    Ok(replaced.map_err(Error::of("enter a namespace"))??)
 }

@@ -1,19 +1,20 @@
-//! Sets that record when a rule last saw each connection mark: it renews the element's timeout, and the rest of that tells its age.
+//! Sets that record when a rule last saw each connection mark. The rule renews the element's timeout, so the remaining time gives the
+//! element's age.
 
 use std::{collections::HashMap, io, time::Duration};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST};
+use netlink_packet_core::NLM_F_CREATE;
 
 use super::{
-    Changes, Family, Key, NEWSET, NEWSETELEM, NLM_F_DUMP, REGISTER, Rule, message,
+    Changes, Key, NEWSET, NEWSETELEM, REGISTER, Rule, dump_request,
     translation::{CT_MARK, GETSETELEM, SET_FORGETS, SET_IS_DYNAMIC, TYPE_OF_MARK},
 };
 use crate::netlink::{Attributes, Netlink, attribute, attributes};
 
 const TIMEOUT_MS: u64 = 400 * 24 * 3600 * 1000;
-/// By default the kernel looks for expired elements every second.
+/// The interval at which the kernel looks for expired elements. Its default is one second.
 const SWEEP_INTERVAL_MS: u32 = 3600 * 1000;
-/// The kernel counts in ticks of up to this length.
+/// The longest tick in which the kernel counts timeouts.
 const TICK_MS: u64 = 10;
 
 impl Rule {
@@ -53,8 +54,7 @@ impl Changes<'_> {
 pub(crate) fn ages(table: &str, set: &str) -> io::Result<HashMap<u32, Duration>> {
     const EXPIRATION: u16 = 5;
     let set = Attributes::default().text(1, table).text(2, set);
-    let mut request = message("list nftables set", Family::V4, GETSETELEM, 0, set);
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    let request = dump_request("list nftables set", GETSETELEM, set);
     let listed = Netlink::netfilter()?.query(&request)?;
     let elements = listed
         .iter()

@@ -2,9 +2,7 @@
 
 use std::{fmt, io};
 
-use netlink_packet_core::NLM_F_REQUEST;
-
-use super::{DROP, Family, GETCHAIN, Hook, NLM_F_DUMP, message};
+use super::{DROP, GETCHAIN, Hook, dump_request};
 use crate::netlink::{Attributes, Netlink, attribute, number};
 
 /// `NFTA_CHAIN_*`.
@@ -35,14 +33,7 @@ impl fmt::Display for BaseChain {
 
 /// Returns the base chains of the families `ip` and `inet` in the calling thread's namespace.
 pub(crate) fn base_chains() -> io::Result<Vec<BaseChain>> {
-    let mut request = message(
-        "list nftables chains",
-        Family::V4,
-        GETCHAIN,
-        0,
-        Attributes::default(),
-    );
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    let mut request = dump_request("list nftables chains", GETCHAIN, Attributes::default());
     request.body[0] = libc::NFPROTO_UNSPEC as u8;
     let mut chains = Vec::new();
     Netlink::netfilter()?.query_each(&request, |reply| chains.extend(parse(&reply.body)))?;

@@ -22,11 +22,8 @@ impl Rule {
 
     /// Matches packets that came in by any interface but this one.
     pub fn not_in_by(self, index: u32) -> Self {
-        self.with(
-            "meta",
-            Attributes::default().number(1, REGISTER).number(2, META_IIF),
-        )
-        .compare_as(NOT_EQUAL, &index.to_ne_bytes())
+        self.load_meta(META_IIF)
+            .compare_as(NOT_EQUAL, &index.to_ne_bytes())
     }
 
     /// Matches packets whose source address has `value` in the bits `mask` of its last byte.

@@ -41,7 +41,7 @@ const OTHER_REGISTER: u32 = 2;
 
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
-// Negative numbers in the kernel's headers.
+// JUMP and RETURN are negative numbers in the kernel's headers.
 const JUMP: u32 = -3_i32 as u32;
 const RETURN: u32 = -5_i32 as u32;
 
@@ -51,7 +51,7 @@ const NOT_EQUAL: u32 = 1;
 const AT_MOST: u32 = 3;
 const AT_LEAST: u32 = 5;
 
-/// Established and related: replies, and errors about tracked connections.
+/// The conntrack states "established" and "related", which match replies and errors about tracked connections.
 const CT_STATE_OF_ANSWERS: u32 = 0b110;
 
 /// The set flag for intervals.
@@ -163,13 +163,13 @@ pub(crate) enum Hook {
     Raw,
     /// Before routing: priority of `mangle`, type `filter`.
     Prerouting,
-    /// Routed packets: priority and type of `filter`.
+    /// For routed packets, with the priority and type of `filter`.
     Forward,
     /// After routing: priority of `srcnat`, type `nat`.
     SourceNat,
     /// Before routing, for the first packet of a connection: priority of `dstnat`, type `nat`.
     DestinationNat,
-    /// Routed packets, before [`Hook::Forward`].
+    /// For routed packets, before [`Hook::Forward`].
     EarlyForward,
     /// Routed packets, after [`Hook::Forward`].
     LateForward,
@@ -244,6 +244,10 @@ impl Rule {
             .number(3, offset)
             .number(4, length);
         self.with("payload", load)
+    }
+
+    fn load_meta(self, key: u32) -> Self {
+        self.with("meta", Attributes::default().number(1, REGISTER).number(2, key))
     }
 
     fn load_address(self, family: Family, end: End) -> Self {
@@ -327,11 +331,7 @@ impl Rule {
 
     /// Matches packets of a protocol (`libc::IPPROTO_TCP`).
     pub fn protocol(self, protocol: u8) -> Self {
-        self.with(
-            "meta",
-            Attributes::default().number(1, REGISTER).number(2, META_L4PROTO),
-        )
-        .compare(&[protocol])
+        self.load_meta(META_L4PROTO).compare(&[protocol])
     }
 
     /// Matches messages of an ICMP protocol by their type.
@@ -346,11 +346,7 @@ impl Rule {
         let mut name = [0; 16];
         let length = interface.len().min(15);
         name[..length].copy_from_slice(&interface.as_bytes()[..length]);
-        self.with(
-            "meta",
-            Attributes::default().number(1, REGISTER).number(2, META_OIFNAME),
-        )
-        .compare(&name)
+        self.load_meta(META_OIFNAME).compare(&name)
     }
 
     fn load(self, register: u32, value: &[u8]) -> Self {
@@ -428,7 +424,7 @@ impl Rule {
     }
 }
 
-/// A verdict that continues in another chain.
+/// Builds a verdict that continues in another chain.
 fn to_chain(code: u32, chain: &str) -> Attributes {
     Attributes::default().number(1, code).text(2, chain)
 }
@@ -483,6 +479,11 @@ fn message(
     }
 }
 
+/// Builds a request that lists the IPv4 objects which `filter` selects.
+fn dump_request(what: &str, kind: u16, filter: Attributes) -> Request {
+    message(what, Family::V4, kind, NLM_F_DUMP, filter)
+}
+
 /// Runs `changes` as one transaction in the calling thread's namespace: all or nothing.
 fn transact(changes: Vec<Request>) -> Result<(), Refused> {
     let mut netlink = Netlink::netfilter().map_err(Refused::of("open netlink for nftables"))?;
@@ -490,7 +491,8 @@ fn transact(changes: Vec<Request>) -> Result<(), Refused> {
 }
 
 fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), Refused> {
-    // A few hundred acknowledgements overflow the socket's buffer. Refusals come unasked, and before this one.
+    // Only the last change is acknowledged, because a few hundred acknowledgements overflow the socket's buffer. Errors are sent without
+    // being requested, and arrive before that acknowledgement.
     if let Some(last) = changes.last_mut() {
         last.flags |= NLM_F_ACK;
     }
@@ -508,7 +510,7 @@ fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), R
 
 fn remove_requests(name: &str, family: Family) -> [Request; 2] {
     let table = || Attributes::default().text(1, name);
-    // Created first, so that deleting it cannot fail.
+    // The table is created first, so that deleting it cannot fail.
     let make = format!("create nftables table {name}");
     [
         message(make, family, NEWTABLE, NLM_F_CREATE, table()),

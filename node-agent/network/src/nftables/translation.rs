@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST};
+use netlink_packet_core::NLM_F_CREATE;
 
 use super::{
     ACCEPT, AT_MOST, Chain, ELEMENTS, EQUAL, End, Family, META_L4PROTO, META_MARK, NETWORK_HEADER, NEWCHAIN,
-    NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, NLM_F_APPEND, NLM_F_DUMP, NOT_EQUAL, RANGE_END, REGISTER, Rule,
-    SET_OF_RANGES, SUBSYSTEM, Set, TRANSPORT_HEADER, VERDICT_REGISTER, after, message, octets,
+    NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, NLM_F_APPEND, NOT_EQUAL, RANGE_END, REGISTER, Rule, SET_OF_RANGES,
+    SUBSYSTEM, Set, TRANSPORT_HEADER, VERDICT_REGISTER, after, dump_request, message, octets,
     remove_requests, to_chain, transact,
 };
 use crate::netlink::{Attributes, Netlink, Refused, Request, attribute, attributes};
@@ -24,7 +24,7 @@ const DELSET: u16 = 11;
 pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
-/// A negative number in the kernel's headers.
+/// `NFT_GOTO`, which is a negative number in the kernel's headers.
 const GOTO: u32 = -4_i32 as u32;
 
 /// Consecutive four-byte registers, for concatenated keys.
@@ -60,7 +60,7 @@ pub(crate) enum Key {
     Mark(u32),
 }
 
-/// Key types of maps; only used by programs that list them.
+/// The key types of maps, which only programs that list the maps use.
 const TYPE_OF_DESTINATION: u32 = (12 << 12) | (7 << 6) | 13;
 pub(super) const TYPE_OF_MARK: u32 = 19;
 const TYPE_OF_CLIENT: u32 = (7 << 6) | 13;
@@ -330,12 +330,12 @@ impl<'a> Changes<'a> {
         Self::recreate_in(Family::V4, table)
     }
 
-    /// Like [`Self::recreate`], in any family.
+    /// Starts with an empty table of `family`, which replaces any of this name.
     pub fn recreate_in(family: Family, table: &'a str) -> Self {
         Self::recreate_with(family, table, Attributes::default())
     }
 
-    /// Like [`Self::recreate_in`], with further table attributes.
+    /// Starts like [`Self::recreate_in`], with further table attributes.
     pub(super) fn recreate_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
         let mut changes = Self {
             family,
@@ -539,8 +539,7 @@ pub(crate) fn counters(table: &str, chain: Option<&str>) -> io::Result<Vec<Count
     if let Some(chain) = chain {
         which = which.text(2, chain);
     }
-    let mut request = message("list nftables rules", Family::V4, GETRULE, 0, which);
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    let request = dump_request("list nftables rules", GETRULE, which);
     let rules = Netlink::netfilter()?.query(&request)?;
     let is_rule = (SUBSYSTEM << 8) | NEWRULE;
     let rules = rules.iter().filter(|rule| rule.kind == is_rule);
@@ -571,8 +570,7 @@ pub(crate) struct Span {
 /// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling thread's namespace.
 pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
     let set = Attributes::default().text(1, table).text(2, times);
-    let mut request = message("list nftables set", Family::V4, GETSETELEM, 0, set.clone());
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    let request = dump_request("list nftables set", GETSETELEM, set.clone());
     let listed = Netlink::netfilter()?.query(&request)?;
     let noted: Vec<Timestamp> = listed
         .iter()

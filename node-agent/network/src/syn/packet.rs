@@ -1,6 +1,9 @@
 //! Parses a held SYN and builds the packets that release or refuse it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+};
 
 use crate::tunnel::offload::{fold, ip_header, pseudo_sum, set_length, sum};
 
@@ -68,8 +71,8 @@ impl Syn {
         ip_packet(to.ip(), from.ip(), TCP, &header)
     }
 
-    /// Builds the ICMP error that fails connect(2) with `ENETUNREACH` if `is_network`, else with `EHOSTUNREACH`.
-    pub fn unreachable(&self, is_network: bool) -> Vec<u8> {
+    /// Builds the ICMP error that fails connect(2) with `ENETUNREACH` for `NetworkUnreachable`, else with `EHOSTUNREACH`.
+    pub fn unreachable(&self, error: ErrorKind) -> Vec<u8> {
         let Handshake { from, to, .. } = self.handshake;
         // RFC 792 and RFC 4443, section 3.1.
         let (protocol, kind, host_code) = if to.is_ipv4() {
@@ -77,6 +80,7 @@ impl Syn {
         } else {
             (ICMPV6, 1, 3)
         };
+        let is_network = error == ErrorKind::NetworkUnreachable;
         let code = if is_network { 0 } else { host_code };
         let message = [&[kind, code, 0, 0, 0, 0, 0, 0][..], &self.packet()].concat();
         ip_packet(to.ip(), from.ip(), protocol, &message)

@@ -1,12 +1,12 @@
 //! Finds out when the translated connections of Services that may sleep have ended.
 //!
-//! Conntrack lists the open ones. For the others, the table `skiff-activity` exists while a front is watched:
+//! Conntrack lists the open connections. The table `skiff-activity` records when the others ended, and exists while a front is watched:
 //!
 //! ```text
 //! forward (after policies)   FIN or RST: mark of the connection ─map watched─► ends-F
 //! ends-F                     excluded client: accept     a refusal: drop     else: note the time for F in the set `ended`
 //! ```
-//! It is independent of the turns, so it also sees connections that outlast their endpoints or an agent.
+//! This table is independent of the turns, so it also sees connections that outlast their endpoints or an agent.
 
 use std::{collections::HashMap, io, net::IpAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -47,7 +47,7 @@ fn rules(excluded: &[IpNet]) -> Vec<Rule> {
         .filter(|range| range.addr().is_ipv4())
         .flat_map(skip)
         .collect();
-    // `skiff-services` hides refusals too, but not one that is under way when the front loses its turns.
+    // This rule drops refusals. `skiff-services` does that too, but misses one that is under way when the front loses its turns.
     rules.push(reply().tcp_flags(RST, RST).connection_status(ASSURED, 0).drop());
     rules.push(Rule::new().note_connection_mark(ENDED));
     rules
@@ -78,10 +78,14 @@ impl Translation {
                 Some(table().chain(&chain).put(WATCHED, key, &chain.name))
             }
             (Some(_), Some(excluded)) => Some(table().flush(&name).rules(&name, &rules(excluded))),
-            (Some(_), None) => (watched.len() > 1)
-                .then(|| table().take(WATCHED, key).remove_chain(&name).discard(ENDED, key)),
+            // The whole table is removed with its last front.
+            (Some(_), None) if watched.len() == 1 => None,
+            (Some(_), None) => Some(table().take(WATCHED, key).remove_chain(&name).discard(ENDED, key)),
         };
-        let commit = || changes.map_or_else(|| nftables::remove(TABLE, Family::V4), Changes::commit);
+        let commit = || match changes {
+            Some(changes) => changes.commit(),
+            None => nftables::remove(TABLE, Family::V4),
+        };
         self.node.run(commit).await?.map_err(|refused| refused.source)?;
         match excluded {
             Some(excluded) => watched.insert(number, (front, excluded)),
@@ -103,8 +107,8 @@ impl Translation {
                 .collect()
         };
         if !withdrawn.is_empty() {
-            // A SYN that another CPU has translated by the old rules is not in conntrack yet. This waits for an RCU grace period, and
-            // so for that packet. Kernels with `nohz_full` refuse it, which leaves a window of microseconds.
+            // A SYN that another CPU has translated by the old rules is not in conntrack yet. The barrier waits for an RCU grace period,
+            // and so for that packet. Kernels with `nohz_full` refuse the barrier, which leaves a window of microseconds.
             let _ = tokio::task::spawn_blocking(|| membarrier(MembarrierCommand::Global)).await;
         }
         self.in_node(move || {
@@ -117,10 +121,10 @@ impl Translation {
                 {
                     idle.remove(&entry.mark);
                 }
-                // A SYN from the same port would revive the entry, with its old backend.
+                // A reset entry is deleted, because a SYN from the same port would revive it with its old backend.
                 entry.was_reset() && withdrawn.contains(&entry.mark)
             })?;
-            // Read second, so that a connection which ends in between is in one of the two.
+            // The ages are read after conntrack, so that a connection which ends in between shows in one of the two.
             let ages = nftables::ages(TABLE, ENDED)?;
             let age = |number| ages.get(&number).copied().unwrap_or(Duration::MAX);
             Ok(idle

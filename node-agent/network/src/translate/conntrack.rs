@@ -30,7 +30,7 @@ const TCP_CLOSE: u8 = 8;
 pub(super) struct Entry {
     /// Its mark: the number of the front.
     pub mark: u32,
-    /// Its backend.
+    /// The backend that the connection was translated to.
     pub backend: SocketAddrV4,
     pub client: Ipv4Addr,
     tcp_state: Option<u8>,
@@ -49,7 +49,7 @@ fn request(what: &str, kind: u16, flags: u16, attributes: &Attributes) -> Reques
 }
 
 impl Entry {
-    /// Whether it is a TCP connection that is open or being opened.
+    /// Whether the entry is a TCP connection that is open or being opened.
     pub fn is_alive(&self) -> bool {
         !matches!(self.tcp_state, None | Some(TCP_TIME_WAIT | TCP_CLOSE))
     }

@@ -1,6 +1,8 @@
-//! Service addresses translated by the kernel, in the node namespace: destination NAT to pods of this node, or for UDP of any node, in a
-//! round robin whose turns the proxy decides ([`skiff_netns_proxy::Translator`]). Not one packet of such a connection passes through this
-//! process.
+//! Kernel translation of Service addresses in the node namespace: destination NAT to pods of this node, or for UDP of any node, in a round
+//! robin that the proxy configures ([`skiff_netns_proxy::Translator`]). No packet of such a connection passes through this process.
+//!
+//! A *front* is the protocol, address and port that clients connect to. A *turn* is one slot in a front's round robin, which belongs to a
+//! backend or to the proxy.
 //!
 //! The table, for one front `F` (a 32-bit number, also the mark of its connections) with two backends and one turn for the
 //! proxy:
@@ -15,9 +17,9 @@
 //! ```
 //!
 //! A backend that refuses a connection answers with a reset. Unless it is the only backend, the reset does not reach the client: it is
-//! logged, the proxy takes the backend's turns away, and the connection is restarted (`packet`). So is one that got no answer for a second.
-//! The table outlives the agent: connections continue, and new ones use the last turns until the next agent knows all services
-//! ([`Translation::complete`]).
+//! logged, the proxy takes the backend's turns away, and the connection is restarted (`packet`). A connection that got no answer for a
+//! second is restarted too. The table outlives the agent: connections continue, and new ones use the last turns until the next agent knows
+//! all services ([`Translation::complete`]).
 
 mod activity;
 mod conntrack;
@@ -53,7 +55,7 @@ use crate::{
 pub(crate) use table::set_up;
 use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
-/// Bytes copied of each packet: its headers, including those that an ICMP error quotes.
+/// The number of bytes copied from each logged packet, enough for its headers and those that an ICMP error quotes.
 const HEADERS: u32 = 192;
 
 /// A front that is translated.
@@ -76,14 +78,14 @@ pub struct Translation {
     all_pods: Ipv4Net,
     added: AddedRanges,
     rules: policy::Shared,
-    /// `None` once it is left to a successor.
+    /// The nflog socket, or `None` once its groups are left to a successor.
     log: parking_lot::Mutex<Option<Arc<Log>>>,
     /// The pod namespaces, from which connections are restarted.
     clients: Pods,
     fronts: Mutex<Fronts>,
-    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while these are locked.
+    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while `fronts` is locked.
     is_earlier: AtomicBool,
-    /// Held while connect times are read, so that no two callers get the same ones.
+    /// Is held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
     watched: Mutex<activity::Watched>,
 }
@@ -143,7 +145,7 @@ impl Translation {
         let (all, pods) = (std::mem::take(&mut *fronts), self.pods);
         let emptied = self.in_node(move || set_up(pods).map_err(|refused| refused.source));
         let mut outcome = emptied.await;
-        // Until it is installed, a service is forwarded by the proxy.
+        // The proxy forwards each Service until its translation is installed.
         for (front, translated) in all.into_values() {
             outcome = outcome.and(self.change(&mut fronts, front, &translated.turns).await);
         }
@@ -181,7 +183,7 @@ impl Translation {
         let translated = self.fronts.lock().await.get(&seen.mark).map(|(front, _)| *front);
         let front = match translated {
             Some(front) => front,
-            // An earlier refusal has taken its last turn.
+            // An earlier refusal has taken the front's last turn, so only the watched fronts can still have it.
             None => self.watched.lock().await.get(&seen.mark)?.0,
         };
         if front.protocol == Protocol::Udp {
@@ -200,7 +202,7 @@ impl Translation {
     async fn change(&self, fronts: &mut Fronts, front: Front, turns: &Turns) -> io::Result<()> {
         let number = number(front);
         let before = match fronts.get(&number) {
-            // A hash collision: one in four billion pairs.
+            // Two fronts have the same hash, which happens for one in four billion pairs.
             Some((known, _)) if *known != front => {
                 return Err(io::Error::other("another service has the same number"));
             }
@@ -211,7 +213,7 @@ impl Translation {
         let changes = changes(number, front, &before.turns, turns);
         let is_udp = front.protocol == Protocol::Udp;
         let made = self.in_node(move || {
-            // Removed backends take their counters with them.
+            // The counters of removed backends are read first, because they disappear with the backends' chains.
             let counts = gone.iter().map(|backend| table::given(number, *backend));
             let given = counts.sum::<io::Result<u64>>()?;
             changes.commit().map_err(|refused| {
@@ -219,13 +221,13 @@ impl Translation {
                 refused.source
             })?;
             if is_udp && !gone.is_empty() {
-                // A UDP flow has no end to wait for.
+                // A UDP flow never ends by itself, so the flows to removed backends are deleted.
                 conntrack::forget(|entry| entry.mark == number && gone.contains(&entry.backend))?;
             }
             Ok(given)
         });
         let given = if self.is_earlier.load(Relaxed) {
-            // Installed later, with all others.
+            // `complete` installs this front later, with all others.
             0
         } else {
             made.await?
@@ -265,7 +267,7 @@ impl Translator for Translation {
         match protocol {
             // Streams between the agents cost less than packets in the tunnel.
             Protocol::Tcp => self.pods.contains(&v4),
-            // UDP takes the tunnel in any case, and this way keeps the pod's source address, which policies match.
+            // UDP takes the tunnel in any case, and translation keeps the pod's source address, which policies match.
             Protocol::Udp => {
                 self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.contains(backend)
             }

@@ -8,7 +8,7 @@ const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP_UNREACHABLE: u8 = 3;
-/// "Fragmentation needed": one packet was too long for the path.
+/// The ICMP code "fragmentation needed", which means that one packet was too long for the path.
 const ICMP_TOO_LONG: u8 = 4;
 const ICMP_HEADER_BYTES: usize = 8;
 
@@ -108,7 +108,7 @@ pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
 pub(super) fn redirected(packet: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     let header = ip_header(packet)?;
     let total = usize::from(u16::from_be_bytes([packet[2], packet[3]]));
-    // It must be complete: only headers are copied, and this packet has nothing else.
+    // The packet must be complete. The log copies only headers, which is all that this packet has.
     let mut packet = packet.get(..total)?.to_vec();
     packet.get(header..header + 20)?;
     packet[16..20].copy_from_slice(&front.ip().octets());
@@ -147,7 +147,7 @@ mod tests {
         }
     }
 
-    /// Whether the receiver would accept it.
+    /// Whether the packet's TCP checksum is right.
     fn is_sound(packet: &[u8]) -> bool {
         let start = pseudo_sum(packet, TCP, packet.len() - 20);
         fold(sum(start, &packet[20..])) == 0xffff

@@ -27,10 +27,10 @@ const CONNECTIONS: &str = "connections";
 /// The sets for connect times: the timed clients, and the times of their requests and replies.
 const ASKING: &str = "asking";
 const TIMES: &str = "times";
-/// Connections per port and second whose connect time is sampled.
+/// The number of connections per port and second whose connect time is sampled.
 const TIMED: u32 = 20;
 
-/// The nflog groups. The namespace is ours, so any numbers do.
+/// The nflog groups. The namespace is ours, so any numbers will do.
 pub(super) mod group {
     /// Refusals that the client does not get.
     pub const SWALLOWED: u16 = 1;
@@ -59,15 +59,15 @@ const NO_DATA: u64 = 56;
 pub(super) const TCP_HEADERS: u16 = 52;
 pub(super) const UDP_HEADERS: u16 = 28;
 
-/// New UDP flows per second that one client may start to one front, so that a flood from a pod leaves room for others. A flow that is
-/// answered once, like a DNS query, stays for 30 s, so these take 60 000 of the 262 144 conntrack entries. It limits the rate, not the
-/// count: to count flows, the kernel walks all of a client's for each new one.
+/// The limit on new UDP flows per second from one client to one front, so that a flood from a pod leaves room for others. A flow that is
+/// answered once, like a DNS query, stays for 30 s, so these take 60 000 of the 262 144 conntrack entries. The limit is on the rate
+/// because, to count flows, the kernel would walk all of a client's flows for each new one.
 const MAX_NEW_FLOWS: u32 = 2000;
 
-/// Resets examined per second: each costs a query to the kernel.
+/// The limit on resets examined per second, each of which costs a query to the kernel.
 const MAX_RESETS: u32 = 20;
 
-/// The number of a front, the same in every run, since connections outlive the agent: its FNV-1a hash.
+/// Returns the number of a front, which is its FNV-1a hash. It must be the same in every run, since connections outlive the agent.
 pub(super) fn number(front: Front) -> u32 {
     let protocol = protocol_number(front.protocol);
     let port = front.address.port().to_be_bytes();
@@ -138,7 +138,7 @@ fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
             Hook::DestinationNat,
             "prerouting",
             vec![
-                // A packet in the middle of a proxied connection.
+                // A packet that is not a SYN belongs to a proxied connection, and must not be translated.
                 Rule::new().other_tcp_flags(SYN | ACK | RST | FIN, SYN).accept(),
                 Rule::new().from(pods.trunc()).by_destination(FRONTS),
             ],
@@ -277,8 +277,8 @@ pub(super) fn changes(number: u32, front: Front, before: &Turns, after: &Turns) 
     changes
 }
 
-/// Gives every backend its turn; the remaining turns end here, untranslated. `limit`: the set that counts a client's new flows, and the
-/// chain for those over the limit.
+/// Returns the rules that give every backend its turn. The remaining turns stay untranslated. `limit` names the set that counts a client's
+/// new flows, and the chain for flows over the limit.
 fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec<Rule> {
     let all = turns.others + turns.backends.len() as u32;
     let turn = |(before, backend): (u32, &SocketAddrV4)| {
@@ -318,7 +318,8 @@ fn counted(number: u32) -> Vec<Rule> {
         Rule::new()
             .connection_status(ASSURED, 0)
             .jump(&first_chain(number)),
-        // UDP port unreachable. A client that has left sends the same about itself.
+        // This rule logs a UDP backend's "port unreachable". It matches replies only, because a client that has left sends the same error
+        // about itself.
         Rule::new()
             .direction(Direction::Reply)
             .protocol(libc::IPPROTO_ICMP as u8)
@@ -382,7 +383,7 @@ impl ChainCounters {
         counters.first().map_or(0, |counter| counter.packets)
     }
 
-    /// Payload bytes to a front's backends and from them.
+    /// Returns the payload bytes sent to a front's backends, and those received from them.
     pub fn data(&self, number: u32, headers: u16) -> [u64; 2] {
         let data =
             |counter: &nftables::Counter| counter.bytes.saturating_sub(counter.packets * u64::from(headers));

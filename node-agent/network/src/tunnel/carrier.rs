@@ -43,13 +43,13 @@ pub(crate) struct Carriers {
 struct State {
     /// The newest is used. Both sides may have opened one at the same time.
     streams: Vec<(u64, mpsc::Sender<Vec<u8>>)>,
-    /// When the peer last acknowledged our UDP, and since when it has done so continuously.
+    /// The start of the current run of acknowledged UDP probes, and the time of the last acknowledgement.
     direct: Option<(Instant, Instant)>,
     told: Option<Instant>,
     probed: Option<Instant>,
 }
 
-/// The state machine; the caller supplies the time.
+/// The transitions of the state machine. The caller supplies the time.
 impl State {
     fn is_direct(&self, now: Instant) -> bool {
         self.direct

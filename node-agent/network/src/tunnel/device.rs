@@ -19,7 +19,7 @@ fn far_end(name: &str) -> String {
 
 /// Length of an Ethernet header.
 const ETHERNET_BYTES: usize = 14;
-/// Larger than any packet with its preceding headers.
+/// The size of the read buffer, which exceeds any packet with its preceding headers.
 const MAX_FRAME_BYTES: usize = 66 * 1024;
 
 /// The kind of tunnel interface.
@@ -95,7 +95,7 @@ impl Device {
             .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
             .map_err(Refused::of("find the tunnel's interface"))?;
         let mut ethernet = [0; ETHERNET_BYTES];
-        // Addressed to the interface itself: the kernel would not route a frame for another host.
+        // The frame is addressed to the interface itself, because the kernel would not route a frame for another host.
         ethernet[..6].copy_from_slice(&near.hardware_address.unwrap_or_default());
         Ok(Self {
             file: OwnedFd::into(socket),

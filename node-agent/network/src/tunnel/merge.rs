@@ -66,7 +66,7 @@ fn ip_of_tcp(packet: &[u8]) -> Option<usize> {
 }
 
 impl<'a> Segment<'a> {
-    /// Returns `None` for a packet without payload.
+    /// Parses a TCP packet whose IP header has length `ip`. Returns `None` for a packet without payload.
     fn of(packet: &'a [u8], ip: usize) -> Option<Self> {
         let tcp = &packet[ip..];
         let headers = ip + usize::from(tcp[12] >> 4) * 4;

@@ -51,6 +51,7 @@ use crate::{
     link::{self, Route},
     netlink::Refused,
     nftables::Family,
+    run_in_node,
 };
 
 /// WireGuard's overhead per packet, and that plus the outer IPv4 and UDP headers.
@@ -58,14 +59,14 @@ const WIREGUARD_BYTES: usize = 32;
 pub(crate) const OVERHEAD_BYTES: u32 = WIREGUARD_BYTES as u32 + 20 + 8;
 /// Messages of a handshake are at most this long.
 const HANDSHAKE_BYTES: usize = 148;
-/// Handshakes from unknown senders answered per second before they must prove their address.
+/// The number of handshakes per second that are answered before unknown senders must prove their address.
 const HANDSHAKE_LIMIT: u64 = 100;
 /// Interval between checks of the peers' timers, whose resolution is a second.
 const TIMERS: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 500_000_000,
 };
-/// Packets read from the device before the batch is sent.
+/// The number of packets that are read from the device before the batch is sent.
 const BURST: usize = 64;
 /// Routes per netlink call, whose answers must fit the socket's buffer.
 const ROUTES_PER_BATCH: usize = 64;
@@ -98,20 +99,17 @@ impl Tunnel {
         mtu: u32,
         families: &'static [Family],
     ) -> Result<Self, Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
         let name = format!(
             "device/{}/{}",
-            node.id().map_err(at("identify the node namespace"))?,
+            node.id().map_err(Error::of("identify the node namespace"))?,
             device::INTERFACE
         );
         let inherited = sockets::claim(&name);
-        let device = node
-            .run(move || match inherited {
-                Some(file) => Device::adopt(device::INTERFACE, mtu, file),
-                None => Device::open(device::INTERFACE, mtu, families),
-            })
-            .await
-            .map_err(at("enter the node namespace"))??;
+        let device = run_in_node(node, move || match inherited {
+            Some(file) => Device::adopt(device::INTERFACE, mtu, file),
+            None => Device::open(device::INTERFACE, mtu, families),
+        })
+        .await?;
         sockets::offer(name, &device);
         let secret = StaticSecret::from(secret);
         let public = PublicKey::from(&secret);
@@ -140,7 +138,7 @@ impl Tunnel {
                 }
                 work(&shared);
             });
-            threads.push(thread.map_err(at("start a thread of the tunnel"))?);
+            threads.push(thread.map_err(Error::of("start a thread of the tunnel"))?);
         }
         Ok(Self {
             shared,
@@ -163,21 +161,19 @@ impl Tunnel {
         let ranges: BTreeSet<IpNet> = wanted.iter().flat_map(|peer| peer.range.all()).collect();
         let gone: Vec<IpNet> = routes.difference(&ranges).copied().collect();
         let new: Vec<IpNet> = ranges.difference(&routes).copied().collect();
-        self.node
-            .run(move || -> Result<(), Refused> {
-                let device = Some(link::index_of(device::INTERFACE)?);
-                let route = |range: &IpNet| Route {
-                    device,
-                    ..Route::new(*range)
-                };
-                for range in &gone {
-                    link::remove_route(&route(range))?;
-                }
-                let requests: Vec<_> = new.iter().map(|range| route(range).request()).collect();
-                requests.chunks(ROUTES_PER_BATCH).try_for_each(link::ensure)
-            })
-            .await
-            .map_err(|source| Error::new("enter the node namespace", source))??;
+        run_in_node(&self.node, move || -> Result<(), Refused> {
+            let device = Some(link::index_of(device::INTERFACE)?);
+            let route = |range: &IpNet| Route {
+                device,
+                ..Route::new(*range)
+            };
+            for range in &gone {
+                link::remove_route(&route(range))?;
+            }
+            let requests: Vec<_> = new.iter().map(|range| route(range).request()).collect();
+            requests.chunks(ROUTES_PER_BATCH).try_for_each(link::ensure)
+        })
+        .await?;
         *routes = ranges;
         // Contact new peers at once, so that a pod's first packet need not wait for the handshake.
         self.greet();
@@ -186,7 +182,7 @@ impl Tunnel {
 
     /// Sends a keepalive to every peer that is kept alive, so that each learns where we are now.
     pub fn greet(&self) {
-        // The predecessor would read the answers, and lose its own sessions.
+        // While this process is loading, its predecessor would read the answers, and lose its own sessions.
         if succession::phase() != Phase::Loading {
             self.shared.greet();
         }
@@ -284,11 +280,7 @@ impl Tunnel {
 
     /// Sets the interface's MTU.
     pub async fn set_mtu(&self, mtu: u32) -> Result<(), Error> {
-        let set = self
-            .node
-            .run(move || device::set_mtu(device::INTERFACE, mtu))
-            .await;
-        Ok(set.map_err(|source| Error::new("enter the node namespace", source))??)
+        run_in_node(&self.node, move || device::set_mtu(device::INTERFACE, mtu)).await
     }
 }
 
@@ -300,7 +292,7 @@ impl Drop for Tunnel {
 
 impl Shared {
     fn signal_stop(&self) {
-        // Both threads see it, because the event is never read.
+        // Both threads see the event, because it is never read.
         let _ = rustix::io::write(&self.stop, &1_u64.to_ne_bytes());
     }
 
@@ -405,8 +397,8 @@ impl Shared {
         }
     }
 
-    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or its last known endpoint. Dropped if there is
-    /// no room.
+    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or its last known endpoint. The packet is dropped
+    /// if there is no room.
     fn send(&self, peer: &Link, packet: &[u8], to: Option<SocketAddr>) {
         if let Some(carrier) = peer.carriers.present() {
             let _ = carrier.try_send(packet.to_vec());
@@ -513,7 +505,7 @@ impl Shared {
             {
                 self.send(peer, packet, None);
             }
-            // Only within a session: a handshake uses one path at a time.
+            // A UDP probe is sent only within a session, because a handshake uses one path at a time.
             if peer.carriers.is_probe_due()
                 && tunnel.stats().0.is_some()
                 && let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], buffer)

@@ -85,7 +85,7 @@ pub(crate) fn fold(mut total: u64) -> u16 {
     total as u16
 }
 
-/// Sum of the pseudo header of TCP and UDP, `length` being that of their header and data. Only the field offsets differ
+/// Returns the sum of the TCP or UDP pseudo header. `length` covers the transport header and its data. Only the field offsets differ
 /// between the families.
 pub(crate) fn pseudo_sum(packet: &[u8], protocol: u8, length: usize) -> u64 {
     let tail = [0, protocol, (length >> 8) as u8, length as u8];

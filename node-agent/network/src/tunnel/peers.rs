@@ -39,7 +39,7 @@ pub struct Peer {
     pub name: String,
     /// Its key.
     pub key: [u8; 32],
-    /// Its announced endpoint. It may later be seen at another address.
+    /// The peer's announced endpoint. The peer may later be seen at another address.
     pub endpoint: SocketAddr,
     /// Addresses of its pods.
     pub range: DualRange,
@@ -55,9 +55,9 @@ pub(crate) struct Link {
     has_traffic: AtomicBool,
     traffic_at: Mutex<Option<Instant>>,
     keepalive_at: Mutex<Option<Instant>>,
-    /// Its announced endpoint.
+    /// The endpoint that the peer announced.
     announced: Mutex<SocketAddr>,
-    /// Its last seen or announced endpoint.
+    /// The endpoint that the peer was last seen at, or announced.
     endpoint: Mutex<SocketAddr>,
     /// Since when a handshake sent to it by UDP is without an answer.
     asked: Mutex<Option<Instant>>,
@@ -86,7 +86,7 @@ impl Link {
         self.tunnel.get().is_some()
     }
 
-    /// Records a pod's packet to or from it.
+    /// Records a pod's packet to or from the peer.
     pub fn note_traffic(&self) {
         self.has_traffic.store(true, Relaxed);
     }
@@ -118,21 +118,21 @@ impl Link {
         *self.endpoint.lock()
     }
 
-    /// Records the endpoint that it was seen at. Call it only for authenticated packets.
+    /// Records the endpoint that the peer was seen at. Call it only for authenticated packets.
     pub fn heard_from(&self, from: SocketAddr) {
         *self.endpoint.lock() = from;
         *self.asked.lock() = None;
         self.carriers.heard_directly();
     }
 
-    /// Records a packet that is sent to it by UDP.
+    /// Records a packet that is sent to the peer by UDP.
     pub fn sends(&self, packet: &[u8]) {
         if packet.first() == Some(&HANDSHAKE) {
             self.expect_udp();
         }
     }
 
-    /// Makes it count as unreached unless a UDP packet arrives within [`HANDSHAKE_TIMEOUT`].
+    /// Makes the peer count as unreached unless a UDP packet arrives within [`HANDSHAKE_TIMEOUT`].
     pub fn expect_udp(&self) {
         self.asked.lock().get_or_insert_with(Instant::now);
     }
@@ -144,7 +144,7 @@ impl Link {
             .is_some_and(|since| since.elapsed() >= HANDSHAKE_TIMEOUT)
     }
 
-    /// Records its announced endpoint. Repeating the previous one changes nothing.
+    /// Records the peer's announced endpoint. Repeating the previous announcement changes nothing.
     fn announced_at(&self, endpoint: SocketAddr) {
         if std::mem::replace(&mut *self.announced.lock(), endpoint) != endpoint {
             *self.endpoint.lock() = endpoint;
@@ -179,7 +179,7 @@ impl Peers {
                 .get(&peer.key)
                 .filter(|(_, link)| link.peer.range == peer.range && link.peer.name == peer.name);
             let (index, link) = match known {
-                // Its sessions survive a change of address.
+                // A peer's sessions survive a change of its address.
                 Some((index, link)) => {
                     link.announced_at(peer.endpoint);
                     (*index, Arc::clone(link))

@@ -34,7 +34,7 @@ pub(crate) struct Batch {
 }
 
 impl Socket {
-    /// `socket` blocks the sender when the kernel's buffer is full, so a pod is slowed down, not cut off.
+    /// Wraps a blocking socket. It blocks the sender when the kernel's buffer is full, so a pod is slowed down, not cut off.
     pub fn new(socket: UdpSocket) -> Self {
         // Without it packets come one by one, which is slower, not wrong.
         let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
@@ -82,18 +82,23 @@ impl Socket {
 
     /// Sends the batch. Packets that the network refuses are dropped.
     pub fn send(&self, batch: &mut Batch) {
-        if let Some(to) = batch.to.take()
-            && (batch.count == 1 || !self.send_segmented(batch, to))
-        {
-            for packet in batch.bytes.chunks(batch.size) {
-                let _ = self.socket.send_to(packet, to);
+        if let Some(to) = batch.to.take() {
+            let is_sent = if batch.count == 1 {
+                false
+            } else {
+                self.send_segmented(batch, to)
+            };
+            if !is_sent {
+                for packet in batch.bytes.chunks(batch.size) {
+                    let _ = self.socket.send_to(packet, to);
+                }
             }
         }
         batch.bytes.clear();
         batch.count = 0;
     }
 
-    /// Returns false if the packets have to be sent one by one.
+    /// Sends the batch in one system call. Returns false if the packets have to be sent one by one.
     fn send_segmented(&self, batch: &Batch, to: SocketAddr) -> bool {
         if !self.segments.load(Ordering::Relaxed) {
             return false;
@@ -114,7 +119,7 @@ impl Socket {
                 self.segments.store(false, Ordering::Relaxed);
                 false
             }
-            // Larger than the path MTU: sent one by one, they are fragmented.
+            // The packets exceed the path MTU. Sent one by one, they are fragmented.
             Err(nix::Error::EMSGSIZE | nix::Error::EINVAL) => false,
             _ => true,
         }

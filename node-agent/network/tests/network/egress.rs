@@ -32,7 +32,7 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     let mut echo = [0; 4];
     timeout(SOON, stream.read_exact(&mut echo)).await??;
     ensure!(echo == *b"echo", "{echo:?}");
-    // pasta of 2023 passes on neither the server's end of file after the client's half-close, nor that a port is closed.
+    // pasta of 2023 forwards neither the server's end of file after the client's half-close, nor the refusal of a closed port.
     let is_exact = network.egress() != EgressMode::Pasta;
     if is_exact {
         stream.shutdown().await?;
@@ -91,7 +91,7 @@ pub async fn echo_requests_are_answered_by_the_far_side_and_nobody_else() -> Res
     give_host_an_address(&network).await?;
     std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 0")?;
     let one = pod(&network, "one").await?;
-    // The second and third are fragmented on the way to the node, and their replies on the way back.
+    // The second and third requests are fragmented on the way to the node, and their replies on the way back.
     for bytes in [56, 4000, 65_000] {
         ping(&one, HOST, bytes)
             .await
@@ -110,7 +110,7 @@ pub async fn echo_requests_are_answered_by_the_far_side_and_nobody_else() -> Res
             socket.set_read_timeout(Some(Duration::from_millis(100)))?;
             socket.connect(&SocketAddr::from((HOST, 0)).into())?;
             socket.send(&[8, 0, 0, 0, 0, 0, 0, 1])?;
-            // One at a time: requests that overflow a buffer are dropped.
+            // Requests are sent one at a time, because those that overflow a buffer are dropped.
             if (&socket).read(&mut [0; 64]).is_err() {
                 return Ok(());
             }
@@ -150,7 +150,7 @@ pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others()
     ensure!(sockets.len() >= 1000, "{} flows", sockets.len());
     let client = other.udp(0).await?;
     ensure!(ask_udp(&client, to, "hello").await? == "world hello");
-    // Its existing flows continue.
+    // The pod's existing flows continue.
     ensure!(ask_udp(&sockets[0], to, "again").await? == "world again");
     network.destroy().await?;
     Ok(())
@@ -201,7 +201,7 @@ pub async fn connections_of_one_pod_that_nobody_takes_leave_room_for_others() ->
         waiting.iter().all(|socket| socket.peer_addr().is_err()),
         "connected to nobody"
     );
-    // When the pod abandons them, it may open others long before the outbound connects would have timed out.
+    // When the pod abandons its connections, it may open others long before the outbound connects would have timed out.
     drop(waiting);
     timeout(SOON, is_served()).await?;
     network.destroy().await?;
@@ -335,7 +335,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     let network = PodNetwork::start(config.clone()).await?;
     ensure!(network.egress() == EgressMode::Pasta);
     outbound_works(&network).await?;
-    // A DNS query to an external server.
+    // A pod can query an external DNS server.
     let one = pod(&network, "one").await?;
     name_server(UdpSocket::bind((HOST, 53)).await?);
     let client = one.udp(0).await?;
@@ -368,7 +368,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     }
     ensure!(pasta()? != first);
     drop(network);
-    // Another mode, on top of that one's leftovers.
+    // Another egress mode starts on top of pasta's leftovers.
     let network = PodNetwork::start(Config {
         egress: None,
         ..config

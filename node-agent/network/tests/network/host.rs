@@ -1,4 +1,4 @@
-//! Cluster access for the host's own processes, which these tests are.
+//! Cluster access for the host's own processes. The test process is one of them.
 
 use skiff_pod_network::{DualRange, Peer};
 
@@ -53,7 +53,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
         let client = UdpSocket::bind("0.0.0.0:0").await?;
         let answer = ask_udp(&client, "10.43.0.53:53".parse()?, "hello").await?;
         ensure!(answer == "two hello", "{egress}: {answer}");
-        // Through the proxy, because the kernel cannot translate it.
+        // A Service with session affinity goes through the proxy, because the kernel cannot translate it.
         let mut sticky = web(&[(one.address, 80).into()]);
         sticky.affinity = Some(SOON);
         proxy.set(sticky).await?;

@@ -38,7 +38,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Timeout, on a busy machine, for something that is immediate on an idle one.
+/// The timeout, on a busy machine, for something that is immediate on an idle one.
 const SOON: Duration = Duration::from_secs(10);
 
 macro_rules! tests {
@@ -280,7 +280,7 @@ fn web(backends: &[SocketAddr]) -> Service {
     service("default/web", "10.43.0.10", Protocol::Tcp, 8080, backends)
 }
 
-/// That service's address.
+/// The address of the test Service `web`.
 const WEB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10)), 8080);
 
 fn proxy_of(network: &Arc<PodNetwork>) -> Proxy {

@@ -121,7 +121,7 @@ pub async fn translated_connections_count_unless_excluded_or_denied() -> Result<
     let _scraping = monitor.connect(WEB).await?;
     ensure!(Some(since.elapsed()) <= idle(&proxy).await);
 
-    // Neither is open during a query.
+    // Neither short connection is open when the idle time is queried.
     for is_reset in [false, true] {
         rested(&proxy).await?;
         let mut short = client.connect(WEB).await?;

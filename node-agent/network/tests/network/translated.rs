@@ -104,7 +104,7 @@ pub async fn a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one(
     for _ in 0..6 {
         let mut stream = client.connect(WEB).await?;
         ensure!(greeting(&mut stream).await?.starts_with("sound"));
-        // Without the options of its original SYN, it still transfers bulk data.
+        // A restarted connection lacks the options of its original SYN, but still transfers bulk data.
         stream.write_all(&[1; 100_000]).await?;
         timeout(Duration::from_secs(5), stream.read_exact(&mut vec![0; 100_000])).await??;
     }
@@ -197,7 +197,7 @@ pub async fn backends_that_keep_silent_or_reset_lose_their_turns() -> Result<()>
     let [client, sound, bad] = pods(&network, ["client", "sound", "bad"]).await?;
     sound.serve_tcp(80, "sound").await?;
     let silent_at = SocketAddr::from((bad.address, 80));
-    // Room for one connection that is never accepted; later ones are not answered.
+    // The listener has room for one connection, which is never accepted. Later ones are not answered.
     let full = bad.namespace.run(move || -> io::Result<_> {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&silent_at.into())?;
@@ -364,7 +364,7 @@ pub async fn a_client_that_does_not_wait_for_its_answer_is_no_failure() -> Resul
     let (_, from) = timeout(SOON, late.recv_from(&mut [0; 8])).await??;
     drop(hasty);
     late.send_to(b"!", from).await?;
-    // A real failure, which is reported after that one.
+    // A real failure follows, so that its report marks the end of the wait.
     drop(late);
     client.udp(0).await?.send_to(b"?", at).await?;
     let told = async {
@@ -399,8 +399,7 @@ pub async fn datagrams_for_a_service_come_to_another_node_from_their_own_pod() -
     ensure!(answer? == "here");
     let from = from??;
     ensure!(from == socket.local_addr()?, "{from}: policies would not know it");
-    // It refuses once. A policy admits only the client, so that nothing else can discover in its place that the backend
-    // is back.
+    // The backend refuses once. A policy admits only the client, so that nothing else can discover in its place that the backend is back.
     let client = AddressRange {
         first: from.ip(),
         last: from.ip(),
@@ -445,7 +444,7 @@ pub async fn who_has_fewer_connections_gets_more_of_the_new_ones() -> Result<()>
         open.push(client.connect(WEB).await?);
     }
     proxy.set(web(&backends)).await?;
-    // Short connections, ten at a time, until `share` of ten go to the new backend.
+    // Makes short connections, ten at a time, until `share` of ten go to the new backend.
     let until = async |share: usize| {
         loop {
             let mut of_new = 0;
