@@ -89,7 +89,7 @@ pub struct LogFiles {
     pub stopped: Option<BoxFuture<'static, ()>>,
 }
 
-/// The address of a pod that a connection goes to.
+/// The pod address that a connection goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
     /// 127.0.0.1 in the pod's network namespace, for `kubectl port-forward`.
@@ -144,20 +144,20 @@ pub trait Node: Send + Sync + 'static {
     async fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>);
     /// `/pods` as JSON (a PodList).
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
-    /// `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by pod UID.
+    /// Returns `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by pod UID.
     async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.
     async fn metrics(&self) -> String;
-    /// `/metrics/probes` in Prometheus text format.
+    /// Returns `/metrics/probes` in Prometheus text format.
     fn probe_metrics(&self) -> String;
-    /// `/configz` as JSON.
+    /// Returns `/configz` as JSON.
     fn configuration(&self) -> String;
     /// The resource usage of the node and its pods.
     async fn usage(&self, format: monitoring::UsageFormat) -> Result<String, NodeError>;
     /// The listeners and routes of the built-in Ingress.
     async fn ingress(&self) -> serde_json::Value;
-    /// The proxy's counters for each port of each service, for display.
+    /// Returns the proxy's counters for each port of each Service, for display.
     async fn services(&self) -> serde_json::Value;
-    /// The activity of the Services with these UIDs, each with the withdrawal to wait for.
+    /// Returns the activity of the Services with these UIDs. Each UID comes with the withdrawal to wait for, if any.
     async fn activity(&self, asked: BTreeMap<String, Option<String>>) -> serde_json::Value;
 }

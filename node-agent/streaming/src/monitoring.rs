@@ -1,10 +1,11 @@
 //! The read-only paths for monitoring, which the tunnel and the kubelet endpoint both serve.
 
-use http::{HeaderValue, Response, Uri, header};
+use http::{Response, Uri};
 
 use crate::{
     Node, NodeError,
     query::{self, Query},
+    response::typed,
 };
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -70,10 +71,7 @@ impl Report {
             }
             Self::Usage(format) => (node.usage(format).await?, "application/json"),
         };
-        let mut response = Response::new(body);
-        let content_type = HeaderValue::from_static(content_type);
-        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        Ok(response)
+        Ok(typed(content_type, body))
     }
 }
 

@@ -5,7 +5,7 @@
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Never fails: text that does not decode is kept as it is.
+    /// Parses a query string. Text that does not decode is kept as it is.
     pub fn parse(text: &str) -> Self {
         let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));

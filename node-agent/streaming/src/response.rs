@@ -28,29 +28,24 @@ pub fn empty() -> Body {
     full(Bytes::new())
 }
 
-fn text(text: String) -> Response<Body> {
-    let mut response = Response::new(full(text));
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        header::HeaderValue::from_static("text/plain"),
-    );
+/// Builds a 200 response with this content type.
+pub fn typed<B>(content_type: &'static str, body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    let content_type = header::HeaderValue::from_static(content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 
 /// A response with a JSON body.
 pub fn json_response(code: StatusCode, value: &serde_json::Value) -> Response<Body> {
-    let mut response = Response::new(full(value.to_string()));
+    let mut response = typed("application/json", full(value.to_string()));
     *response.status_mut() = code;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        header::HeaderValue::from_static("application/json"),
-    );
     response
 }
 
 /// An error as text, which is how the kubelet refuses exec and attach: kubectl puts "unable to upgrade connection" before it.
 pub fn plain(error: &NodeError) -> Response<Body> {
-    let mut response = text(error.message.clone());
+    let mut response = typed("text/plain", full(error.message.clone()));
     *response.status_mut() = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response
 }

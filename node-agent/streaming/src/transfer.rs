@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 pub use crate::response::{Body, empty, json_response};
 use crate::{Duplex, tunnel};
 
-/// The most streams of other nodes that are served at once. More get 429.
+/// The limit on streams of other nodes that are served at once. Further streams get 429.
 const MAX_PEER_STREAMS: usize = 64;
 const MAX_STREAMS_PER_PEER: usize = 16;
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ pub struct Transfers {
 }
 
 impl Transfers {
-    /// Starts without handlers, and with the path through a server only.
+    /// Creates the state without handlers. Streams go through a server until a dialer is set.
     pub fn new(uplink: tunnel::Config) -> Self {
         Self {
             uplink,
@@ -74,12 +74,12 @@ impl Transfers {
         }
     }
 
-    /// Adds the direct path.
+    /// Sets the dialer for direct streams to other nodes.
     pub fn set_dialer(&self, dialer: Weak<dyn DirectDialer>) {
         *self.dialer.lock() = Some(dialer);
     }
 
-    /// Routes the paths below `/subject` to a handler, while that lives.
+    /// Routes the paths below `/subject` to a handler, for as long as the handler lives.
     pub fn register(&self, subject: &'static str, handler: Weak<dyn Handler>) {
         self.handlers.lock().insert(subject, handler);
     }
@@ -103,7 +103,9 @@ impl Transfers {
             match timeout(DIRECT_TIMEOUT, dialer.dial_transfer(node)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => tracing::debug!(node, %error, "no direct transfer stream"),
-                Err(_) => drop(self.detours.lock().insert(node.into(), Instant::now())),
+                Err(_) => {
+                    self.detours.lock().insert(node.into(), Instant::now());
+                }
             }
         }
         let path = format!("/skiff/v1/nodes/{node}/transfers");
@@ -111,7 +113,7 @@ impl Transfers {
         Ok(Box::new(relayed.map_err(io::Error::other)?))
     }
 
-    /// Takes a place for a stream of `node`, until the result is dropped.
+    /// Reserves a slot for a stream of `node` until the result is dropped. Returns `None` if a limit is reached.
     fn admit(&self, node: &str) -> Option<Arc<str>> {
         let mut served = self.served.lock();
         served.retain(|place| place.strong_count() > 0);
@@ -120,10 +122,12 @@ impl Transfers {
             .filter_map(Weak::upgrade)
             .filter(|other| **other == *node)
             .count();
-        let has_room = served.len() < MAX_PEER_STREAMS && own < MAX_STREAMS_PER_PEER;
-        has_room
-            .then(|| Arc::from(node))
-            .inspect(|place| served.push(Arc::downgrade(place)))
+        if served.len() >= MAX_PEER_STREAMS || own >= MAX_STREAMS_PER_PEER {
+            return None;
+        }
+        let place = Arc::from(node);
+        served.push(Arc::downgrade(&place));
+        Some(place)
     }
 
     /// Serves a stream to its end.

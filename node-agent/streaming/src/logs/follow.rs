@@ -11,7 +11,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Begins to watch. Blocks.
+    /// Starts watching the directory of `path`. Blocks.
     pub fn of(path: &Path) -> io::Result<Self> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let dir = path.parent().unwrap_or(Path::new("/"));

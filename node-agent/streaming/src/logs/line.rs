@@ -15,7 +15,7 @@ pub struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// Returns `None` if `bytes` are not a log line.
+    /// Parses a line. Returns `None` if `bytes` are not a log line.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut fields = bytes.splitn(4, |b| *b == b' ');
         let timestamp = std::str::from_utf8(fields.next()?).ok()?;

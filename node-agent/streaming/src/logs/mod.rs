@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::{
     LogFiles, Node, NodeError,
     query::Query,
-    response::{Body, bad_request},
+    response::{Body, bad_request, typed},
 };
 use follow::Changes;
 use line::Line;
@@ -44,7 +44,7 @@ struct Options {
     timestamps: bool,
     /// Last lines only.
     tail: Option<usize>,
-    /// Only lines since this time.
+    /// The time of the earliest line to send.
     since: Option<Timestamp>,
     /// No more bytes than this.
     limit: Option<usize>,
@@ -130,12 +130,7 @@ pub async fn answer(
         }
     });
     let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
-    let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
-    response.headers_mut().insert(
-        http::header::CONTENT_TYPE,
-        http::HeaderValue::from_static("text/plain"),
-    );
-    Ok(response)
+    Ok(typed("text/plain", BodyExt::boxed(StreamBody::new(frames))))
 }
 
 /// The sink for log text.
@@ -144,7 +139,7 @@ struct Output {
     buffer: Vec<u8>,
     /// Bytes the client still wants.
     left: Option<usize>,
-    /// Lines that are left of a tail, to which a growing log must not add.
+    /// The number of lines that may still be sent. It keeps a growing log from lengthening a tail.
     lines_left: usize,
     /// Whether the last text ended its line.
     is_line_over: bool,
@@ -161,7 +156,7 @@ impl Output {
         }
     }
 
-    /// Fails with `BrokenPipe` when the client has gone or its limit is reached.
+    /// Writes text to the client. Fails with `BrokenPipe` when the client has gone or its limit is reached.
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let wanted = self.left.map_or(bytes.len(), |left| left.min(bytes.len()));
         self.buffer.extend_from_slice(&bytes[..wanted]);
@@ -197,7 +192,7 @@ async fn copy(
     stopped: Option<BoxFuture<'static, ()>>,
     output: &mut Output,
 ) -> io::Result<()> {
-    // Watch before the first read, so that a write in between is seen by one of the two.
+    // The watch starts before the first read, so that one of the two sees a write in between.
     let changes = match stopped {
         Some(stopped) => {
             let path = path.to_owned();

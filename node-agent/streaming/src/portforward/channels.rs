@@ -14,7 +14,7 @@ use super::{CHUNK, Pod};
 use crate::{
     NodeError,
     query::Query,
-    remote::websocket::{self, PROTOCOLS, Protocol, Socket},
+    remote::websocket::{self, Protocol, Socket},
     response::{Body, bad_request},
 };
 
@@ -28,13 +28,7 @@ pub fn upgrade(
     query: &Query,
     pod: Pod,
 ) -> Result<Response<Body>, NodeError> {
-    let known = |offer: &String| PROTOCOLS.iter().find(|p| p.name == offer).copied();
-    let protocol = match offers {
-        [] => PROTOCOLS.iter().find(|p| p.name == "channel.k8s.io").copied(),
-        offers => offers.iter().find_map(known),
-    };
-    let protocol =
-        protocol.ok_or_else(|| bad_request(format!("none of the sub-protocols {offers:?} is known")))?;
+    let protocol = websocket::choose(offers)?;
     let ports: Vec<u16> = query
         .all("ports")
         .chain(query.all("port"))
@@ -49,7 +43,7 @@ pub fn upgrade(
             "the query must name the ports, at most 100: ports=80",
         ));
     }
-    let response = websocket::accept(request.headers(), (!offers.is_empty()).then_some(protocol.name))?;
+    let response = websocket::accept(request.headers(), (!offers.is_empty()).then_some(protocol.0))?;
     tokio::spawn(async move {
         match websocket::socket(request).await {
             Ok(socket) => serve(socket, protocol, &ports, &pod).await,

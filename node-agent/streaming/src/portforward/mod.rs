@@ -25,7 +25,7 @@ const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version")
 const PROTOCOL: &str = "portforward.k8s.io";
 /// Sub-protocol of a WebSocket that carries SPDY.
 const TUNNELLED: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", "v2.portforward.k8s.io"];
-/// Error streams of one session that may wait for their data streams. A client that opens more is disconnected.
+/// The limit on error streams of one session that wait for their data streams. A client that opens more is disconnected.
 const MAX_UNPAIRED: usize = 1024;
 /// Size of one read from the pod.
 const CHUNK: usize = 32 * 1024;
@@ -56,7 +56,7 @@ pub fn upgrade(
     let pod = Pod {
         ns: ns.to_owned(),
         name: pod.to_owned(),
-        // Only the API server sets this: of the query of `pods/portforward` it passes on the ports alone.
+        // Only the API server can set `podIP`, because it passes on nothing but the ports from a client's `pods/portforward` query.
         to: match query.get("podIP") {
             None => Destination::Loopback,
             Some(address) => Destination::PodIp {
@@ -140,13 +140,13 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
                 "error forwarding port {port} to pod {}/{}: {failed}",
                 pod.ns, pod.name
             );
-            let _ = errors.send(text.as_bytes(), true).await;
-            let _ = writer.send(&[], true).await;
+            let _ = errors.send_last(text.as_bytes()).await;
+            let _ = writer.send_last(&[]).await;
             return;
         }
     };
     carry(data, connected).await;
-    let _ = errors.send(&[], true).await;
+    let _ = errors.send_last(&[]).await;
 }
 
 /// Moves bytes until the pod's output ends, or the client resets the stream.
@@ -166,11 +166,11 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
         // A pod that resets its connection ends this stream, not the session. Writes are not cancelled: half a frame would corrupt the
         // connection that all streams share.
         while let Some(Ok(length @ 1..)) = broken.run_until_cancelled(from_pod.read(&mut buffer)).await {
-            if writer.send(&buffer[..length], false).await.is_err() {
+            if writer.send(&buffer[..length]).await.is_err() {
                 return;
             }
         }
-        let _ = writer.send(&[], true).await;
+        let _ = writer.send_last(&[]).await;
     };
     // The end of the pod's output ends the stream: kubectl before 1.28 keeps its end open until then.
     let mut down = std::pin::pin!(down);

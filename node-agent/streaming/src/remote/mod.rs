@@ -30,11 +30,11 @@ use crate::{
 
 /// Size of one read from a process.
 const CHUNK: usize = 16 * 1024;
-/// An exited process may have left children that hold its output open. They are abandoned after this much silence.
+/// The silence after which the output of an exited process is abandoned. Its children may hold that output open.
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long a process may take to read the input of a client that has left.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A client's close queues behind input that the process does not read. Writes at this interval then find out that it has left.
+/// The interval of writes that detect a departed client, whose close may be queued behind input that the process does not read.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Input from a client.
@@ -98,7 +98,7 @@ pub fn wanted(query: &Query) -> ExecRequest {
 /// The protocol after an upgrade.
 pub enum Protocol {
     WebSocket(websocket::Protocol),
-    /// With the sub-protocol's name.
+    /// SPDY, with the sub-protocol's name.
     Spdy(&'static str),
 }
 
@@ -209,7 +209,7 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
     control.close();
     drop(output);
     if may_have_unread_input {
-        // Closing its output now would end the process with SIGPIPE.
+        // Closing the process's output now would end it with SIGPIPE.
         discard(&mut stdout, &mut stderr, &*control).await;
     }
 }

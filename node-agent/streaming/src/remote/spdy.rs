@@ -16,7 +16,7 @@ use crate::{
 };
 
 const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// In order of preference; the first has no name on the wire.
+/// The supported sub-protocols, in order of preference.
 const PROTOCOLS: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -140,21 +140,21 @@ impl Output for Streams {
             Channel::Stderr => &self.stderr,
         };
         match writer {
-            Some(writer) => writer.send(bytes, false).await,
+            Some(writer) => writer.send(bytes).await,
             None => Ok(()),
         }
     }
 
     async fn probe(&mut self) -> io::Result<()> {
         match &self.error {
-            Some(writer) => writer.send(&[], false).await,
+            Some(writer) => writer.send(&[]).await,
             None => Ok(()),
         }
     }
 
     async fn finish(&mut self, status: &Value) -> io::Result<()> {
         for writer in [&self.stdout, &self.stderr].into_iter().flatten() {
-            writer.send(&[], true).await?;
+            writer.send_last(&[]).await?;
         }
         if let Some(error) = &self.error {
             let text = if self.has_status {
@@ -162,7 +162,7 @@ impl Output for Streams {
             } else {
                 plain_text(status)
             };
-            error.send(text.unwrap_or_default().as_bytes(), true).await?;
+            error.send_last(text.unwrap_or_default().as_bytes()).await?;
             error.close_connection().await?;
         }
         Ok(())

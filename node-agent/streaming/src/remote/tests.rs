@@ -124,7 +124,7 @@ async fn errors_overtake_output_that_is_there_as_well() {
         }
     }
 
-    // A random order would sometimes be the right one.
+    // The check is repeated, because a random order would sometimes be the right one.
     for _ in 0..20 {
         let mut order = Order(Vec::new());
         let [mut stdout, mut stderr]: [Source; 2] =

@@ -40,37 +40,36 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection after its handshake.
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// A sub-protocol.
+/// A sub-protocol, by its name in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Protocol {
-    /// As in the handshake.
-    pub name: &'static str,
-    /// Text messages with base64.
-    pub is_base64: bool,
-    /// The end comes as a `Status`.
-    pub has_status: bool,
-    /// A channel can be closed.
-    pub has_close: bool,
-}
+pub struct Protocol(pub &'static str);
 
-const fn protocol(name: &'static str, is_base64: bool, has_status: bool, has_close: bool) -> Protocol {
-    Protocol {
-        name,
-        is_base64,
-        has_status,
-        has_close,
+impl Protocol {
+    /// Whether messages are text with base64.
+    fn is_base64(self) -> bool {
+        self.0.contains("base64.")
+    }
+
+    /// Whether the exit result is sent as a `Status`.
+    fn has_status(self) -> bool {
+        self.0.starts_with("v4.") || self.0.starts_with("v5.")
+    }
+
+    /// Whether the client can close a channel.
+    fn has_close(self) -> bool {
+        self.0.starts_with("v5.")
     }
 }
 
-/// In order of preference.
-pub const PROTOCOLS: &[Protocol] = &[
-    protocol("v5.channel.k8s.io", false, true, true),
-    protocol("v4.channel.k8s.io", false, true, false),
-    protocol("v4.base64.channel.k8s.io", true, true, false),
-    protocol("v3.channel.k8s.io", false, false, false),
-    protocol("v2.channel.k8s.io", false, false, false),
-    protocol("channel.k8s.io", false, false, false),
-    protocol("base64.channel.k8s.io", true, false, false),
+/// The supported sub-protocols.
+const PROTOCOLS: &[Protocol] = &[
+    Protocol("v5.channel.k8s.io"),
+    Protocol("v4.channel.k8s.io"),
+    Protocol("v4.base64.channel.k8s.io"),
+    Protocol("v3.channel.k8s.io"),
+    Protocol("v2.channel.k8s.io"),
+    Protocol("channel.k8s.io"),
+    Protocol("base64.channel.k8s.io"),
 ];
 
 /// The sub-protocols a client offers, in its order; without any it means the oldest.
@@ -87,14 +86,13 @@ pub fn offered(headers: &HeaderMap) -> Vec<String> {
 }
 
 /// Chooses the first supported offer, since clients list their preference first.
-fn choose(offers: &[String]) -> Option<Protocol> {
+pub fn choose(offers: &[String]) -> Result<Protocol, NodeError> {
     if offers.is_empty() {
-        return PROTOCOLS.iter().find(|p| p.name == "channel.k8s.io").copied();
+        return Ok(Protocol("channel.k8s.io"));
     }
-    offers
-        .iter()
-        .find_map(|offer| PROTOCOLS.iter().find(|p| p.name == offer))
-        .copied()
+    let supported = |offer: &String| PROTOCOLS.iter().find(|protocol| protocol.0 == offer).copied();
+    let chosen = offers.iter().find_map(supported);
+    chosen.ok_or_else(|| bad_request(format!("none of the sub-protocols {offers:?} is known")))
 }
 
 /// The response of the handshake; `protocol` is named in it if the client offered any.
@@ -123,9 +121,8 @@ pub async fn speak(io: TokioIo<Upgraded>) -> Socket {
 /// The answer to the handshake, and the sub-protocol it names.
 pub fn handshake(headers: &HeaderMap) -> Result<(Response<Body>, Protocol), NodeError> {
     let offers = offered(headers);
-    let protocol = choose(&offers)
-        .ok_or_else(|| bad_request(format!("none of the sub-protocols {offers:?} is known")))?;
-    let response = accept(headers, (!offers.is_empty()).then_some(protocol.name))?;
+    let protocol = choose(&offers)?;
+    let response = accept(headers, (!offers.is_empty()).then_some(protocol.0))?;
     Ok((response, protocol))
 }
 
@@ -140,7 +137,9 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
     let mut reader = tokio::spawn(async move {
         let mut spoken = Some(spoken);
         while let Some(Ok(message)) = messages.next().await {
-            spoken.take().map(|spoken| spoken.send(()));
+            if let Some(spoken) = spoken.take() {
+                let _ = spoken.send(());
+            }
             if message.is_close() {
                 break;
             }
@@ -154,14 +153,14 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
                     Some(input) => input,
                     None => continue,
                 },
-                255 if protocol.has_close && bytes.first() == Some(&0) => Input::StdinEnd,
+                255 if protocol.has_close() && bytes.first() == Some(&0) => Input::StdinEnd,
                 _ => continue,
             };
-            // Input after the process has exited is discarded, but still read: see below.
+            // Input after the process has exited is discarded, but still read, so that the client can close the connection cleanly.
             let _ = sender.send(input).await;
         }
     });
-    if protocol.has_close {
+    if protocol.has_close() {
         let _ = tokio::time::timeout(FIRST_MESSAGE_DELAY, first).await;
     }
     // A client that has closed already may have sent input, which the session still delivers.
@@ -182,7 +181,7 @@ pub fn unwrap(protocol: Protocol, message: Message) -> Option<(u8, Bytes)> {
         _ => return None,
     };
     let channel = *bytes.first()?;
-    if protocol.is_base64 {
+    if protocol.is_base64() {
         let decoded = BASE64_STANDARD.decode(&bytes[1..]).ok()?;
         return Some((channel.checked_sub(b'0')?, decoded.into()));
     }
@@ -191,7 +190,7 @@ pub fn unwrap(protocol: Protocol, message: Message) -> Option<(u8, Bytes)> {
 
 /// Bytes of a channel as a message.
 pub fn wrap(protocol: Protocol, channel: u8, bytes: &[u8]) -> Message {
-    if protocol.is_base64 {
+    if protocol.is_base64() {
         return Message::text(format!("{channel}{}", BASE64_STANDARD.encode(bytes)));
     }
     let mut message = Vec::with_capacity(bytes.len() + 1);
@@ -232,7 +231,7 @@ impl Output for Sender {
     }
 
     async fn finish(&mut self, status: &Value) -> io::Result<()> {
-        if self.protocol.has_status {
+        if self.protocol.has_status() {
             self.send(3, status.to_string().as_bytes()).await?;
         } else if let Some(text) = plain_text(status) {
             self.send(3, text.as_bytes()).await?;
@@ -260,17 +259,17 @@ mod tests {
         assert_eq!(
             choose(&names(&["v5.channel.k8s.io", "v4.channel.k8s.io"]))
                 .unwrap()
-                .name,
+                .0,
             "v5.channel.k8s.io"
         );
         assert_eq!(
             choose(&names(&["v6.channel.k8s.io", "v4.channel.k8s.io"]))
                 .unwrap()
-                .name,
+                .0,
             "v4.channel.k8s.io"
         );
-        assert_eq!(choose(&names(&["unknown"])), None);
-        assert_eq!(choose(&[]).unwrap().name, "channel.k8s.io");
+        assert_eq!(choose(&names(&["unknown"])).ok(), None);
+        assert_eq!(choose(&[]).unwrap().0, "channel.k8s.io");
     }
 
     #[test]
@@ -281,7 +280,7 @@ mod tests {
                 unwrap(*protocol, message),
                 Some((4, Bytes::from_static(b"hello"))),
                 "{}",
-                protocol.name
+                protocol.0
             );
         }
         assert_eq!(unwrap(PROTOCOLS[0], Message::binary(Vec::new())), None);

@@ -22,7 +22,7 @@ use crate::{
 /// The `Upgrade` protocol name of a packet stream to another node.
 pub const PACKETS: &str = "skiff-packets/1";
 
-/// Enough to ask for the activity of 40,000 Services.
+/// The limit on a request body, which is enough to ask for the activity of 40,000 Services.
 const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// Serves one connection to its end.
@@ -57,7 +57,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             logs::answer(ns, pod, container, &query, node).await
         }
         [what @ ("exec" | "attach"), ns, pod, container] => {
-            // Handshake first: nothing may run for a client without a common protocol.
+            // The handshake comes first, because nothing may run for a client without a common protocol.
             let (response, protocol) = remote::handshake(request.headers())?;
             let wanted = remote::wanted(&query);
             let session = if what == "attach" {

@@ -12,7 +12,8 @@ const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 const GOAWAY: u16 = 7;
 const HEADERS: u16 = 8;
-const FIN: u8 = 1;
+/// The flag of the last frame of a stream.
+pub const FIN: u8 = 1;
 /// Data is sent in frames of at most this length.
 pub const MAX_DATA: usize = 32 * 1024;
 /// No control frame of these clients comes near it.
@@ -108,8 +109,8 @@ async fn payload(io: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result
 }
 
 /// A data frame.
-pub fn data(id: u32, bytes: &[u8], fin: bool) -> Vec<u8> {
-    frame(id.to_be_bytes(), if fin { FIN } else { 0 }, &[bytes])
+pub fn data(id: u32, bytes: &[u8], flags: u8) -> Vec<u8> {
+    frame(id.to_be_bytes(), flags, &[bytes])
 }
 
 /// Accepts a stream.
@@ -122,7 +123,7 @@ pub fn ping(payload: &[u8; 4]) -> Vec<u8> {
     frame(control(PING), 0, &[payload])
 }
 
-/// A GOAWAY frame; `last` is the last stream that was accepted.
+/// Builds a GOAWAY frame; `last` is the last stream that was accepted.
 pub fn goaway(last: u32) -> Vec<u8> {
     frame(control(GOAWAY), 0, &[&last.to_be_bytes(), &0_u32.to_be_bytes()])
 }

@@ -127,16 +127,25 @@ impl Writer {
         out.write(&bytes).await
     }
 
-    /// Sends bytes, and with `fin` closes our side.
-    pub async fn send(&self, bytes: &[u8], fin: bool) -> io::Result<()> {
+    /// Sends bytes.
+    pub async fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        self.send_frames(bytes, 0).await
+    }
+
+    /// Sends bytes, and closes our side of the stream.
+    pub async fn send_last(&self, bytes: &[u8]) -> io::Result<()> {
+        self.send_frames(bytes, frame::FIN).await
+    }
+
+    async fn send_frames(&self, bytes: &[u8], last_flags: u8) -> io::Result<()> {
         let mut out = self.shared.lock().await;
         let mut chunks = bytes.chunks(MAX_DATA).peekable();
         if chunks.peek().is_none() {
-            return out.write(&frame::data(self.id, &[], fin)).await;
+            return out.write(&frame::data(self.id, &[], last_flags)).await;
         }
         while let Some(chunk) = chunks.next() {
-            let is_last = chunks.peek().is_none();
-            out.write(&frame::data(self.id, chunk, fin && is_last)).await?;
+            let flags = if chunks.peek().is_none() { last_flags } else { 0 };
+            out.write(&frame::data(self.id, chunk, flags)).await?;
         }
         Ok(())
     }
@@ -195,7 +204,7 @@ where
                 }
             }
             Frame::Headers { block } => {
-                // Its content is unused, but the compression state depends on it.
+                // The block's content is unused, but the compression state depends on it.
                 decompressor.decompress(&block)?;
             }
             Frame::Data { id, fin, bytes } => {

@@ -20,8 +20,11 @@ async fn streams_carry_bytes_both_ways_and_close_one_by_one() {
         .await
         .unwrap();
     client.write_all(&open(&mut compressor, 3, "data")).await.unwrap();
-    client.write_all(&frame::data(3, b"hello", false)).await.unwrap();
-    client.write_all(&frame::data(3, b" world", true)).await.unwrap();
+    client.write_all(&frame::data(3, b"hello", 0)).await.unwrap();
+    client
+        .write_all(&frame::data(3, b" world", frame::FIN))
+        .await
+        .unwrap();
     let error = connection.accept().await.unwrap();
     let mut data = connection.accept().await.unwrap();
     assert_eq!(error.header("streamtype"), Some("error"));
@@ -31,7 +34,7 @@ async fn streams_carry_bytes_both_ways_and_close_one_by_one() {
     assert_eq!(data.receive().await, None);
     data.writer().reply().await.unwrap();
     let long = vec![7; 2 * MAX_DATA + 1];
-    data.writer().send(&long, true).await.unwrap();
+    data.writer().send_last(&long).await.unwrap();
     error.writer().close_connection().await.unwrap();
     let mut sent = Vec::new();
     client.read_to_end(&mut sent).await.unwrap();
@@ -77,7 +80,7 @@ async fn a_stream_that_is_reset_ends_and_the_others_go_on() {
     client.write_all(&open(&mut compressor, 1, "data")).await.unwrap();
     client.write_all(&open(&mut compressor, 3, "data")).await.unwrap();
     client.write_all(&RESET_1).await.unwrap();
-    client.write_all(&frame::data(3, b"on", false)).await.unwrap();
+    client.write_all(&frame::data(3, b"on", 0)).await.unwrap();
     let mut first = connection.accept().await.unwrap();
     let mut second = connection.accept().await.unwrap();
     assert_eq!(first.receive().await, None);
@@ -91,7 +94,7 @@ async fn a_forwarded_connection_ends_when_the_client_breaks_off_and_not_when_it_
     let mut compressor = Compressor::new();
     client.write_all(&open(&mut compressor, 1, "data")).await.unwrap();
     client
-        .write_all(&frame::data(1, b"question", true))
+        .write_all(&frame::data(1, b"question", frame::FIN))
         .await
         .unwrap();
     let (mut pod, connected) = duplex(64);
