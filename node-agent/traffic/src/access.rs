@@ -1,4 +1,4 @@
-//! The access rules of other ingress controllers. The routes that an unimplemented one would protect answer 403.
+//! Detects the access rules of other ingress controllers. Routes that an unimplemented rule would protect answer 403.
 
 use std::cmp::Reverse;
 
@@ -11,14 +11,14 @@ const MAX_NAMED: usize = 3;
 /// The annotations by which an object may restrict access.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Restriction {
-    /// Their keys, quoted, for messages.
+    /// The annotations' keys, quoted, for messages.
     pub annotations: String,
-    /// Whether they also apply to the paths of other Ingresses on the same hosts.
+    /// Whether the annotations also apply to the paths of other Ingresses on the same hosts.
     pub covers_hosts: bool,
 }
 
 impl Restriction {
-    /// Reviews the annotations whose key `counts`.
+    /// Finds the restricting annotations among those whose key `counts` accepts.
     pub fn of(metadata: &ObjectMeta, counts: impl Fn(&str) -> bool) -> Option<Self> {
         let all = metadata.annotations.as_ref()?.iter();
         let mut found = annotations::review(all.map(|(key, value)| (key.as_str(), value.as_str())));
@@ -42,13 +42,13 @@ pub(crate) fn access_rule(service: &ObjectMeta) -> Option<String> {
     Restriction::of(service, |_| true).map(|restriction| restriction.annotations)
 }
 
-/// Returns a prefix of all that `path` matches, if another controller would read it as a regular expression or a glob.
+/// Returns a common prefix of all paths that `path` matches, if another controller would read it as a regular expression or a glob.
 pub(crate) fn pattern_prefix(path: &str) -> Option<&str> {
     let (literal, pattern) = path.split_at(path.find(['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'])?);
     if has_outer_alternative(pattern) {
         return Some("/");
     }
-    // The usual ways to end a path element.
+    // These patterns are the usual ways to end a path element.
     if pattern == "$"
         || ["(/|$)", "($|/)", "(?:/|$)", "(/.*)"]
             .iter()

@@ -30,7 +30,7 @@ pub(crate) async fn run(
     services: Arc<services::Table>,
     ingress: Arc<ingress::State>,
 ) {
-    // Also covers the start of the other parts.
+    // This guard also keeps the process loading while the other parts start.
     let loading = succession::loading("pods");
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     loop {

@@ -1,6 +1,6 @@
 //! Answers ACME HTTP-01 challenges from the ConfigMap that the leader writes.
 //!
-//! A watch could lag behind the CA's request, and would cost something at idle. So a request waits for a read that began after it
+//! A watch could lag behind the CA's request, and would cost something at idle. A request therefore waits for a read that began after it
 //! arrived. Requests share reads, which bounds the load that strangers can put on the API server.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ use crate::context::Context;
 /// The pause after each read.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// Long enough for the election of a leader.
+/// How long a request waits for its answer, which is long enough for the election of a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Lets the proxy answer challenges.
@@ -35,7 +35,7 @@ pub(crate) fn start(context: &Context, proxy: &Proxy) {
 async fn read(api: Api<ConfigMap>) -> Option<String> {
     match timeout(READ_TIMEOUT, api.get(CONFIG_MAP)).await.ok()? {
         Ok(map) => Some(map.data.unwrap_or_default().into_values().collect()),
-        // Servers up to 0.2.0 refuse nodes.
+        // Servers up to 0.2.0 answer 403 to nodes that read this ConfigMap.
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Some(String::new()),
         Err(error) => {
             tracing::debug!(%error, "cannot read the ACME challenges");
@@ -47,7 +47,7 @@ async fn read(api: Api<ConfigMap>) -> Option<String> {
 #[derive(Default)]
 struct Answers {
     demand: Notify,
-    /// The last successful read. A failed one wakes the receivers too.
+    /// The last successful read. A failed read wakes the receivers too.
     latest: watch::Sender<Reading>,
 }
 

@@ -28,7 +28,7 @@ pub struct Config {
     pub service_cidr: DualRange,
     /// The host addresses that node ports listen on; empty: all.
     pub node_port_addresses: Vec<IpAddr>,
-    /// How pods reach external networks; `None`: the best available mode.
+    /// The egress mode; `None`: the best available one.
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
@@ -36,7 +36,7 @@ pub struct Config {
     pub on_demand_endpoints: Option<u32>,
     /// Where the built-in Ingress listens.
     pub ingress: IngressConfig,
-    /// On a node of `skiff up --nodes`, the address that all clients from outside appear with.
+    /// On a node of `skiff up --nodes`, the source address that all external clients appear to have.
     pub router: Option<IpAddr>,
     /// The ports of skiff's other listeners.
     pub own_ports: OwnPorts,

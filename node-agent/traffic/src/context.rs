@@ -22,7 +22,7 @@ pub(crate) struct Context {
     pub tasks: Tasks,
     /// The port that the kubelet endpoint has bound; 0 if it is off.
     pub kubelet_port: u16,
-    /// Set once, when the pod network is up.
+    /// The pod network, which is set once when it is up.
     pub network: watch::Sender<Option<Arc<PodNetwork>>>,
     pub proxy: OnceLock<Arc<Proxy>>,
     pub http_ports: HttpPorts,
@@ -40,7 +40,7 @@ impl Context {
             .map(|network| network.clone())
         {
             Ok(Some(network)) => network,
-            // Unreachable: `self` owns the sender.
+            // This arm is unreachable, because `self` owns the sender.
             _ => std::future::pending().await,
         }
     }
@@ -50,7 +50,7 @@ impl Context {
         self.network.borrow().clone()
     }
 
-    /// Has the HTTP proxy serve a port of the host, unless it does already.
+    /// Makes the HTTP proxy serve a port of the host, unless it does already.
     pub async fn open_http_port(
         &self,
         http: &skiff_ingress::Proxy,

@@ -75,7 +75,7 @@ pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
 
 /// Passes on each version of the ConfigMap, and an empty one if there is none.
 async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
-    // Servers up to 0.2.0 refuse nodes, and the watch would log that every few seconds.
+    // Servers up to 0.2.0 answer 403 to nodes, and a watch would log that every few seconds.
     while matches!(api.get(CONFIG_MAP).await, Err(kube::Error::Api(status)) if status.code == 403) {
         debug!("the server does not offer custom DNS");
         tokio::time::sleep(skiff_support::backoff::jittered(FORBIDDEN_DELAY)).await;
@@ -106,7 +106,7 @@ impl Loader {
         Some(custom::parse(&map.data?, &self.cluster).ok()?.0)
     }
 
-    /// Returns and saves the configuration if it is valid. All its faults make one problem.
+    /// Returns and saves the configuration if it is valid. All its faults are reported as one problem.
     fn load(&self, map: ConfigMap) -> (Option<Custom>, Option<Problem>) {
         let (uid, data) = (map.metadata.uid.unwrap_or_default(), map.data.unwrap_or_default());
         let problem = |reason: &'static str, message: String| {
@@ -118,7 +118,7 @@ impl Loader {
                 format!("The last valid version stays in use: {why}"),
             ))
         };
-        // `kubectl create configmap --from-file` puts UTF-16 and Latin-1 there.
+        // `kubectl create configmap --from-file` puts UTF-16 and Latin-1 files in `binaryData`.
         if let Some((key, _)) = map.binary_data.iter().flatten().next() {
             return (None, refuse(format!("{key} is in binaryData; save it as UTF-8")));
         }

@@ -10,12 +10,12 @@ use skiff_pod_network::PodNetwork;
 use skiff_socket::budget::DESCRIPTORS;
 use tokio::time::sleep;
 
-/// Time for handshakes under way, and for the replies to datagrams that were forwarded.
+/// The time left for handshakes under way, and for the replies to forwarded datagrams.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// The budget is polled, so that closing a connection never has to wake anything.
+/// The interval at which the descriptor budget is polled. With polling, closing a connection never has to wake anything.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The parts that carry connections. Call the methods in their order.
+/// The parts that carry connections. Call `detach`, `give_way` and `drain` in that order.
 pub struct DataPath {
     /// Egress and the tunnel.
     pub network: Arc<PodNetwork>,

@@ -1,4 +1,4 @@
-//! Reports the faults of objects that all nodes read as Warning events.
+//! Writes Warning events for the faults of objects that all nodes read.
 //!
 //! Every node finds the same faults. An event's name is a hash of its content, so the first node creates it and the others get
 //! `AlreadyExists`.

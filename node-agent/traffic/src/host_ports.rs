@@ -55,8 +55,8 @@ async fn listen(proxy: &Proxy, mut services: Vec<Service>, failed: impl Fn(Strin
     }
 }
 
-/// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod and port of each name;
-/// the rest of the name distinguishes them from those of a terminating pod of the same name.
+/// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod and port from each service's
+/// name. The rest of the name tells it apart from the services of a terminating pod of the same name.
 fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<Service> {
     let containers = pod::containers(pod);
     let ports = containers

@@ -19,9 +19,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The addresses that a port is opened on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Place {
-    /// One of the node's, or all.
+    /// One address of the node, or all of them.
     Node(Option<IpAddr>),
-    /// One of the pool, which the node need not have.
+    /// An address of the LoadBalancer pool, which the node need not have.
     Pool(IpAddr),
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Gives the port up. After its last user it closes at once, and requests finish in the background.
+    /// Releases the port. After its last user it closes at once, and requests finish in the background.
     pub fn close(self: Arc<Self>) {
         if let Some(port) = Arc::into_inner(self) {
             tokio::spawn(port.server.stop(DRAIN_TIMEOUT));
@@ -52,12 +52,12 @@ fn shut_down(socket: &TcpListener) {
 #[derive(Default)]
 pub(crate) struct HttpPorts {
     open: Mutex<HashMap<(Place, u16), Weak<Port>>>,
-    /// Cancelled once the proxy has the Gateways' routes. The Ingress waits for that, because their clients may be queued on its ports.
+    /// Is cancelled once the proxy has the Gateways' routes. The Ingress waits for that, because their clients may be queued on its ports.
     pub gateways_loaded: CancellationToken,
 }
 
 impl HttpPorts {
-    /// Has `http` serve a port, unless it does already.
+    /// Makes `http` serve a port, unless it does already.
     pub async fn open(
         &self,
         binder: &Proxy,
@@ -74,12 +74,20 @@ impl HttpPorts {
         let siblings: Vec<_> = same_number.filter_map(|(_, port)| port.upgrade()).collect();
         let sockets: Vec<_> = siblings.iter().map(|port| &port.socket).collect();
         let bound = bind(binder, place, number, &sockets).await;
-        // Their users may have left meanwhile.
+        // The other users of the siblings may have left meanwhile, so these may be the last references.
         siblings.into_iter().for_each(Port::close);
         let original = bound?;
-        let socket = original.try_clone().inspect_err(|_| shut_down(&original))?;
+        let socket = original.try_clone();
+        if socket.is_err() {
+            shut_down(&original);
+        }
+        let socket = socket?;
         let address = socket.local_addr()?;
-        let server = http.serve(vec![original]).inspect_err(|_| shut_down(&socket))?;
+        let server = http.serve(vec![original]);
+        if server.is_err() {
+            shut_down(&socket);
+        }
+        let server = server?;
         let port = Arc::new(Port {
             address,
             server,

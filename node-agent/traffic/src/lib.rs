@@ -65,7 +65,7 @@ pub use self::{
 };
 use self::{context::Context, services::host_network};
 
-/// The part that is [loading](skiff_netns_proxy::succession::loading) until the API has listed the Services.
+/// The name of the part that is [loading](skiff_netns_proxy::succession::loading) until the API has listed the Services.
 pub const SERVICES: &str = "services";
 
 /// How long a stopping agent waits for its load balancer addresses to be released.
@@ -173,7 +173,7 @@ impl Traffic {
         })
     }
 
-    /// Follows the state of the network.
+    /// Returns a receiver of the network's state.
     pub fn status(&self) -> watch::Receiver<NetworkStatus> {
         self.status.subscribe()
     }
@@ -188,11 +188,12 @@ impl Traffic {
         self.context.network_now()
     }
 
-    /// Attaches the network namespace of a pod, once the network is up, and returns its addresses. A pod that is attached already keeps them.
-    /// For a new pod it returns when its NetworkPolicies are in force. An adopted one still has its rules, and does not wait for the API.
+    /// Attaches the network namespace of a pod once the network is up, and returns its addresses. An attached pod keeps its addresses. For
+    /// a new pod, the call returns when its NetworkPolicies are in force. An adopted pod still has its rules, and does not wait for the
+    /// API.
     ///
     /// # Errors
-    /// The pod has no address, or its rules are not in force. It must not run containers; the caller retries.
+    /// The pod has no address, or its rules are not in force. It must not run containers, and the caller retries.
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let attached = self.network().await.attach(pod::uid(pod), netns).await;
         let address = attached.map_err(AttachError::Network)?;
@@ -271,8 +272,9 @@ impl Traffic {
             .then(|| skiff_pod_network::stand_in_files(&pod_network::dir(&self.context.config)))
     }
 
-    /// Creates those files for such a pod, and emits events with its limits. If there is an `obstacle` to redirecting its sockets, changes
-    /// the `resolv.conf` and `etc-hosts` that were just written to `dir` instead, which waits for the first list of Services.
+    /// Creates the [stand-in files](Self::stand_in_files) for a rootless `hostNetwork` pod, and emits events about its limits. If there is
+    /// an `obstacle` to redirecting its sockets, changes the `resolv.conf` and `etc-hosts` that were just written to `dir` instead, which
+    /// waits for the first list of Services.
     ///
     /// # Errors
     /// The files in `dir` cannot be read or written.

@@ -51,11 +51,6 @@ pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_netw
     Ok(network_with(&context.config, ranges))
 }
 
-/// Returns the settings that the pod network last had; `None` if it never came up.
-fn earlier_network(config: &Config) -> Option<skiff_pod_network::Config> {
-    Some(network_with(config, saved_ranges(&config.run_dir)?))
-}
-
 pub(crate) fn dir(config: &Config) -> PathBuf {
     config.run_dir.join("network")
 }
@@ -76,9 +71,10 @@ fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Conf
 /// # Errors
 /// The network cannot be entered or removed. Calling it again is harmless.
 pub async fn destroy_network(config: &Config) -> anyhow::Result<()> {
-    let Some(network) = earlier_network(config).filter(|network| network.dir.exists()) else {
+    let Some(ranges) = saved_ranges(&config.run_dir).filter(|_| dir(config).exists()) else {
         return Ok(());
     };
+    let network = network_with(config, ranges);
     let network = PodNetwork::start(network).await.context("find the pod network")?;
     network.destroy().await.context("remove the pod network")
 }

@@ -9,7 +9,7 @@ use skiff_pod_network::EgressStatus;
 pub struct NetworkStatus {
     /// The network, or why there is none.
     pub network: Result<(), String>,
-    /// How pods reach external networks; `None` before the network is up.
+    /// The egress status; `None` before the network is up.
     pub egress: Option<EgressStatus>,
     /// A description of the paths to other nodes; `None` while there is no other node.
     pub tunnel: Option<Result<String, String>>,

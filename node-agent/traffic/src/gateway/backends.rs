@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// `namespace/name` of a Service, and one of its ports.
+/// A Service's `namespace/name`, and one of its ports.
 type ServicePort = (String, u16);
 
 pub(super) fn group_name(service: &str, port: u16) -> String {
@@ -32,7 +32,7 @@ pub(super) struct Uses {
 }
 
 impl Uses {
-    /// `change` is 1 for a route that comes, and -1 for one that goes.
+    /// Counts the references of a route. `change` is 1 for an added route, and -1 for a removed one.
     pub fn count(&mut self, route: &Route, change: isize) {
         let before = self.counts.len();
         for target in route.rules.iter().flat_map(Rule::targets) {
@@ -98,7 +98,7 @@ impl Backends {
 
     /// Waits for a change of endpoints, and applies it. Cancel-safe.
     pub async fn follow(&mut self) {
-        // The sender is in `self.table`.
+        // The wait cannot fail, because `self.table` owns the sender.
         let _ = self.services.changed().await;
         self.apply();
     }

@@ -1,4 +1,4 @@
-//! Compiles the regular expressions of routes in slices. The changes of a namespace wait for its expressions, and no others do.
+//! Compiles the regular expressions of routes a slice at a time. A namespace's changes wait for its own expressions only.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use skiff_ingress::Pattern;
 use skiff_protocol::gateway::{Route, Text};
 use skiff_tasks::shares::Staging;
 
-/// The expressions of a route by their text. An invalid one is `None`.
+/// The compiled expressions of a route, by their text. An invalid one is `None`.
 pub(super) type Patterns = HashMap<String, Option<Pattern>>;
 
 /// A route with its expressions.
@@ -15,7 +15,7 @@ pub(super) struct CompiledRoute {
     pub patterns: Patterns,
 }
 
-/// Routes by key. `None` removes one.
+/// Changed routes by key. `None` removes a route.
 type Changes = HashMap<String, Option<CompiledRoute>>;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Compiler {
     /// The namespace of each route that the server has, by key.
     namespaces: HashMap<String, String>,
     staging: Staging<Changes>,
-    /// The first configuration is compiled at once, because no earlier one serves meanwhile.
+    /// Whether a configuration has been compiled. The first is compiled at once, because no earlier one serves meanwhile.
     has_started: bool,
 }
 
@@ -41,7 +41,7 @@ impl Compiler {
             .insert(key, Some(CompiledRoute { route, patterns }));
     }
 
-    /// Removes a route, if `key` is that of one.
+    /// Removes the route with this key, if there is one.
     pub fn remove(&mut self, key: &str) {
         if let Some((key, namespace)) = self.namespaces.remove_entry(key) {
             self.staging.batch(&namespace).insert(key, None);
@@ -55,17 +55,18 @@ impl Compiler {
 
     /// Compiles a slice for each namespace, and returns the changes that are ready. Expressions of the `served` routes are reused.
     pub fn advance(&mut self, served: &HashMap<String, CompiledRoute>) -> Changes {
-        let slice = if std::mem::replace(&mut self.has_started, true) {
+        let slice = if self.has_started {
             Pattern::SLICE
         } else {
             usize::MAX
         };
+        self.has_started = true;
         let ready = self.staging.advance(|changes| compile(changes, served, slice));
         ready.into_iter().flatten().collect()
     }
 }
 
-/// Returns whether all expressions are compiled.
+/// Compiles expressions up to the cost of `slice`, and returns whether all are compiled.
 fn compile(changes: &mut Changes, served: &HashMap<String, CompiledRoute>, mut slice: usize) -> bool {
     for (key, change) in changes {
         let Some(CompiledRoute { route, patterns }) = change else {

@@ -27,10 +27,10 @@ use crate::{annotation, context::Context, ingress, relay::ClusterDialer, service
 /// How long the Ingress waits for the Gateways' routes. Inherited sockets are closed after 10 s.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Without a configuration for this long, the previous agent's report is no longer true.
+/// The time without a configuration after which the previous agent's report is withdrawn as stale.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the controller, after that of the Ingress. It does nothing until the cluster has a Gateway.
+/// Starts the Gateway controller, which is idle until the cluster has a Gateway. Call it after the Ingress controller has started.
 pub(crate) fn start(
     context: &Arc<Context>,
     dialer: Arc<ClusterDialer>,
@@ -67,7 +67,7 @@ struct Controller {
     backends: Backends,
     tables: Tables,
     sockets: Sockets,
-    /// `None` until the Ingress has its routes and ports.
+    /// The Ingress's listeners; `None` until the Ingress has its routes and ports.
     ingress: watch::Receiver<Option<ingress::Status>>,
     report: watch::Sender<Option<Report>>,
     loading: Option<Loading>,
@@ -107,7 +107,7 @@ impl Controller {
                 () = &mut report_expires, if self.loading.is_some() => self.publish(Report::default()),
             }
             loaded.cancel();
-            // Clients of the Ingress may be queued on a shared port, so its routes must be there too.
+            // Clients of the Ingress may be queued on a shared port, so ports open only once the Ingress has its routes too.
             let ingress = self.ingress.borrow().clone();
             if let Some(ingress) = ingress.filter(|_| is_configured) {
                 let wanted = sockets::wanted(&self.tables, &self.backends, &ingress);
@@ -117,9 +117,9 @@ impl Controller {
         }
     }
 
-    /// Backends are added before their routes, and removed after them.
+    /// Applies a batch. Backends are added before their routes, and removed after them.
     async fn apply(&mut self, batch: stream::Batch) {
-        // Large tables take a while. Leases and pods move to another thread meanwhile.
+        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another thread.
         let has_new_sites =
             block_in_place(|| self.tables.update(batch, &self.proxy, &mut self.backends.uses));
         self.backends.add_used().await;

@@ -32,7 +32,7 @@ fn is_blocked(ingress: &ingress::Status, listener: &Listener) -> bool {
     address.is_none() && !udp && differs
 }
 
-/// The use of a socket.
+/// The purpose that a socket is wanted for.
 #[derive(PartialEq)]
 pub(super) enum Demand {
     Tcp,
@@ -41,7 +41,7 @@ pub(super) enum Demand {
     Blocked,
 }
 
-/// Each with `namespace/name` of a Gateway that has it.
+/// The wanted sockets, each with the `namespace/name` of a Gateway that listens on it.
 type Demands<'a> = BTreeMap<Socket, (&'a str, Demand)>;
 
 pub(super) fn wanted<'a>(tables: &'a Tables, backends: &Backends, ingress: &ingress::Status) -> Demands<'a> {
@@ -69,20 +69,20 @@ pub(super) fn wanted<'a>(tables: &'a Tables, backends: &Backends, ingress: &ingr
     demands.collect()
 }
 
-/// A socket that has been asked for.
+/// The state of a wanted socket.
 struct Entry {
-    /// Its name in the Service proxy, which starts with the Gateway's namespace.
+    /// The socket's name in the Service proxy, which starts with the Gateway's namespace.
     name: String,
     demand: Demand,
     port: Option<(Arc<Port>, Permit)>,
     failure: Option<String>,
 }
 
-/// Dropping this leaves the sockets open for the next agent.
+/// The sockets of all Gateways. Dropping this value leaves them open for the next agent.
 #[derive(Default)]
 pub(super) struct Sockets {
     entries: BTreeMap<Socket, Entry>,
-    /// When to try the failed ones again.
+    /// The time of the next attempt to open the sockets that failed.
     pub retry: Option<Instant>,
 }
 
@@ -125,11 +125,9 @@ impl Sockets {
                         port: None,
                         failure: None,
                     };
-                    entry.failure = entry
-                        .open(context, binder, http, socket)
-                        .await
-                        .err()
-                        .map(|error| explain(&error, socket.port));
+                    if let Err(error) = entry.open(context, binder, http, socket).await {
+                        entry.failure = Some(explain(&error, socket.port));
+                    }
                     match &entry.failure {
                         _ if known.is_some_and(|known| known.failure == entry.failure) => {}
                         Some(error) => warn!(gateway, ?socket, error, "a Gateway does not listen"),
@@ -161,11 +159,8 @@ impl Entry {
         socket: Socket,
     ) -> io::Result<()> {
         let own = context.config.ingress.address;
-        let address = (
-            socket.address.or(own).unwrap_or(Ipv6Addr::UNSPECIFIED.into()),
-            socket.port,
-        )
-            .into();
+        let ip = socket.address.or(own).unwrap_or(Ipv6Addr::UNSPECIFIED.into());
+        let address = (ip, socket.port).into();
         let check = |protocol| binder.check_port(Claimant::Gateway(&self.name), protocol, address);
         match &self.demand {
             Demand::Blocked => Err(Reserved {
@@ -200,7 +195,8 @@ impl Entry {
                     .set_weighted(service, &groups)
                     .await
                     .map_err(|error| error.source)?;
-                // Without endpoints nothing is bound. The port must not be reported, and so reserved, if it is another's.
+                // Without endpoints nothing is bound, so the port is tested. A port that another program has must not be reported, and so
+                // reserved.
                 match ip.filter(|_| groups.iter().all(|group| group.members.is_empty())) {
                     Some(ip) => {
                         binder

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The server sends a line every minute.
+/// The timeout for one line. The server sends a line every minute.
 const READ_TIMEOUT: Duration = Duration::from_secs(150);
 
 type Lines = BoxStream<'static, io::Result<String>>;
@@ -22,9 +22,9 @@ type Lines = BoxStream<'static, io::Result<String>>;
 /// Changes to apply together.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// `None` removes an item.
+    /// The changed items by key. `None` removes an item.
     pub items: HashMap<String, Option<Item>>,
-    /// Whether all other items are gone.
+    /// Whether the batch is the whole configuration, so that all other items are gone.
     pub is_complete: bool,
 }
 

@@ -16,7 +16,7 @@ use super::{
     translate,
 };
 
-/// Orders routes: the creation time, `namespace/name`, and the key.
+/// The sort key of a route: its creation time, `namespace/name`, and key.
 type Rank = (String, String, String);
 
 struct ListenerTable {
@@ -36,27 +36,16 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    /// Takes changes in, without an effect on traffic yet. Returns whether [`Self::sites`] has changed.
-    pub fn update(
-        &mut self,
-        Batch {
-            mut items,
-            is_complete,
-        }: Batch,
-        proxy: &Proxy,
-        uses: &mut Uses,
-    ) -> bool {
-        if is_complete {
-            for key in self
-                .compiler
-                .keys()
-                .chain(self.listeners.keys())
-                .chain(self.keyring.keys())
-            {
+    /// Records changes, which have no effect on traffic yet. Returns whether [`Self::sites`] has changed.
+    pub fn update(&mut self, batch: Batch, proxy: &Proxy, uses: &mut Uses) -> bool {
+        let mut items = batch.items;
+        if batch.is_complete {
+            let known = self.compiler.keys().chain(self.listeners.keys());
+            for key in known.chain(self.keyring.keys()) {
                 items.entry(key.clone()).or_default();
             }
         }
-        // The keys of the listeners and certificates that have changed, and of the routes to translate.
+        // `changed` collects the keys of changed listeners and certificates, and `stale` those of the routes to translate.
         let (mut changed, mut stale) = (HashSet::new(), HashSet::new());
         for (key, item) in items {
             match item {
@@ -67,7 +56,7 @@ impl Tables {
                         .get(&key)
                         .is_some_and(|known| known.listener == listener) => {}
                 Some(Item::Listener(listener)) => {
-                    // A new table, so that new routes never meet the listener's old settings.
+                    // The listener gets a new table, so that new routes never meet its old settings.
                     let new = ListenerTable {
                         listener,
                         table: proxy.new_table(),
@@ -79,7 +68,11 @@ impl Tables {
                 }
                 other => {
                     self.compiler.remove(&key);
-                    if self.listeners.remove(&key).is_some() || self.keyring.set(&key, other.as_ref()) {
+                    let is_changed = match self.listeners.remove(&key) {
+                        Some(_) => true,
+                        None => self.keyring.set(&key, other.as_ref()),
+                    };
+                    if is_changed {
                         changed.insert(key);
                     }
                 }
@@ -103,7 +96,9 @@ impl Tables {
                 .filter(|(_, known)| dependencies(&known.route).any(|key| changed.contains(key)));
             stale.extend(affected.map(|(key, _)| key.clone()));
         }
-        stale.iter().for_each(|key| self.translate(key));
+        for key in &stale {
+            self.translate(key);
+        }
         !changed.is_empty()
     }
 

@@ -20,7 +20,7 @@ enum Parsed {
 #[derive(Default)]
 pub(super) struct Keyring {
     items: HashMap<String, Parsed>,
-    /// By policy and client certificate. Routes that share a value share their connections.
+    /// Backend TLS settings by policy and client certificate. Routes that share a value share their connections.
     backends: HashMap<(config::BackendTls, Option<String>), BackendTls>,
 }
 
@@ -46,8 +46,10 @@ impl Keyring {
         if self.items.get(key) == parsed.as_ref() {
             return false;
         }
-        self.items.remove(key);
-        self.items.extend(parsed.map(|parsed| (key.to_owned(), parsed)));
+        match parsed {
+            Some(parsed) => self.items.insert(key.to_owned(), parsed),
+            None => self.items.remove(key),
+        };
         self.backends
             .retain(|(tls, identity), _| tls.roots.iter().chain(identity).all(|used| used != key));
         true

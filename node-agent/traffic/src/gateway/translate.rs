@@ -1,4 +1,4 @@
-//! Translates a route into the proxy's model. The server has checked the values; one that fails here all the same fails its requests.
+//! Translates a route into the proxy's model. The server has checked the values; if one is invalid anyway, its requests fail.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use super::{backends::group_name, compiler::Patterns, tls::Keyring};
 
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
 
-/// Returns the entries for each attachment; none for a UDPRoute. `is_passthrough` is asked with the key of a listener.
+/// Returns the proxy's routes for each attachment; none for a UDPRoute. `is_passthrough` takes the key of a listener.
 pub(super) fn route(
     route: &config::Route,
     patterns: &Patterns,
@@ -31,10 +31,8 @@ pub(super) fn route(
     let matches: Vec<_> = matches.collect();
     let (mut variants, mut all) = (HashMap::new(), Vec::new());
     for attachment in &route.attachments {
-        let (identity, is_passthrough) = (
-            attachment.identity.as_deref(),
-            is_passthrough(&attachment.listener),
-        );
+        let identity = attachment.identity.as_deref();
+        let is_passthrough = is_passthrough(&attachment.listener);
         let rules: &Vec<_> = variants.entry((identity, is_passthrough)).or_insert_with(|| {
             let mut translator = Translator {
                 keyring,
@@ -100,13 +98,13 @@ fn conditions(one: &config::Match, patterns: &Patterns) -> Option<(PathMatch, Co
 struct Translator<'a> {
     keyring: &'a mut Keyring,
     identity: Option<&'a str>,
-    /// The client's own TLS reaches the backend, so no policy adds another.
+    /// Whether the client's own TLS reaches the backend, in which case no policy adds another layer.
     is_passthrough: bool,
     is_grpc: bool,
 }
 
 impl Translator<'_> {
-    /// gRPC clients read 503 as `UNAVAILABLE`, which the specification asks for.
+    /// Returns the filter that fails a request. gRPC clients read 503 as `UNAVAILABLE`, which the specification asks for.
     fn failure(&self) -> Vec<Filter> {
         vec![Filter::Respond(if self.is_grpc {
             StatusCode::SERVICE_UNAVAILABLE
@@ -191,10 +189,9 @@ impl Translator<'_> {
                 }
                 config::Filter::Cors(settings) => filters.push(Filter::Cors(Arc::new(cors(settings)))),
                 &config::Filter::Mirror { ref target, fraction } => {
-                    filters.extend(
-                        self.upstream(target)
-                            .map(|upstream| Filter::Mirror(Mirror { upstream, fraction })),
-                    );
+                    if let Some(upstream) = self.upstream(target) {
+                        filters.push(Filter::Mirror(Mirror { upstream, fraction }));
+                    }
                 }
                 config::Filter::Fail => return None,
             }

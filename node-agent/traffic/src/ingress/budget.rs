@@ -16,13 +16,13 @@ use super::{
     source::Source,
 };
 
-/// The same as for the routes of Gateways.
+/// The memory budget of a namespace, which is the same as for the routes of Gateways.
 pub(super) const NAMESPACE_BYTES: usize = 64 << 20;
-/// An Ingress without its routes: its summary, its events, and its entries in the lists of Services and Secrets.
+/// The cost of an Ingress without its routes: its summary, its events, and its entries in the lists of Services and Secrets.
 const INGRESS_BYTES: usize = 2048;
-/// A route without its texts: its rule, its place in the indexes, its counters and its backend group.
+/// The cost of a route without its texts: its rule, its place in the indexes, its counters and its backend group.
 const ROUTE_BYTES: usize = 3072;
-/// How often a node holds a path or a host: as written, in the route, in each reading, and in labels.
+/// The number of copies that a node holds of a path or a host: as written, in the route, in each reading, and in labels.
 const TEXT_COPIES: usize = 8;
 
 /// The estimated bytes of one Ingress.
@@ -77,8 +77,8 @@ impl Cost {
     }
 }
 
-/// The substitute for an Ingress while its namespace has no room for it. It is made once, so that it causes no further translation.
-/// All values are equal.
+/// The substitute for an Ingress while its namespace has no room for it. It is made once, so that it causes no further translation. All
+/// substitutes compare equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Substitute(OnceLock<Arc<Source>>);
 
@@ -88,8 +88,8 @@ impl PartialEq for Substitute {
     }
 }
 
-/// Replaces the Ingresses that their namespace has no room for with ones that are not served. `ingresses` are sorted by namespace.
-/// Older ones go first.
+/// Replaces each Ingress that exceeds its namespace's budget with an unserved substitute. Older Ingresses get room first. `ingresses` must
+/// be sorted by namespace.
 pub(super) fn enforce(ingresses: &mut [&Arc<Source>]) {
     for namespace in ingresses.chunk_by_mut(|one, other| one.namespace == other.namespace) {
         let mut settings = namespace.iter().map(|ingress| &ingress.settings);

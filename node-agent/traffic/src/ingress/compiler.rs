@@ -16,21 +16,22 @@ use super::{
 
 #[derive(Default)]
 pub(super) struct Compiler {
-    /// The Ingresses to translate, by namespace and name.
+    /// The Ingresses to translate, sorted by namespace and name.
     ready: Vec<Arc<Source>>,
-    /// By namespace. A version takes no further change, so it is finished in bounded time, however often its Ingresses are written.
+    /// The version being compiled for each namespace. A version takes no further change, so it is finished in bounded time, however often
+    /// its Ingresses are written.
     pending: HashMap<String, Version>,
-    /// The unused budget of each namespace that has no expressions, and room for all its Ingresses.
+    /// The unused budget of each namespace that has no expressions and whose Ingresses all fit.
     room: HashMap<String, usize>,
     is_busy: bool,
-    /// The first Ingresses are compiled at once, because no earlier ones serve meanwhile.
+    /// Whether Ingresses have been compiled. The first ones are compiled at once, because no earlier ones serve meanwhile.
     has_started: bool,
 }
 
 /// The Ingresses of one namespace at one moment, and their expressions that are not compiled yet.
 struct Version {
     ingresses: Vec<Arc<Source>>,
-    /// The next one is the last.
+    /// The expressions to compile, in reverse order.
     missing: Vec<Expression>,
 }
 
@@ -46,11 +47,12 @@ impl Compiler {
         if self.apply_plain_edits(wanted) {
             return &self.ready;
         }
-        let slice = if std::mem::replace(&mut self.has_started, true) {
+        let slice = if self.has_started {
             Pattern::SLICE
         } else {
             usize::MAX
         };
+        self.has_started = true;
         let (previous, mut begun) = (std::mem::take(&mut self.ready), std::mem::take(&mut self.pending));
         self.is_busy = false;
         self.room.clear();
@@ -60,7 +62,7 @@ impl Compiler {
             let namespace = &ingresses[0].namespace;
             let mut version = match begun.remove(namespace) {
                 Some(version) => {
-                    // The Ingresses may have changed since.
+                    // The Ingresses may have changed since this version was begun, so another pass is needed.
                     self.is_busy = true;
                     version
                 }
@@ -87,12 +89,8 @@ impl Compiler {
             }
         }
         let pairs = wanted.iter().zip(fitting);
-        self.free(
-            pairs
-                .filter(|(one, other)| !Arc::ptr_eq(one, other))
-                .map(|(one, _)| *one)
-                .collect(),
-        );
+        let replaced = pairs.filter(|(one, other)| !Arc::ptr_eq(one, other));
+        self.free(replaced.map(|(one, _)| *one).collect());
         &self.ready
     }
 
@@ -159,15 +157,15 @@ impl Version {
             }) = self.missing.pop()
         {
             slice = slice.saturating_sub(Pattern::cost(&text));
-            // The translation reports an error.
+            // An error is cached, and the translation reports it.
             let _ = patterns.compile(&text, syntax);
         }
         if !self.missing.is_empty() {
             return false;
         }
-        self.ingresses
-            .iter()
-            .for_each(|ingress| ingress.patterns.set_prepared());
+        for ingress in &self.ingresses {
+            ingress.patterns.set_prepared();
+        }
         true
     }
 }

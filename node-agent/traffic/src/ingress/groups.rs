@@ -19,12 +19,12 @@ use crate::{
 pub(super) struct Groups {
     pub services: Services,
     sources: BTreeMap<String, GroupSource>,
-    /// The Services whose groups the proxy has yet to get.
+    /// The Services whose groups still have to be given to the proxy.
     due: BTreeSet<String>,
 }
 
 impl Groups {
-    /// Takes the present Services, and returns those in which more than the endpoints has changed.
+    /// Stores the current Services, and returns those in which more than the endpoints has changed.
     pub fn observe(&mut self, services: Services) -> Vec<String> {
         let old = std::mem::replace(&mut self.services, services);
         let mut reshaped = Vec::new();
@@ -32,16 +32,15 @@ impl Groups {
             let old = old.get(name);
             if !old.is_some_and(|old| Arc::ptr_eq(old, new)) {
                 self.due.insert(name.clone());
-                reshaped.extend(
-                    old.is_none_or(|old| !has_same_ports(old, new))
-                        .then(|| name.clone()),
-                );
+                if old.is_none_or(|old| !has_same_ports(old, new)) {
+                    reshaped.push(name.clone());
+                }
             }
         }
         reshaped
     }
 
-    /// Takes the groups of `plans`, and returns the names of those that are no longer used.
+    /// Stores the groups of `plans`, and returns the names of the groups that are no longer used.
     pub fn replace<'a>(&mut self, plans: impl Iterator<Item = &'a Plan>) -> Vec<String> {
         let mut used = HashSet::with_capacity(self.sources.len());
         for (name, source) in plans.flat_map(|plan| &plan.groups) {
@@ -65,9 +64,8 @@ impl Groups {
         }
         dialer.set_ingress_backends(self.opened());
         // A Service that is no longer followed keeps its endpoints until its routes are gone.
-        for (name, source) in self.sources.iter().filter(|(_, source)| {
-            due.contains(&source.service) && self.services.contains_key(&source.service)
-        }) {
+        let is_due = |service: &String| due.contains(service) && self.services.contains_key(service);
+        for (name, source) in self.sources.iter().filter(|(_, source)| is_due(&source.service)) {
             match source.is_opened {
                 true => proxy.set_backends(name, self.group(source)),
                 false => proxy.set_foreign_backends(name, self.group(source)),

@@ -4,17 +4,21 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use skiff_ingress::{IngressPorts, Proxy};
-use skiff_protocol::names::ingress::LISTENERS;
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{
-    annotation,
     context::Context,
     http_ports::{Place, Port},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Scheme {
+    Http,
+    Https,
+}
 
 /// Where the node listens, and why it cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -29,7 +33,7 @@ pub(crate) struct Status {
 #[derive(Default)]
 pub(super) struct Listeners {
     ports: Vec<Arc<Port>>,
-    /// Set once it has been told of a port.
+    /// The HTTP proxy, once it has been told of a port.
     proxy: Option<Proxy>,
     pub status: Status,
     /// When to try the failed ports again.
@@ -44,9 +48,14 @@ impl Listeners {
         }
         context.http_ports.gateways_loaded.cancelled().await;
         let mut errors = Vec::new();
-        for (tls, known) in [(false, self.status.http), (true, self.status.https)] {
-            if known.is_none() {
-                errors.extend(self.open_allowed(context, proxy, tls).await.err());
+        for (scheme, known) in [
+            (Scheme::Http, self.status.http),
+            (Scheme::Https, self.status.https),
+        ] {
+            if known.is_none()
+                && let Err(error) = self.open_allowed(context, proxy, scheme).await
+            {
+                errors.push(error);
             }
         }
         for error in errors.iter().filter(|error| !self.status.errors.contains(error)) {
@@ -63,18 +72,18 @@ impl Listeners {
     }
 
     /// Opens the configured port, or else the standard one if that is permitted, or else the unprivileged one.
-    async fn open_allowed(&mut self, context: &Context, proxy: &Proxy, tls: bool) -> Result<(), String> {
+    async fn open_allowed(&mut self, context: &Context, proxy: &Proxy, scheme: Scheme) -> Result<(), String> {
         let config = &context.config.ingress;
-        let (configured, standard, unprivileged, flag) = match tls {
-            false => (config.http_port, 80, 8080, "--ingress-http-port"),
-            true => (config.https_port, 443, 8443, "--ingress-https-port"),
+        let (configured, standard, unprivileged, flag) = match scheme {
+            Scheme::Http => (config.http_port, 80, 8080, "--ingress-http-port"),
+            Scheme::Https => (config.https_port, 443, 8443, "--ingress-https-port"),
         };
         let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         let mut port = configured.unwrap_or(standard);
-        let mut opened = self.open_port(context, proxy, tls, port).await;
+        let mut opened = self.open_port(context, proxy, scheme, port).await;
         if configured.is_none() && opened.as_ref().is_err_and(is_denied) {
             port = unprivileged;
-            opened = self.open_port(context, proxy, tls, port).await;
+            opened = self.open_port(context, proxy, scheme, port).await;
         }
         opened.map_err(|error| {
             let remedy = match error.kind() {
@@ -93,9 +102,10 @@ impl Listeners {
         &mut self,
         context: &Context,
         proxy: &Proxy,
-        tls: bool,
+        scheme: Scheme,
         number: u16,
     ) -> io::Result<()> {
+        let tls = scheme == Scheme::Https;
         if self.ports.iter().any(|port| port.address.port() == number) {
             return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
         }
@@ -109,15 +119,15 @@ impl Listeners {
                 https,
             });
         };
-        // First, because an inherited socket has clients waiting.
+        // The proxy is told before the port opens, because an inherited socket has clients waiting.
         announce(Some(number));
         let opened = context.open_http_port(proxy, Place::Node(address), number).await;
         announce(opened.as_ref().ok().map(|port| port.address.port()));
         let port = opened?;
         info!(address = %port.address, tls, "the Ingress proxy listens");
-        match tls {
-            false => self.status.http = Some(port.address),
-            true => self.status.https = Some(port.address),
+        match scheme {
+            Scheme::Http => self.status.http = Some(port.address),
+            Scheme::Https => self.status.https = Some(port.address),
         }
         self.ports.push(port);
         self.proxy = Some(proxy.clone());
@@ -132,9 +142,4 @@ impl Listeners {
             proxy.set_ingress_ports(IngressPorts::default());
         }
     }
-}
-
-/// Keeps the Node's annotation equal to the status. `None` leaves that of the previous agent in place.
-pub(super) async fn publish(context: Arc<Context>, status: watch::Receiver<Option<Status>>) {
-    annotation::publish(context, LISTENERS, status).await;
 }

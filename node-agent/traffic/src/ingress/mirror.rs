@@ -57,7 +57,9 @@ where
         };
         match event {
             Event::Init => self.listing.clear(),
-            Event::InitApply(object) => drop(self.listing.insert(key(&object), (self.summarize)(object))),
+            Event::InitApply(object) => {
+                self.listing.insert(key(&object), (self.summarize)(object));
+            }
             Event::InitDone => {
                 self.objects = Some(std::mem::take(&mut self.listing));
                 return true;
@@ -65,18 +67,15 @@ where
             Event::Apply(object) => {
                 let (key, objects) = (key(&object), self.objects.get_or_insert_default());
                 let new = (self.summarize)(object);
-                // An equal summary keeps its identity.
+                // An equal summary is not replaced, because readers detect changes by pointer.
                 if objects.get(&key) != Some(&new) {
                     objects.insert(key, new);
                     return true;
                 }
             }
             Event::Delete(object) => {
-                return self
-                    .objects
-                    .get_or_insert_default()
-                    .remove(&key(&object))
-                    .is_some();
+                let objects = self.objects.get_or_insert_default();
+                return objects.remove(&key(&object)).is_some();
             }
         }
         false
@@ -98,7 +97,8 @@ fn waiting_client(client: Client) -> Client {
                     return Ok::<_, kube::Error>(response);
                 }
                 drop(response);
-                if !std::mem::replace(&mut is_logged, true) {
+                if !is_logged {
+                    is_logged = true;
                     info!(%status, path = head.uri.path(), "the server does not offer Ingresses to this node; waiting for its upgrade");
                 }
                 tokio::time::sleep(skiff_support::backoff::jittered(UNAVAILABLE_DELAY)).await;

@@ -34,6 +34,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
 use skiff_netns_proxy::{exposition::Exposition, succession};
+use skiff_protocol::names::ingress::LISTENERS;
 use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 pub(crate) use self::listeners::Status;
@@ -42,6 +43,7 @@ use self::{
     secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
 };
 use crate::{
+    annotation,
     context::Context,
     events::{self, Problem},
     relay::ClusterDialer,
@@ -76,7 +78,7 @@ impl State {
         json!({ "listeners": { "http": http, "https": https }, "routes": routes })
     }
 
-    /// Follows the listeners, which are `None` until the first routes are in place.
+    /// Returns a receiver of the listeners, which are `None` until the first routes are in place.
     pub fn listeners(&self) -> watch::Receiver<Option<Status>> {
         self.status.subscribe()
     }
@@ -122,9 +124,8 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         "skiff-ingress",
         problems.subscribe(),
     ));
-    context
-        .tasks
-        .spawn(listeners::publish(Arc::clone(&context), state.status.subscribe()));
+    let publishing = annotation::publish(Arc::clone(&context), LISTENERS, state.status.subscribe());
+    context.tasks.spawn(publishing);
     let controller = Controller {
         classes: Mirror::new(context.node.client.clone(), class::of),
         ingresses: Mirror::new(context.node.client.clone(), |ingress| {
@@ -223,18 +224,16 @@ impl Controller {
         }
     }
 
-    /// Brings the proxy up to date. Returns `None` while an input is missing, and else whether anything was translated.
+    /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether anything was translated.
     fn configure(&mut self) -> Option<bool> {
         let (ingresses, none) = (self.ingresses.objects.as_ref()?, class::Classes::new());
-        let classes = self
-            .classes
-            .objects
-            .as_ref()
-            .or(ingresses.is_empty().then_some(&none))?;
-        let (changes, cluster_domain) = (
-            std::mem::take(&mut self.changes),
-            &self.context.config.cluster_domain,
-        );
+        let classes = match &self.classes.objects {
+            Some(classes) => classes,
+            None if ingresses.is_empty() => &none,
+            None => return None,
+        };
+        let changes = std::mem::take(&mut self.changes);
+        let cluster_domain = &self.context.config.cluster_domain;
         if changes.ingresses || changes.classes || self.compiler.is_busy() {
             let mut is_served = class::served_filter(classes);
             let served = ingresses
@@ -262,7 +261,7 @@ impl Controller {
             }
         }
         let secrets = self.secrets.loaded();
-        // The notice of a Secret may lag, and the listeners must not open before it is in the table.
+        // The notification of a loaded Secret may lag, and the listeners must not open before the Secret is in the table.
         let is_warming_up = self.listeners.status == Status::default();
         if changes.secrets || is_warming_up {
             self.shards.compare_secrets(&secrets);
@@ -278,22 +277,24 @@ impl Controller {
         if self.shards.lacks_service(inputs) {
             return None;
         }
-        // Large tables take a while. Leases and pods move to another thread meanwhile.
+        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another thread.
         let translated = match self.shards.is_stale() {
             true => block_in_place(|| self.shards.translate(inputs)),
             false => None,
         };
         let (table, has_new_groups) = translated.unzip();
         // Backends are added before their routes, and removed after them.
-        let unused = (has_new_groups == Some(true)).then(|| self.groups.replace(self.shards.plans()));
+        let mut unused = Vec::new();
+        if has_new_groups == Some(true) {
+            unused = self.groups.replace(self.shards.plans());
+        }
         self.groups.apply(&self.proxy, &self.dialer);
         if let Some(table) = table {
             block_in_place(|| self.proxy.set_table(table));
         }
-        unused
-            .iter()
-            .flatten()
-            .for_each(|name| self.proxy.remove_backends(name));
+        for name in &unused {
+            self.proxy.remove_backends(name);
+        }
         self.table.subscription.acknowledge(self.services_version);
         Some(has_new_groups.is_some())
     }
@@ -310,7 +311,7 @@ impl Controller {
             let deadline = *self
                 .warm_up_deadline
                 .get_or_insert_with(|| Instant::now() + WARM_UP_TIMEOUT);
-            // The previous agent has the Secrets, and serves meanwhile.
+            // The deadline does not apply during a handover, because the previous agent has the Secrets and serves meanwhile.
             let is_late = deadline <= Instant::now() && succession::phase() != succession::Phase::Loading;
             if self.has_secrets || is_late {
                 self.warm_up_deadline = Some(deadline.min(Instant::now()));
@@ -338,11 +339,9 @@ impl Controller {
             .collect();
         for error in &self.listeners.status.errors {
             let message = format!("a node {error} (`skiff status` names the node)");
-            problems.extend(
-                self.shards
-                    .ingresses()
-                    .map(|ingress| ingress.problem("FailedToListen", message.clone())),
-            );
+            for ingress in self.shards.ingresses() {
+                problems.insert(ingress.problem("FailedToListen", message.clone()));
+            }
         }
         self.problems
             .send_if_modified(|known| std::mem::replace(known, problems) != *known);

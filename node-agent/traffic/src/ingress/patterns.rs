@@ -5,13 +5,13 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 use skiff_ingress::{Pattern, PatternError};
 
-/// A request may be matched against each.
+/// The limit on the expressions of one Ingress, because a request may be matched against each.
 const MAX_PATTERNS: usize = 200;
 
-/// How a text is compiled.
+/// The syntax that a text is compiled with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Syntax {
-    /// A regular expression for the start of a path, in any case.
+    /// A case-insensitive regular expression for the start of a path.
     Regex,
     /// nginx's prefix, which need not end at a slash.
     Literal,
@@ -34,7 +34,7 @@ struct Compiled {
     is_prepared: bool,
 }
 
-/// A cache, because compiling takes far longer than translating. All values are equal.
+/// The cache of an Ingress's compiled expressions. Compiling takes far longer than translating. All caches compare equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patterns(Arc<Mutex<Compiled>>);
 

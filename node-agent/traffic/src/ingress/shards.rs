@@ -1,7 +1,8 @@
-//! Divides the Ingresses into shards that are translated apart, so that a change costs a small part of a whole translation.
+//! Divides the Ingresses into shards that are translated separately, so that a change costs a small part of a whole translation.
 //!
-//! Ingresses affect each other only through their hosts. Those that are linked by exact names are in one shard. The *broad* ones, which
-//! have a wildcard, no host or too many paths, can affect any other. They have a shard of their own, and are context to all others.
+//! Ingresses affect each other only through their hosts, so Ingresses that are linked by exact names share a shard. A *broad* Ingress has a
+//! wildcard, no host or too many paths, and can affect any other. The broad ones have a shard of their own, and are also translated with
+//! every other shard.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -17,18 +18,18 @@ use super::{
     translate::{Inputs, Plan, translate},
 };
 
-/// Besides the broad one, which comes first.
+/// The number of shards besides the broad one, which has index 0.
 const SHARDS: usize = 32;
 
 #[derive(Default)]
 struct Shard {
-    /// Its own Ingresses and the broad ones, by name.
+    /// The shard's own Ingresses, then the broad ones, each sorted by name.
     ingresses: Vec<Arc<Source>>,
     services: BTreeSet<String>,
-    /// The Secrets that they need, as the last translation saw them.
+    /// The Secrets that the Ingresses need, as the last translation saw them.
     secrets: BTreeMap<String, Option<Loaded>>,
     is_stale: bool,
-    /// Has only the routes and certificates of its own hosts.
+    /// The last translation, reduced to the routes and certificates of the shard's own hosts.
     plan: Plan,
 }
 
@@ -77,7 +78,7 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
             .map_or(0, |first| 1 + hash(ingresses[first]) % SHARDS)
     });
     let mut shards: Vec<_> = shards.collect();
-    // Repeating that much context would cost more than it saves.
+    // Every shard repeats the broad Ingresses. If those are a large part of the whole, sharding costs more than it saves.
     let cost = |ingress: &Source| 1 + ingress.cost.plain;
     let broad = shards.iter().zip(ingresses).filter(|(shard, _)| **shard == 0);
     let broad: usize = broad.map(|(_, ingress)| cost(ingress)).sum();
@@ -126,8 +127,10 @@ impl Shards {
                 .map(|key| (key, None))
                 .collect();
             has_new_needs |= shard.services != services || !shard.secrets.keys().eq(secrets.keys());
-            (shard.ingresses, shard.services, shard.secrets, shard.is_stale) =
-                (all.cloned().collect(), services, secrets, true);
+            shard.ingresses = all.cloned().collect();
+            shard.services = services;
+            shard.secrets = secrets;
+            shard.is_stale = true;
         }
         has_new_needs
     }
@@ -135,12 +138,8 @@ impl Shards {
     /// Divides the Ingresses again, unless all have kept their hosts and about their size.
     fn update_division(&mut self, ingresses: &[&Arc<Source>]) {
         let mut holds = self.served.len() == ingresses.len();
-        for (old, new) in self
-            .served
-            .iter_mut()
-            .zip(ingresses)
-            .filter(|(old, new)| !Arc::ptr_eq(old, new))
-        {
+        let pairs = self.served.iter_mut().zip(ingresses);
+        for (old, new) in pairs.filter(|(old, new)| !Arc::ptr_eq(old, new)) {
             holds = holds
                 && old.exceeded == new.exceeded
                 && old.cost.plain.checked_ilog2() == new.cost.plain.checked_ilog2()
@@ -161,7 +160,7 @@ impl Shards {
         self.served.iter()
     }
 
-    /// This list and the next may have repetitions.
+    /// Returns the Services that the Ingresses need. Like [`Self::secrets`], it may repeat a name.
     pub fn services(&self) -> impl Iterator<Item = &String> {
         self.shards.iter().flat_map(|shard| &shard.services)
     }
@@ -174,14 +173,14 @@ impl Shards {
         self.shards.iter().map(|shard| &shard.plan)
     }
 
-    /// Has the users of a Service translated again, or all Ingresses.
+    /// Marks the shards that use a Service as stale, or all shards for `None`.
     pub fn invalidate(&mut self, service: Option<&str>) {
         for shard in &mut self.shards {
             shard.is_stale = shard.is_stale || service.is_none_or(|name| shard.services.contains(name));
         }
     }
 
-    /// Has the users of changed Secrets translated again.
+    /// Marks the shards whose Secrets have changed as stale.
     pub fn compare_secrets(&mut self, loaded: &BTreeMap<String, Loaded>) {
         for shard in &mut self.shards {
             shard.is_stale |= shard
@@ -209,12 +208,10 @@ impl Shards {
     /// Translates the stale shards. If there was one, returns the whole table, and whether the backend groups differ.
     pub fn translate(&mut self, inputs: Inputs<'_>) -> Option<(RouteTable, bool)> {
         let mut has_new_groups = None;
-        for (number, shard) in self
-            .shards
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, shard)| shard.is_stale)
-        {
+        for (number, shard) in self.shards.iter_mut().enumerate() {
+            if !shard.is_stale {
+                continue;
+            }
             let mut ingresses: Vec<&Source> = shard.ingresses.iter().map(Arc::as_ref).collect();
             ingresses.sort_by_key(|ingress| ingress.seniority());
             let mut plan = translate(&ingresses, inputs);
@@ -229,25 +226,16 @@ impl Shards {
             for (key, seen) in &mut shard.secrets {
                 *seen = inputs.secrets.get(key).cloned();
             }
-            (shard.plan, shard.is_stale) = (plan, false);
+            shard.plan = plan;
+            shard.is_stale = false;
         }
         let has_new_groups = has_new_groups?;
-        self.certificates = self
-            .plans()
-            .flat_map(|plan| &plan.table.certificates)
-            .cloned()
-            .collect();
-        let routes = self
-            .plans()
-            .flat_map(|plan| &plan.table.routes)
-            .cloned()
-            .collect();
-        Some((
-            RouteTable {
-                routes,
-                certificates: self.certificates.clone(),
-            },
-            has_new_groups,
-        ))
+        let mut table = RouteTable::default();
+        for plan in self.plans() {
+            table.routes.extend_from_slice(&plan.table.routes);
+            table.certificates.extend_from_slice(&plan.table.certificates);
+        }
+        self.certificates = table.certificates.clone();
+        Some((table, has_new_groups))
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
 use kube::ResourceExt as _;
 use skiff_ingress::{Host, Namespaces, PathMatch};
 use skiff_protocol::ingress::{
@@ -34,9 +34,9 @@ pub(super) struct Source {
     pub class: Option<String>,
     /// Empty if the Ingress is too large.
     pub spec: IngressSpec,
-    /// Why the Ingress is too large to be served, for messages.
+    /// The reason why the Ingress is too large to be served, for messages.
     pub exceeded: Option<String>,
-    /// Its access rules, whether they are implemented or not.
+    /// The Ingress's access rules, whether they are implemented or not.
     pub restriction: Option<Restriction>,
     /// The access rule that cannot be honoured, for messages. It closes the routes.
     pub closure: Option<String>,
@@ -205,7 +205,7 @@ impl Source {
         self.host_names().chain(hosts.map(String::as_str))
     }
 
-    /// Returns the hosts that its access rules apply to.
+    /// Returns the hosts that the Ingress's access rules apply to.
     pub fn restricted_hosts(&self) -> Vec<Host> {
         match &self.restriction {
             Some(restriction) if restriction.covers_hosts => self.claimed_hosts().map(Host::parse).collect(),
@@ -251,7 +251,7 @@ impl Source {
         routes
     }
 
-    /// Returns `namespace/name` of each Service that it may name.
+    /// Returns `namespace/name` of each Service that the Ingress may name.
     pub fn services(&self, cluster_domain: &str) -> impl Iterator<Item = String> {
         let auth = self.settings.access.auth_service(&self.namespace, cluster_domain);
         service_names(&self.spec)
@@ -260,7 +260,7 @@ impl Source {
             .chain(auth.map(|(key, _)| key))
     }
 
-    /// Returns the keys of all Secrets that it needs.
+    /// Returns the keys of all Secrets that the Ingress needs.
     pub fn secret_keys(&self) -> impl Iterator<Item = String> {
         let credentials = self
             .settings
@@ -292,54 +292,47 @@ impl Source {
         self.spec.tls.iter().flatten().filter_map(move |tls| {
             let name = tls.secret_name.as_deref().filter(|name| !name.is_empty())?;
             let hosts = tls.hosts.as_deref().unwrap_or_default();
-            seen.insert((name, hosts))
-                .then(|| (name, hosts.iter().map(|host| Host::parse(host)).collect()))
+            if !seen.insert((name, hosts)) {
+                return None;
+            }
+            Some((name, hosts.iter().map(|host| Host::parse(host)).collect()))
         })
     }
 }
 
-/// Most Ingresses have no annotation, and share one value.
+/// The settings that all Ingresses without ingress-nginx annotations share.
 static NO_SETTINGS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
 
 fn settings(ingress: &Ingress) -> Arc<Settings> {
-    match ingress
-        .annotations()
-        .keys()
-        .any(|key| key.starts_with(nginx::PREFIX))
-    {
-        true => Arc::new(Settings::parse(
-            ingress.annotations(),
-            ingress.metadata.namespace.as_deref().unwrap_or_default(),
-        )),
-        false => Arc::clone(&NO_SETTINGS),
+    let annotations = ingress.annotations();
+    if !annotations.keys().any(|key| key.starts_with(nginx::PREFIX)) {
+        return Arc::clone(&NO_SETTINGS);
     }
+    let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+    Arc::new(Settings::parse(annotations, namespace))
 }
 
 fn exceeded_limit(spec: &IngressSpec) -> Option<String> {
     let rules = spec.rules.as_deref().unwrap_or_default();
     let tls = spec.tls.as_deref().unwrap_or_default();
-    let paths = rules
-        .iter()
-        .flat_map(|rule| &rule.http)
-        .flat_map(|http| &http.paths);
+
     let tls_hosts = tls.iter().flat_map(|entry| &entry.hosts).flatten();
     let size = Size {
         rules: rules.len(),
-        paths: paths.count(),
+        paths: paths(spec).count(),
         tls_entries: tls.len(),
         tls_hosts: tls_hosts.count(),
     };
     size.exceeded_limit()
 }
 
+fn paths(spec: &IngressSpec) -> impl Iterator<Item = &HTTPIngressPath> {
+    let rules = spec.rules.iter().flatten();
+    rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths)
+}
+
 fn service_names(spec: &IngressSpec) -> BTreeSet<String> {
-    let paths = spec
-        .rules
-        .iter()
-        .flatten()
-        .flat_map(|rule| &rule.http)
-        .flat_map(|http| &http.paths);
-    let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+    let backends = paths(spec).map(|path| &path.backend).chain(&spec.default_backend);
     backends
         .filter_map(|backend| Some(backend.service.as_ref()?.name.clone()))
         .collect()

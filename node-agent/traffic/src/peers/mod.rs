@@ -83,7 +83,7 @@ pub(crate) async fn follow(
     address_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut mtu_checks = tokio::time::interval(MTU_CHECK);
     mtu_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // The time of the next reconfiguration, after a change or a failure.
+    // `due` is the time of the next reconfiguration, after a change or a failure.
     let mut due = None;
     let mut names_are_stale = false;
     let mut cooldown_end = tokio::time::Instant::now();
@@ -153,7 +153,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Publishes the state of the paths to other nodes for the Node's condition, unless that holds an error.
+/// Publishes the state of the paths to other nodes for the Node's condition, unless the condition holds an error.
 fn publish_status(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &ClusterDialer) {
     let mut text = describe(network);
     text.push_str(&describe_fallback(
@@ -182,7 +182,7 @@ fn publish_status(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, di
     });
 }
 
-/// Describes the tunnel for the Node's condition. It has no count of peers: each join would make every node write its status.
+/// Describes the tunnel for the Node's condition. The text has no count of peers, or each join would make every node write its status.
 fn describe(network: &PodNetwork) -> String {
     let device = match network.tunnel_kind() {
         Some(TunnelKind::Tun) => "a TUN device".to_owned(),
@@ -215,7 +215,7 @@ async fn configure_peers(
     roster: &Roster,
     open: &mut Option<Listeners>,
 ) -> anyhow::Result<()> {
-    // Before the relay listens.
+    // The keys are set before the relay listens, because it refuses peers whose key it does not know.
     dialer.keys.set(roster.node_keys());
     let opened = match open {
         Some(opened) => opened,

@@ -1,4 +1,4 @@
-//! The peer information in Node objects. No I/O.
+//! Tracks the peer information in Node objects, without any I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ struct Entry {
     key: Option<String>,
     tunnel: Option<String>,
     relay: Option<String>,
-    /// The key of its certificate.
+    /// The key of the node's certificate.
     node_key: Option<String>,
     addresses: Vec<IpAddr>,
 }
@@ -96,7 +96,7 @@ impl Roster {
         self.nodes.values().filter_map(|entry| entry.range)
     }
 
-    /// The names and addresses of all nodes, this one too.
+    /// Returns the names and addresses of all nodes, including this one.
     pub fn names(&self) -> impl Iterator<Item = (&str, &[IpAddr])> {
         self.nodes
             .iter()
@@ -117,7 +117,7 @@ impl Roster {
         self.nodes.get(&self.own).is_some_and(|entry| {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
-                    // Servers of earlier releases do not show it.
+                    // Servers of earlier releases do not show the node key, so its absence is no reason to write it.
                     NODE_KEY if entry.node_key.is_none() => return true,
                     NODE_KEY => &entry.node_key,
                     TUNNEL_KEY => &entry.key,

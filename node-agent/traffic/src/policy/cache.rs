@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 /// Returns the value to cache for an object, if any.
 type Keep<K, V> = Box<dyn Fn(&K) -> Option<V> + Send>;
 
-/// The cached objects of one kind, by namespace and name. Dropping it ends the watch.
+/// The cached objects of one kind, by namespace and name. Dropping the cache ends the watch.
 pub(super) struct WatchCache<K, V> {
     events: BoxStream<'static, Event<K>>,
     pub objects: BTreeMap<String, V>,
@@ -61,7 +61,8 @@ where
             Event::InitDone => {
                 let new = std::mem::take(&mut self.listing);
                 let changed = !self.is_listed || new != self.objects;
-                (self.objects, self.is_listed) = (new, true);
+                self.objects = new;
+                self.is_listed = true;
                 changed
             }
             Event::Apply(object) => {

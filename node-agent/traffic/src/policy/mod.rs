@@ -50,15 +50,15 @@ use self::{
 };
 use crate::context::Context;
 
-/// Changes within this time after an update are applied together. The first after a quiet period is applied at once, because a held
-/// client may wait for that pod.
+/// The time after an update within which changes are applied together. The first change after a quiet period is applied at once, because a
+/// held client may wait for that pod.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// No rules are applied while a watch is listing. After this many updates in a row that start one, the node watches everything, so
-/// that a namespace which keeps changing its peers does not hold up the others.
+/// The number of consecutive updates that may start a watch before the node watches everything. No rules are applied while a watch is
+/// listing, so a namespace that keeps changing its peers would hold up the others.
 const MAX_UNSETTLED_UPDATES: u32 = 16;
-/// How long the node then keeps those watches.
+/// How long the node keeps watching everything after [`MAX_UNSETTLED_UPDATES`].
 const WIDE_PERIOD: Duration = Duration::from_secs(300);
 const CLOSED_MESSAGE: &str = "The NetworkPolicies of this namespace are too large for this node, so they allow no traffic; use fewer rules, peers or ports";
 
@@ -72,9 +72,9 @@ struct Watches {
     policies: WatchCache<NetworkPolicy, NetworkPolicy>,
     namespaces: Option<WatchCache<Namespace, Namespace>>,
     pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
-    /// The updates that have started a watch since all watches were last listed.
+    /// The number of updates that have started a watch since all watches were last listed.
     unsettled: u32,
-    /// Until then all pods and namespaces are watched.
+    /// The time until which all pods and namespaces are watched.
     wide_until: Instant,
 }
 
@@ -138,7 +138,9 @@ impl Watches {
         } else {
             needs.scopes(namespaces)
         };
-        self.unsettled += u32::from(scopes.iter().any(|scope| !self.pods.contains_key(scope)));
+        if scopes.iter().any(|scope| !self.pods.contains_key(scope)) {
+            self.unsettled += 1;
+        }
         self.pods.retain(|scope, _| scopes.contains(scope));
         for scope in scopes {
             let watch = |scope: &Scope| watch_pods(self.client.clone(), scope, self.node.clone());
@@ -270,7 +272,12 @@ async fn apply(
         let is_too_large = outcome
             .as_ref()
             .is_err_and(|error| error.source.raw_os_error() == Some(libc::EMSGSIZE));
-        if !is_too_large || !shares.close_largest() {
+        let has_closed = if is_too_large {
+            shares.close_largest()
+        } else {
+            false
+        };
+        if !has_closed {
             return (update, outcome);
         }
     }
@@ -292,16 +299,16 @@ async fn follow(
     let mut in_force = None;
     loop {
         let has_policies = watches.policies.is_listed;
-        first_list.take_if(|_| has_policies);
-        lacks_policies.store(
-            watches.policies.is_listed && watches.policies.objects.is_empty(),
-            Ordering::Relaxed,
-        );
+        if has_policies {
+            drop(first_list.take());
+        }
+        let is_empty = has_policies && watches.policies.objects.is_empty();
+        lacks_policies.store(is_empty, Ordering::Relaxed);
         let changed = tokio::select! {
             // Events that have already arrived go into the same update.
             biased;
             changed = watches.next() => changed,
-            Some(pod_events) = pod_events.recv() => match pod_events {
+            Some(event) = pod_events.recv() => match event {
                 PodEvent::Attached(address, answer) => {
                     waiting.push((address, answer));
                     due = Some(Instant::now());
@@ -317,10 +324,11 @@ async fn follow(
                     continue;
                 };
                 let (update, outcome) = apply(shares, in_force.as_ref(), &set).await;
-                due = outcome.as_ref().err().map(|error| {
+                due = None;
+                if let Err(error) = &outcome {
                     warn!(error = chain(error), "failed to apply NetworkPolicies");
-                    Instant::now() + RETRY_DELAY
-                });
+                    due = Some(Instant::now() + RETRY_DELAY);
+                }
                 for (address, answer) in waiting.drain(..) {
                     let has_rules = update.rules.contains_key(&address.v4.into());
                     let _ = answer.send(if has_rules { outcome.clone() } else { Ok(()) });

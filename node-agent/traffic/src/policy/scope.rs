@@ -18,7 +18,7 @@ use super::select::PodFacts;
 
 /// Each scope is a watch with its own connection, so more than these are merged into wider ones.
 const MAX_SCOPES: usize = 8;
-/// With more peers than this a node watches all pods, which is cheaper than to merge their scopes.
+/// The number of peers above which a node watches all pods, which is cheaper than merging their scopes.
 const MAX_PEERS: usize = 4096;
 
 /// The pods of one watch. The default is all pods.

@@ -3,7 +3,7 @@
 //! Source: Kubernetes, "Network Policies": a pod that some policy selects for a direction may do there what any of these policies
 //! allows, and nothing else.
 //!
-//! Each namespace is evaluated alone, within a [`Budget`]. Beyond that its policies allow nothing.
+//! Each namespace is evaluated alone, within a [`Budget`]. If it exceeds the budget, its policies allow nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -30,12 +30,12 @@ pub(super) struct PodFacts {
     /// One address per IP family.
     pub addresses: Vec<IpAddr>,
     pub labels: BTreeMap<String, String>,
-    /// Name, protocol and number of its named ports, ordered by the first two.
+    /// The name, protocol and number of each named port, sorted by name and protocol.
     ports: Vec<(String, u8, u16)>,
 }
 
 impl PodFacts {
-    /// Takes the addresses from the pod's status. `None` for a pod without an address of its own, or one that has terminated.
+    /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
         let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -50,7 +50,7 @@ impl PodFacts {
         (!addresses.is_empty()).then(|| Self::at(pod, addresses))
     }
 
-    /// Uses `addresses`, which the API may not have yet.
+    /// Returns the facts of a pod with `addresses`, which the API may not have yet.
     pub fn at(pod: &Pod, addresses: impl IntoIterator<Item = IpAddr>) -> Self {
         let spec = pod.spec.iter();
         let containers = spec.flat_map(|spec| {
@@ -105,7 +105,7 @@ pub(super) struct RuleInputs<'w> {
     pub policies: &'w BTreeMap<String, NetworkPolicy>,
     /// The pods of this node.
     pub own: &'w [PodFacts],
-    /// The pods of other nodes that may be their peers.
+    /// The pods of other nodes that may be peers of the local pods.
     pub others: &'w [&'w PodFacts],
     pub namespaces: &'w BTreeMap<String, Namespace>,
 }
@@ -227,12 +227,8 @@ impl<'w> Evaluation<'w> {
         (policy, selected): &Selection<'_>,
         rules: &mut [PodRules],
     ) -> Result<(), OverBudget> {
-        for rule in policy
-            .ingress
-            .iter()
-            .flatten()
-            .filter(|_| restricts(policy, "Ingress"))
-        {
+        let ingress = policy.ingress.as_ref().filter(|_| restricts(policy, "Ingress"));
+        for rule in ingress.into_iter().flatten() {
             let peers = self.peers(rule.from.as_deref())?;
             for &position in selected {
                 let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
@@ -240,12 +236,8 @@ impl<'w> Evaluation<'w> {
                 rules[position].ingress.get_or_insert_default().extend(allowed);
             }
         }
-        for rule in policy
-            .egress
-            .iter()
-            .flatten()
-            .filter(|_| restricts(policy, "Egress"))
-        {
+        let egress = policy.egress.as_ref().filter(|_| restricts(policy, "Egress"));
+        for rule in egress.into_iter().flatten() {
             let peers = self.peers(rule.to.as_deref())?;
             let allowed = self.allowed(&peers, rule.ports.as_deref(), None)?;
             for &position in selected {
@@ -352,9 +344,10 @@ impl<'w> Evaluation<'w> {
             }
             for namespace in self.namespaces_of(peer)? {
                 for &pod in self.pods.get(namespace).into_iter().flatten() {
-                    if self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)?
-                        && seen.insert(std::ptr::from_ref(pod))
-                    {
+                    if !self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)? {
+                        continue;
+                    }
+                    if seen.insert(std::ptr::from_ref(pod)) {
                         self.budget.spend(Budget::STEPS_PER_PEER)?;
                         ranges.extend(pod.ranges());
                         pods.push(pod);

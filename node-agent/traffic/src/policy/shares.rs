@@ -11,17 +11,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_pod_network::policy::{Allow, PodRules, Rules};
 use skiff_pod_spec::selector::selects;
 
-/// The steps of one namespace in a cluster of any size. A step compares one label or one port.
+/// The base budget of steps for one namespace. A step compares one label or one port.
 const BASE_STEPS: usize = 10_000_000;
-/// The further steps for each pod and namespace that the node knows.
+/// The additional steps for each pod and namespace that the node knows.
 const STEPS_PER_OBJECT: usize = 500;
-/// The address ranges, ports and rules of one namespace in a cluster of any size, counted for each of its local pods.
+/// The base budget of items for one namespace. Address ranges, ports and rules count once for each local pod that has them.
 const BASE_ITEMS: usize = 250_000;
-/// The further items for each pair of a local pod and a known pod or namespace.
+/// The additional items for each pair of a local pod and a known pod or namespace.
 const ITEMS_PER_PAIR: usize = 4;
-/// The most packet rules of one namespace. The kernel's time to install them grows with the square of their number.
+/// The limit on the packet rules of one namespace. The kernel's time to install them grows with the square of their number.
 const MAX_KERNEL_RULES: usize = 10_000;
-/// A packet rule takes as much of a message to the kernel as this many address ranges.
+/// The number of address ranges that take as much of a netlink message as one packet rule.
 const RANGES_PER_KERNEL_RULE: usize = 5;
 
 /// The policies of a namespace need more than its share.
@@ -102,7 +102,7 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Takes the rules of an evaluation, and closes them if that has failed or they are too many.
+    /// Takes the rules of an evaluation, and closes them if the evaluation has failed or they are too many.
     pub fn new(namespace: &str, pods: Vec<(Vec<IpAddr>, PodRules)>, outcome: Result<(), OverBudget>) -> Self {
         // Pods with equal rules share them in the kernel.
         let lists = pods.iter().flat_map(|(_, rules)| [&rules.ingress, &rules.egress]);
@@ -130,7 +130,8 @@ impl Share {
         for allowed in lists.flatten() {
             *allowed = Vec::new();
         }
-        (self.weight, self.is_closed) = (0, true);
+        self.weight = 0;
+        self.is_closed = true;
     }
 }
 
@@ -154,6 +155,10 @@ impl Shares {
     /// Closes the namespace whose rules take the most room in the kernel. Returns false if none takes any.
     pub fn close_largest(&mut self) -> bool {
         let open = self.0.iter_mut().filter(|share| share.weight > 0);
-        open.max_by_key(|share| share.weight).map(Share::close).is_some()
+        let Some(largest) = open.max_by_key(|share| share.weight) else {
+            return false;
+        };
+        largest.close();
+        true
     }
 }

@@ -51,7 +51,7 @@ struct Agent {
     name: String,
     address: SocketAddr,
     tls: Arc<ClientConfig>,
-    /// The namespace in which connections to it are made.
+    /// The namespace in which connections to the agent are made.
     host: Arc<Namespace>,
     /// The last handshake found no common protocol version.
     is_incompatible: AtomicBool,
@@ -230,7 +230,13 @@ impl NodeDialer {
             .take(Pool::Relay, Holder::pod(request.client.ip()), 1)
             .ok()?;
         let answer = self.ask(request).await?;
-        Some(answer.map(|connection| drop(self.recycle.send(connection))))
+        match answer {
+            Ok(connection) => {
+                let _ = self.recycle.send(connection);
+                Some(Ok(()))
+            }
+            Err(error) => Some(Err(error)),
+        }
     }
 
     /// Sends a request, and returns the connection if the agent accepts; `None` if it is unreachable.
@@ -272,7 +278,7 @@ impl NodeDialer {
     }
 }
 
-/// Like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
+/// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
 async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
     let version = Version::negotiated(connection.get_ref().1.alpn_protocol());
     if request.purpose == Purpose::Predial && version < Version::V2 {
@@ -353,7 +359,7 @@ mod tests {
 
     /// A fake peer agent, which ends every stream at once, and a backend that is reachable through the "tunnel".
     struct FakePeer {
-        /// Its listener and its accepted sockets.
+        /// The peer's listener and its accepted sockets.
         sockets: Arc<Mutex<Vec<Socket>>>,
         /// How long its backends take to accept.
         backend_delay: Arc<Mutex<Duration>>,

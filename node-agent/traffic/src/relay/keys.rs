@@ -1,4 +1,5 @@
-//! The keys that the Nodes name. A displaced machine still has a valid certificate for its former name, but not that key.
+//! The certificate keys that the Nodes name. A displaced machine still has a valid certificate for its former name, but not the key that
+//! the Node names.
 
 use std::{collections::HashMap, io};
 
@@ -26,7 +27,7 @@ impl NodeKeys {
         Err(io::Error::from_raw_os_error(libc::EACCES))
     }
 
-    /// Returns when the Node names another key. Its deletion is not enough, because it may come back.
+    /// Returns when the Node names another key. Deleting the Node is not enough, because it may come back.
     pub(super) async fn replaced(&self, node: &str, key: &str) {
         let _ = self
             .0

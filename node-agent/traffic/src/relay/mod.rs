@@ -57,9 +57,9 @@ use self::{
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection without a request is closed after this long.
+/// The time after which a connection without a request is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// A peer that is silent for this long counts as dead: see `silence`.
+/// The silence after which a peer counts as dead.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 static SHED: ShedCounter = ShedCounter::new(
@@ -81,7 +81,7 @@ pub(crate) struct RelayPeer {
     pub range: DualRange,
     /// Where its agent listens.
     pub address: SocketAddr,
-    /// The key of its certificate, if the server shows it.
+    /// The key of the node's certificate, if the server shows it.
     pub key: Option<String>,
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct ClusterDialer {
     control: tokio::runtime::Handle,
     /// The backends of served Ingresses.
     ingress_backends: RwLock<HashSet<SocketAddr>>,
-    /// Those of Gateways.
+    /// The backends of the routes of Gateways.
     gateway_backends: RwLock<HashSet<SocketAddr>>,
 }
 
@@ -210,7 +210,7 @@ impl ClusterDialer {
         *self.ingress_backends.write() = backends;
     }
 
-    /// Like [`Self::set_ingress_backends`], for the routes of Gateways.
+    /// Sets the backends of Gateway routes, which are opened like those of [`Self::set_ingress_backends`].
     pub fn set_gateway_backends(&self, backends: HashSet<SocketAddr>) {
         *self.gateway_backends.write() = backends;
     }
@@ -220,7 +220,7 @@ impl ClusterDialer {
     pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, Task)> {
         let host = self.network.host();
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        // By its purpose, because the predecessor may have had to choose another port.
+        // The socket is named by its purpose instead of its port, because the predecessor may have had to choose another port.
         let name = format!("relay/{}/any", host.id()?);
         let listener = match sockets::claim(&name) {
             Some(inherited) => inherited.into(),
@@ -238,7 +238,8 @@ impl ClusterDialer {
                 // The second descriptor is for the backend.
                 let Ok(permit) = DESCRIPTORS.take(Pool::Relay, Holder::outside(from.ip()), 2) else {
                     SHED.add();
-                    return abort(&stream);
+                    abort(&stream);
+                    return;
                 };
                 let dialer = Arc::clone(&dialer);
                 tokio::spawn(async move {
@@ -266,7 +267,8 @@ impl ClusterDialer {
             return self.serve_transfer(&node, &key, connection).await;
         }
         let (home, mut returned) = mpsc::unbounded_channel();
-        // The peer repeats a request that a pooled connection drops, but not the first of a new one.
+        // The first request gets a grace period at a handover. The peer repeats a request that a pooled connection drops, but not the first
+        // of a new connection.
         let mut grace = Some(HANDSHAKE_TIMEOUT);
         loop {
             let grace = grace.take();
@@ -311,10 +313,7 @@ impl ClusterDialer {
     /// Connects to a local backend from inside its namespace, with the client's address. The peer times out sooner if there are other backends.
     async fn dial(&self, node: &str, request: Request) -> io::Result<TcpStream> {
         let Request { backend, client, .. } = request;
-        if !self.may_speak_for(node, client.ip()) {
-            return Err(io::Error::from_raw_os_error(libc::EACCES));
-        }
-        if !self.admits(client, backend) {
+        if !self.may_speak_for(node, client.ip()) || !self.admits(client, backend) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         let Some(pod) = self.network.pod(backend.ip()) else {
@@ -332,7 +331,7 @@ impl ClusterDialer {
             || self.network.allows(Flow::between(Protocol::Tcp, client, backend))
     }
 
-    /// A node may name its own pods as clients, and any address outside the cluster.
+    /// Whether `node` may name `client`. A node may name its own pods as clients, and any address outside the cluster.
     fn may_speak_for(&self, node: &str, client: IpAddr) -> bool {
         let peers = self.peers.read();
         let owner = peers.at(client.to_canonical());
@@ -378,7 +377,7 @@ impl Dialer for ClusterDialer {
         if self.peers.read().at(backend.to_canonical()).is_some() {
             origin(&self.network, client)
         } else {
-            // As on the kernel path, which the first flow to a Service may precede.
+            // A local pod keeps its source address, as on the kernel path, which the first flow to a Service may precede.
             let client = client.to_canonical();
             let is_local = client.is_ipv4() == backend.is_ipv4() && self.network.pod(backend).is_some();
             self.network
@@ -389,7 +388,7 @@ impl Dialer for ClusterDialer {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
-        // A request that a predecessor has handed over.
+        // This client marks a request that a predecessor has handed over.
         if client == FOREIGN_CLIENT {
             return self.admits(client, backend);
         }

@@ -130,7 +130,7 @@ impl ClusterDialer {
     }
 }
 
-/// Returns `None` if the node does not have the address, cannot be reached or does not support pre-dials.
+/// Asks a node to pre-dial. Returns `None` if it does not have the address, cannot be reached or does not support pre-dials.
 async fn ask(node: &NodeDialer, request: Request) -> Option<Predial> {
     match node.predial(request).await?.map_err(|error| error.raw_os_error()) {
         Ok(()) => Some(Predial::Proceed(None)),

@@ -57,7 +57,7 @@ impl Identity {
             roots.add(root.context("the CA")?)?;
         }
         let mut provider = ring::default_provider();
-        // The fastest suite on processors with AES instructions, and as secure as any.
+        // AES-128-GCM goes first: it is the fastest suite on processors with AES instructions, and as secure as any.
         provider
             .cipher_suites
             .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -70,7 +70,7 @@ impl Identity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(NodesOnly(Arc::clone(&verifier))))
             .with_single_cert(certificates.clone(), key.clone_key())?;
-        // No session resumption: connections are pooled instead.
+        // Session resumption is off, because connections are pooled instead.
         server.send_tls13_tickets = 0;
         server.alpn_protocols = Version::protocols();
         server
@@ -85,7 +85,7 @@ impl Identity {
         })
     }
 
-    /// Returns a client configuration that accepts only `node`. `key` is the one that its Node names, if that is known.
+    /// Returns a client configuration that accepts only `node`. `key` is the key that its Node names, if that is known.
     pub fn client(&self, node: &str, key: Option<&str>) -> Result<Arc<ClientConfig>, Error> {
         let (common_name, key) = (format!("{NODE_PREFIX}{node}"), key.map(str::to_owned));
         let inner = Arc::clone(&self.verifier);

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{ClusterDialer, DEAD_PEER_TIMEOUT, wire::Connection};
 
-/// The acceptor's first byte. A node that it does not know yet gets none, and goes through a server.
+/// The first byte that the acceptor sends. A node that the acceptor does not know yet gets none, and goes through a server.
 const ACCEPTED: u8 = 1;
 
 pub(super) fn is_transfer(connection: &Connection) -> bool {

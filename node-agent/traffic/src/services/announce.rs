@@ -12,7 +12,12 @@
 //! Only an agent that runs as root can do this. Where none can (rootless nodes, or an address outside the nodes' networks), something
 //! else must route the address to a node.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt as _, future::join_all};
 use jiff::Timestamp;
@@ -41,7 +46,7 @@ use tracing::{debug, info, warn};
 
 use crate::context::Context;
 
-/// The namespace and the name prefix of the leases. The API server gives nodes access to these.
+/// The namespace of the leases, in which the API server gives nodes access to them.
 const NAMESPACE: &str = "kube-system";
 
 /// How long a lease lasts without renewal, and how often it is renewed.
@@ -84,7 +89,9 @@ impl Announcer {
             return;
         }
         self.wanted.send_modify(|wanted| {
-            before.map(|before| wanted.remove(&before));
+            if let Some(before) = before {
+                wanted.remove(&before);
+            }
             if let Some((address, service)) = address {
                 self.by_service.insert(name.to_owned(), address);
                 wanted.insert(address, service);
@@ -97,7 +104,7 @@ impl Announcer {
 #[derive(Clone, Debug)]
 struct ObservedLease {
     lease: Lease,
-    /// When it was last seen to change, by the local clock: those of other nodes may be wrong.
+    /// When the lease was last seen to change, by the local clock, because the clocks of other nodes may be wrong.
     at: Instant,
 }
 
@@ -116,7 +123,7 @@ struct State {
     leases: BTreeMap<Ipv4Addr, ObservedLease>,
     /// The addresses that this node announces.
     held: BTreeMap<Ipv4Addr, Arc<Service>>,
-    /// The addresses that it failed to announce, with the time of the next attempt.
+    /// The addresses that this node failed to announce, with the time of the next attempt.
     failed: BTreeMap<Ipv4Addr, Instant>,
 }
 
@@ -157,18 +164,13 @@ fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr
         .iter()
         .filter(|(_, lease)| lease.holder() == Some(me));
     let held = state.held.keys().chain(own.map(|(address, _)| address));
-    let mut unwanted: Vec<Ipv4Addr> = held
-        .filter(|address| !wanted.contains_key(address))
-        .copied()
-        .collect();
-    unwanted.sort();
-    unwanted.dedup();
-    steps.extend(unwanted.into_iter().map(|address| (address, Step::Leave)));
+    let unwanted = BTreeSet::from_iter(held.filter(|address| !wanted.contains_key(address)));
+    steps.extend(unwanted.into_iter().map(|address| (*address, Step::Leave)));
     steps
 }
 
 async fn run(context: Arc<Context>, mut wanted: watch::Receiver<Wanted>, stop: CancellationToken) {
-    // With only some of the Services, it would give up addresses that its predecessor announced.
+    // The announcer waits until all Services are loaded. With only some, it would give up addresses that its predecessor announced.
     stop.run_until_cancelled(succession::reached(Phase::Serving))
         .await;
     loop {
@@ -297,7 +299,7 @@ impl Node<'_> {
 
     async fn stop_announcing(&self, address: Ipv4Addr) -> StepOutcome {
         if let Err(error) = self.network.stop_answering_for(address).await {
-            // The kernel drops it at the end of its lifetime.
+            // The kernel drops the address at the end of its lifetime anyway.
             warn!(error = chain(&error), %address, "failed to remove a LoadBalancer address");
         }
         StepOutcome::Left(address)
@@ -328,13 +330,13 @@ impl Node<'_> {
         let is_mine = before.holder_identity.as_ref() == Some(me);
         let transitions = before.lease_transitions.unwrap_or(-1);
         Lease {
-            metadata: current.map_or_else(
-                || ObjectMeta {
+            metadata: match current {
+                Some(current) => current.metadata.clone(),
+                None => ObjectMeta {
                     name: Some(format!("{LEASE_PREFIX}{address}")),
                     ..ObjectMeta::default()
                 },
-                |current| current.metadata.clone(),
-            ),
+            },
             spec: Some(LeaseSpec {
                 holder_identity: Some(me.clone()),
                 lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
@@ -355,7 +357,7 @@ enum StepOutcome {
     Nothing,
     Held(Ipv4Addr, Box<Lease>),
     Left(Ipv4Addr),
-    /// With the reason, if it is worth reporting.
+    /// The address cannot be announced. The reason is set if it is worth reporting.
     Failed(Ipv4Addr, Option<String>),
 }
 
@@ -365,7 +367,7 @@ impl State {
             return;
         };
         let same = |last: &&ObservedLease| last.lease.resource_version() == lease.resource_version();
-        // The watch echoes this node's own write.
+        // An unchanged version is the watch's echo of this node's own write, and must not restart the timer.
         if self.leases.get(&address).filter(same).is_none() {
             let at = Instant::now();
             self.leases.insert(address, ObservedLease { lease, at });
@@ -373,12 +375,15 @@ impl State {
     }
 
     fn forget(&mut self, lease: &Lease) {
-        address_of(lease).map(|address| self.leases.remove(&address));
+        if let Some(address) = address_of(lease) {
+            self.leases.remove(&address);
+        }
     }
 
     /// Records an outcome, and reports it in the log and as an event.
     fn record(&mut self, step_outcome: StepOutcome, wanted: &Wanted, node: &Node<'_>) {
         let me = &node.context.node.name;
+        let events = &node.context.node.events;
         match step_outcome {
             StepOutcome::Nothing => {}
             StepOutcome::Held(address, lease) => {
@@ -390,10 +395,7 @@ impl State {
                 if self.held.insert(address, Arc::clone(service)).is_none() {
                     info!(%address, "announcing a LoadBalancer address");
                     let text = format!("node {me} announces {address}");
-                    node.context
-                        .node
-                        .events
-                        .service(service, false, "AddressAnnounced", text);
+                    events.service(service, false, "AddressAnnounced", text);
                 }
             }
             StepOutcome::Left(address) => {
@@ -407,10 +409,7 @@ impl State {
                 if let (Some(reason), Some(service)) = (reason, wanted.get(&address)) {
                     warn!(error = reason, %address, "failed to announce a LoadBalancer address");
                     let text = format!("node {me} cannot announce {address}: {reason}");
-                    node.context
-                        .node
-                        .events
-                        .service(service, true, "AddressNotAnnounced", text);
+                    events.service(service, true, "AddressNotAnnounced", text);
                 }
             }
         }
@@ -418,13 +417,8 @@ impl State {
 }
 
 fn address_of(lease: &Lease) -> Option<Ipv4Addr> {
-    lease
-        .metadata
-        .name
-        .as_ref()?
-        .strip_prefix(LEASE_PREFIX)?
-        .parse()
-        .ok()
+    let name = lease.metadata.name.as_ref()?;
+    name.strip_prefix(LEASE_PREFIX)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -469,7 +463,7 @@ mod tests {
         assert_eq!(steps(&other, LEASE_DURATION - TICK_INTERVAL), []);
         assert_eq!(steps(&other, LEASE_DURATION), hold);
         assert_eq!(steps(&held_by("", start), Duration::ZERO), hold);
-        // A lease of this node's previous agent.
+        // The lease is from this node's previous agent.
         let own = held_by("me", start);
         assert_eq!(steps(&own, Duration::ZERO), hold);
         assert_eq!(steps(&answering(own.clone()), Duration::ZERO), []);

@@ -86,10 +86,8 @@ async fn annotate(context: Arc<Context>, mut wanted: watch::Receiver<Option<Anno
     let api: Api<Node> = Api::all(context.node.client.clone());
     let mut nodes = context.node.object.subscribe();
     loop {
-        let (node, annotations) = (
-            nodes.borrow_and_update().clone(),
-            wanted.borrow_and_update().clone(),
-        );
+        let node = nodes.borrow_and_update().clone();
+        let annotations = wanted.borrow_and_update().clone();
         if let Some((node, annotations)) = node.zip(annotations)
             && annotations
                 .iter()

@@ -1,4 +1,4 @@
-//! The Services and EndpointSlices that this node has. No I/O.
+//! The cache of this node's Services and EndpointSlices. No I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,7 +18,7 @@ use super::convert::{self, NodeLocation};
 pub(super) struct ServiceCache {
     pub services: BTreeMap<String, Arc<Service>>,
     pub services_listed: bool,
-    /// By Service, then by slice name.
+    /// The EndpointSlices by Service, then by slice name.
     slices: BTreeMap<String, BTreeMap<String, Arc<EndpointSlice>>>,
     /// The keys whose slices are complete; `None` before the first update.
     pub covered: Option<Interest>,
@@ -37,7 +37,8 @@ impl ServiceCache {
         }
     }
 
-    /// Like [`Self::slices_of`], but includes those of a deferred Service that came for this node or for an address.
+    /// Returns the slices of a Service like [`Self::slices_of`], but also those of a deferred Service that came for this node or for an
+    /// address.
     pub fn known_slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
         self.slices
             .get(service)

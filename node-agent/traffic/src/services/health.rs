@@ -96,7 +96,7 @@ pub(super) fn everywhere(port: u16) -> SocketAddr {
     SocketAddr::from(([0_u16; 8], port))
 }
 
-/// Takes the predecessor's listener over, or binds one.
+/// Takes over the predecessor's listener, or binds a new one.
 async fn listen(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
     let name = format!("health/host/{port}");
     let failed = |error| (everywhere(port), error);

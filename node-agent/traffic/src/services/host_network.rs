@@ -27,7 +27,7 @@ use tracing::warn;
 use super::balancer::lowest_port;
 use crate::context::Context;
 
-/// How long such a pod waits for the pod network. It must also run on a node that has none.
+/// How long a `hostNetwork` pod waits for the pod network. The pod must also run on a node that has none.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ROUTES_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub(crate) fn is_outside(context: &Context, pod: &Pod) -> bool {
     context.config.rootless && pod::host_network(pod)
 }
 
-/// Gives such a pod as much of the cluster as it can have, and emits an event for each limit.
+/// Gives a rootless `hostNetwork` pod as much cluster access as possible, and emits an event for each limit.
 pub(crate) async fn attach(
     context: &Arc<Context>,
     requests: &Requests,
@@ -104,10 +104,8 @@ async fn keep_attached(context: Arc<Context>) {
 /// Makes the name files in `dir`, just written, work without cluster IPs. Waits for the first list of services.
 async fn adapt_names(context: &Context, requests: &Requests, pod: &Pod, dir: &Path) -> io::Result<()> {
     let resolv_conf = dir.join("resolv.conf");
-    let (text, cluster_dns) = (
-        in_place(|| fs::read_to_string(&resolv_conf))?,
-        context.config.cluster_dns,
-    );
+    let text = in_place(|| fs::read_to_string(&resolv_conf))?;
+    let cluster_dns = context.config.cluster_dns;
     if !text.lines().any(|line| names_server(line, cluster_dns)) {
         return Ok(());
     }
@@ -168,7 +166,7 @@ fn redirect(text: &str, cluster_dns: Ipv4Addr, local: Option<SocketAddr>, host: 
 pub(crate) struct Requests {
     waiting: Mutex<Vec<Request>>,
     pub arrived: Notify,
-    /// Runs from the first redirected pod on.
+    /// The task that keeps the host's stand-in attached. The first redirected pod starts it.
     keeper: OnceLock<tokio::task::JoinHandle<()>>,
 }
 
@@ -299,7 +297,7 @@ impl Files {
 }
 
 impl Names {
-    /// Whether a pod has or awaits a hosts file, which cannot ask for endpoints as a query does.
+    /// Whether a pod has or awaits a hosts file. Unlike a DNS query, such a file cannot ask for endpoints on demand.
     pub fn is_used(&self) -> bool {
         self.lacks_records || !self.files.is_unused()
     }
@@ -329,7 +327,8 @@ impl Names {
         }
         let Some(records) = records() else {
             queue.waiting.lock().extend(requests);
-            if !std::mem::replace(&mut self.lacks_records, true) {
+            if !self.lacks_records {
+                self.lacks_records = true;
                 queue.arrived.notify_one();
             }
             return;

@@ -1,4 +1,4 @@
-//! Services: follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as plain values.
+//! Follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as plain values.
 
 mod announce;
 mod balancer;
@@ -100,10 +100,9 @@ impl Table {
             let mut service = Service::clone(service);
             let spec = service.spec.get_or_insert_default();
             spec.cluster_ip = Some(api.ip().to_string());
-            spec.ports
-                .iter_mut()
-                .flatten()
-                .for_each(|port| port.port = api.port().into());
+            for port in spec.ports.iter_mut().flatten() {
+                port.port = api.port().into();
+            }
             service
         });
         let listed = services.iter().map(|(name, service)| match &moved {
@@ -274,7 +273,8 @@ async fn run(
                 .sleepers
                 .prepare(&outputs.proxy, name, service, &cache.slices_of(name));
         }
-        // The Ingress listens once it has its Services. A load balancer that had its port before a restart gets there first.
+        // The Ingress listens once it has its Services, so it gets them one pass later. A load balancer that had the Ingress's port before
+        // a restart then binds it first.
         if is_first && applied.reservations.is_ingress_waiting() {
             table.subscription.requested.notify_one();
         } else {
@@ -282,7 +282,7 @@ async fn run(
         }
         table.gateway_subscription.publish(&cache, &dirty, &outputs.proxy);
         if is_first {
-            // Replaced at once, because a name that is briefly missing would be reported as nonexistent.
+            // All records are replaced at once, because a name that is briefly missing would be reported as nonexistent.
             outputs.dns.replace(cache.records());
             outputs.dns.set_address_fetcher(selection.address_fetcher());
         }
@@ -333,7 +333,7 @@ fn own_addresses() -> Vec<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {
         let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|cache| cache.ip().into());
+        let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
         v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     });
     addresses.collect()
@@ -360,7 +360,10 @@ async fn apply_service(
         .unwrap_or_default();
     // Removed services are closed first, because an address may move from one to another.
     for name in convert::names(name) {
-        if !proxied.services.iter().any(|service| service.name == name) && applied.proxied.remove(&name) {
+        if proxied.services.iter().any(|service| service.name == name) {
+            continue;
+        }
+        if applied.proxied.remove(&name) {
             outputs.proxy.remove(&name).await;
         }
     }
@@ -399,21 +402,16 @@ async fn apply_service(
         applied.warned.remove(name);
         return true;
     };
+    let events = &context.node.events;
     if !convert::has_unserved_ports(service) {
         applied.warned.remove(name);
     } else if applied.warned.insert(name.to_owned()) {
         let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
-        context
-            .node
-            .events
-            .service(service, true, "UnsupportedProtocol", message);
+        events.service(service, true, "UnsupportedProtocol", message);
     }
     for message in &failures {
         warn!(error = message, "failed to listen on a Service port");
-        context
-            .node
-            .events
-            .service(service, true, "FailedToListen", message.clone());
+        events.service(service, true, "FailedToListen", message.clone());
     }
     failures.is_empty()
 }

@@ -7,13 +7,13 @@ use tokio::time::Instant;
 
 /// The delay after the first failure; doubles up to [`MAX_DELAY`].
 const FIRST_DELAY: Duration = Duration::from_secs(1);
-/// See [`FIRST_DELAY`].
+/// The longest delay between retries.
 const MAX_DELAY: Duration = Duration::from_secs(30);
 
 /// The Services that wait for a retry.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// By Service: the time of the retry, and the delay that led to it.
+    /// The time of each Service's retry, and the delay that led to it.
     waiting: BTreeMap<String, (Instant, Duration)>,
 }
 

@@ -22,7 +22,7 @@ use super::{ServiceCache, convert};
 pub(crate) enum Resolved {
     Missing,
     ExternalName,
-    /// It has this annotation, by which another ingress controller restricts access.
+    /// The Service has this annotation, by which another ingress controller restricts access.
     Restricted(String),
     /// The ports with their usable endpoints.
     Ports(Vec<(ServicePort, BackendGroup)>),
@@ -42,7 +42,7 @@ pub(crate) struct Subscription {
     version: AtomicU64,
     /// The version that the subscriber has given to the HTTP proxy.
     applied: watch::Sender<u64>,
-    /// Whether it gets UDP ports besides the TCP ones.
+    /// Whether the subscriber gets UDP ports besides the TCP ones.
     pub(super) has_udp: bool,
 }
 

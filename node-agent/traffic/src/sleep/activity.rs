@@ -14,7 +14,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Returns the activity by UID. `asked` has the withdrawal that the leader expects of each Service, if any. `routes_applied` resolves
 /// when the HTTP proxy has all endpoints that were published before its first poll.
 ///
-/// Clients are counted after the withdrawal is in force, so no uncounted one can have reached an old endpoint.
+/// Clients are counted after the withdrawal is in force, so no uncounted client can have reached an old endpoint.
 pub(crate) async fn report(
     sleepers: &Sleepers,
     proxy: &Proxy,

@@ -20,22 +20,22 @@ use skiff_tasks::shares::{Limiter, Limits};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-/// Each takes a connection to the server.
+/// The limit on concurrent requests to the server.
 const MAX_REQUESTS: usize = 16;
-/// Demands of one Service port, in its request and behind it.
+/// The limit on the queued demands of one Service port.
 const MAX_QUEUED: usize = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between the requests for one Service port. After a denial it is shorter, because the Service still sleeps.
 const PAUSE: Duration = Duration::from_millis(10);
 const DENIAL_PAUSE: Duration = Duration::from_millis(1);
 
-/// `namespace/name` and port.
+/// A Service's `namespace/name`, and one of its ports.
 type Key = (String, u16);
 
-/// Runs until it is cancelled.
+/// Posts the proxy's demands until cancelled.
 pub(crate) async fn run(proxy: Arc<Proxy>, client: Client) {
     let permits = Limiter::new(Limits::new(MAX_REQUESTS));
-    // A port has an entry for as long as it has a round.
+    // A port has an entry in `waiting` for as long as it has a round in progress.
     let mut waiting: HashMap<Key, VecDeque<Demand>> = HashMap::new();
     let mut rounds = FuturesUnordered::new();
     loop {
@@ -60,7 +60,7 @@ pub(crate) async fn run(proxy: Arc<Proxy>, client: Client) {
     }
 }
 
-/// A demand that no policy can deny goes first.
+/// Queues a demand. A demand that no policy can deny goes first.
 fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
     match demand.client {
         None => queue.push_front(demand),
@@ -71,7 +71,7 @@ fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
 
 /// Posts `first`, and returns those of `rest` that still need a request.
 ///
-/// Only a denial depends on the client, since policies apply again when a held one dials. Later demands never share a verdict: the
+/// Only a denial depends on the client, since policies apply again when a held client dials. Later demands never share a verdict: the
 /// Service may have gone back to sleep.
 async fn round(
     client: &Client,
@@ -89,22 +89,19 @@ async fn round(
     drop(permit);
     match verdict {
         Some(Verdict::Denied) => first.answer(Verdict::Denied),
-        Some(verdict) => rest
-            .drain(..)
-            .chain([first])
-            .for_each(|demand| demand.answer(verdict)),
+        Some(verdict) => {
+            for demand in rest.drain(..).chain([first]) {
+                demand.answer(verdict);
+            }
+        }
         None => rest.clear(),
     }
-    sleep(if verdict == Some(Verdict::Denied) {
-        DENIAL_PAUSE
-    } else {
-        PAUSE
-    })
-    .await;
+    let is_denied = verdict == Some(Verdict::Denied);
+    sleep(if is_denied { DENIAL_PAUSE } else { PAUSE }).await;
     (key, rest)
 }
 
-/// Returns `None` for any failure, such as an election or the 404 of an older server.
+/// Posts a demand, and returns the verdict; `None` for any failure, such as an election or the 404 of an older server.
 async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
     let service = &demand.service;
     let (namespace, name) = service.split_once('/')?;

@@ -1,4 +1,7 @@
-//! The node's part in scale to zero. It knows no state of a Service: it counts clients, and holds those that find no backend.
+//! The node's part in scale to zero. The node decides nothing: it counts clients, and holds those that find no backend.
+//!
+//! A *gate* holds the clients of one Service. A *demand* asks a server to wake a Service. A *withdrawal* is the removal of a Service's
+//! endpoints before it sleeps, and has an id that every node acknowledges.
 //!
 //! ```text
 //! Services ─► Sleepers ─► Gate (netns-proxy) ─┬─► demands ──► any server
@@ -50,7 +53,7 @@ pub(crate) fn has_slept(service: &Service, slices: &[&EndpointSlice]) -> bool {
 
 /// Returns the settings of a Service that may sleep. One that loses its annotation keeps the condition until it has woken.
 pub(crate) fn settings(service: &Service) -> Option<Settings> {
-    // The server reports invalid values.
+    // Invalid values are ignored here, because the server reports them.
     let (settings, _) = Settings::parse(|key| service.annotations().get(key).map(String::as_str));
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let may_sleep = match state(service) {
@@ -67,7 +70,7 @@ pub(crate) fn settings(service: &Service) -> Option<Settings> {
 /// The Services that may sleep.
 #[derive(Debug, Default)]
 pub(crate) struct Sleepers {
-    /// By `namespace/name`.
+    /// The Services by `namespace/name`.
     services: watch::Sender<BTreeMap<String, Sleeper>>,
     /// The namespace and addresses of each local pod, by UID.
     pods: Mutex<HashMap<String, (String, Vec<IpAddr>)>>,
@@ -80,13 +83,13 @@ struct Sleeper {
     uid: String,
     gate: Arc<Gate>,
     monitor_namespaces: Vec<String>,
-    /// The pod's name and the port of each endpoint. They stay during a withdrawal, when the pods still run.
+    /// The pod's name and the port of each endpoint. They are kept during a withdrawal, when the pods still run.
     targets: Vec<(String, i32)>,
     /// The withdrawal that the Service proxy has applied, and the HTTP proxy's controllers have been sent.
     withdrawal: Option<String>,
-    /// It was draining, asleep or waking.
+    /// Whether the Service was draining, asleep or waking when it was last prepared.
     expects_endpoints: bool,
-    /// It has opted out since then, and holds clients until it has an endpoint, or until this time.
+    /// For a Service that has opted out of sleep meanwhile, the time until which its gate holds clients. A ready endpoint ends that sooner.
     leaves_at: Option<Instant>,
 }
 
@@ -106,31 +109,22 @@ impl Sleepers {
                 && service.metadata.uid.as_ref() == Some(&old.uid)
                 && !old.has_left()
             {
-                old.leaves_at.get_or_insert_with(|| {
+                if old.leaves_at.is_none() {
                     let (end, outdated) = (Instant::now() + SLICE_LAG, Arc::clone(&self.outdated));
                     tokio::spawn(async move {
                         sleep_until(end).await;
                         outdated.notify_one();
                     });
-                    end
-                });
+                    old.leaves_at = Some(end);
+                }
                 return;
             }
             let mut old = services.remove(name);
             if let Some(gone) = old.take_if(|old| wanted.as_ref().is_none_or(|(_, uid)| *uid != old.uid)) {
                 gone.gate.configure(None);
             }
-            let Some((
-                Settings {
-                    wake_timeout,
-                    monitors,
-                    ..
-                },
-                uid,
-            )) = wanted
-            else {
-                return;
-            };
+            let Some((settings, uid)) = wanted else { return };
+            let monitors = settings.monitors;
             let (gate, mut excluded) = (proxy.gate(name), monitors.sources);
             for (namespace, addresses) in self.pods.lock().values() {
                 if monitors.namespaces.contains(namespace) {
@@ -139,26 +133,23 @@ impl Sleepers {
             }
             excluded.sort_unstable();
             gate.configure(Some(hold::Settings {
-                timeout: wake_timeout,
+                timeout: settings.wake_timeout,
                 excluded,
             }));
             let (targets, withdrawal) = match old.zip(withdrawal(slices)) {
                 Some((old, id)) => (old.targets, old.withdrawal.filter(|applied| applied == id)),
                 None => (slices.iter().copied().flat_map(targets).collect(), None),
             };
-            let monitor_namespaces = monitors.namespaces;
-            services.insert(
-                name.to_owned(),
-                Sleeper {
-                    uid,
-                    gate,
-                    monitor_namespaces,
-                    targets,
-                    withdrawal,
-                    expects_endpoints: service.is_some_and(expects_endpoints),
-                    leaves_at: None,
-                },
-            );
+            let sleeper = Sleeper {
+                uid,
+                gate,
+                monitor_namespaces: monitors.namespaces,
+                targets,
+                withdrawal,
+                expects_endpoints: service.is_some_and(expects_endpoints),
+                leaves_at: None,
+            };
+            services.insert(name.to_owned(), sleeper);
         });
     }
 
@@ -206,11 +197,9 @@ impl Sleepers {
 
     /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an endpoint.
     pub fn visit(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
-        let (services, prefix, target) = (
-            self.services.borrow(),
-            format!("{namespace}/"),
-            (pod.to_owned(), port.into()),
-        );
+        let services = self.services.borrow();
+        let prefix = format!("{namespace}/");
+        let target = (pod.to_owned(), port.into());
         services
             .range(prefix.clone()..)
             .take_while(|(name, _)| name.starts_with(&prefix))

@@ -14,7 +14,7 @@ const BURST_MULTIPLIER: u32 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::ingress) struct Access {
-    /// Without `basic`, and with a Service as an outside server.
+    /// The guards that need no other object. They lack `basic`, and treat an authentication Service as an outside server.
     pub guards: Guards,
     pub basic: Option<Basic>,
 }
@@ -133,7 +133,7 @@ fn passed_header(name: &str) -> Result<HeaderName, Invalid> {
     ))
 }
 
-/// Adds the way back to the URL of a sign-in page, unless it has one.
+/// Adds the return URL to the URL of a sign-in page, unless that has one.
 fn sign_in(page: &str, parameter: &str) -> Result<Template, Invalid> {
     let is_way_back = |pair: &str| {
         pair.split_once('=')
@@ -182,13 +182,13 @@ fn url(text: &str) -> Result<(AuthServer, Template), Invalid> {
         .or((parsed.host() == authority).then_some(default_port))
         .ok_or_else(invalid)?;
     let host = parsed.host().trim_matches(['[', ']']).to_ascii_lowercase();
-    // For a clear event. The proxy checks every address that it dials.
+    // This check only gives a clear event. The proxy checks every address that it dials.
     if host == "localhost" || host.parse().is_ok_and(|address| !is_permitted_outside(address)) {
         return Err(Invalid::Expected(
             "a server that has no loopback or link-local address",
         ));
     }
-    // ingress-nginx does not verify this server's certificate either.
+    // The authentication server's certificate is not verified, as in ingress-nginx.
     let tls = (scheme == "https").then(|| {
         BackendTls::new(BackendTlsOptions {
             server_name: Some(host.clone()),

@@ -16,7 +16,7 @@ pub(in crate::ingress) struct Cookie {
 impl Cookie {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         reader.word("affinity", &["cookie"])?;
-        // A client stays with its endpoint in both modes.
+        // The mode is only validated, because a client stays with its endpoint in both modes.
         reader.word("affinity-mode", &["balanced", "persistent"]);
         let age = reader
             .get("session-cookie-max-age", number)
@@ -55,15 +55,16 @@ impl Cookie {
 
 fn attribute(value: &str) -> Result<&str, Invalid> {
     let is_one = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';');
-    is_one
-        .then_some(value)
-        .ok_or(Invalid::Expected("text without spaces or semicolons"))
+    if !is_one {
+        return Err(Invalid::Expected("text without spaces or semicolons"));
+    }
+    Ok(value)
 }
 
-/// Which requests an Ingress takes from the one with the same host and path.
+/// The rules by which a canary Ingress takes requests from the Ingress with the same host and path.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::ingress) struct Canary {
-    /// Of the main backend, and of the canary's.
+    /// The weights of the main backend and of the canary's backend.
     pub weights: [u32; 2],
     /// The header and the expression of `canary-by-header-pattern`. It is kept compiled only while the Ingress is served.
     pub pattern: Option<(Field, String)>,
@@ -101,14 +102,10 @@ impl Canary {
                 overrides.extend(words(field));
             }
         }
-        overrides.extend(
-            reader
-                .get("canary-by-cookie", cookie_name)
-                .map(Field::Cookie)
-                .into_iter()
-                .flat_map(words),
-        );
-        // ingress-nginx takes no total below 100 either.
+        if let Some(name) = reader.get("canary-by-cookie", cookie_name) {
+            overrides.extend(words(Field::Cookie(name)));
+        }
+        // The total is at least 100, as in ingress-nginx.
         let total = reader.get("canary-weight-total", number).unwrap_or(0).max(100);
         let weight = reader.get("canary-weight", number).unwrap_or(0).min(total);
         Some(Self {

@@ -36,24 +36,22 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Vec<Filter> {
 
 pub(super) fn path(value: &str) -> Result<String, Invalid> {
     let is_path = value.starts_with('/') && value.len() > 1 && value.parse::<PathAndQuery>().is_ok();
-    is_path
-        .then(|| value.to_owned())
-        .ok_or(Invalid::Expected("a path below /"))
+    if !is_path {
+        return Err(Invalid::Expected("a path below /"));
+    }
+    Ok(value.to_owned())
 }
 
 fn redirect(reader: &mut Reader<'_>, name: &str, default: StatusCode) -> Option<Filter> {
     let url = reader.get(name, |url| Ok(url.parse()?))?;
-    let status = reader.get(&format!("{name}-code"), |code| {
-        let status = code
-            .parse()
-            .ok()
-            .filter(|status: &StatusCode| (300..=308).contains(&status.as_u16()));
-        status.ok_or(Invalid::Expected("a status from 300 to 308"))
+    let status = reader.get(&format!("{name}-code"), |code| match code.parse::<StatusCode>() {
+        Ok(status) if (300..=308).contains(&status.as_u16()) => Ok(status),
+        _ => Err(Invalid::Expected("a status from 300 to 308")),
     });
     Some(Filter::RedirectTo(status.unwrap_or(default), url))
 }
 
-/// The defaults are generous, so an invalid value allows nothing instead.
+/// Reads the CORS settings. The defaults are generous, so an invalid value allows nothing instead of the default.
 fn cors(reader: &mut Reader<'_>) -> Cors {
     let mut names = |name, default: Option<&'static str>| match reader.has(name) {
         true => reader.get(name, |value| header_value(&value.replace(['\r', '\n'], " "))),

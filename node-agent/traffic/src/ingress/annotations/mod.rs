@@ -1,6 +1,6 @@
-//! The annotations of ingress-nginx on one Ingress, parsed. `translate/rule.rs` adds what depends on other objects.
+//! Parses the ingress-nginx annotations of one Ingress. `translate/rule.rs` adds the parts that depend on other objects.
 //!
-//! An invalid value is ignored with an event, as a missing feature is. One that belongs to an access rule closes the routes.
+//! An invalid value is ignored with an event, like a missing feature. An invalid value in an access rule closes the routes.
 
 mod access;
 mod balancing;
@@ -23,15 +23,15 @@ pub(super) use self::{
 pub(super) struct Settings {
     pub ssl_redirect: Option<bool>,
     pub forces_ssl_redirect: bool,
-    /// Those that are the same for every path.
+    /// The filters that are the same for every path.
     pub filters: Vec<Filter>,
     pub app_root: Option<Arc<str>>,
     pub uses_regex: bool,
-    /// With its text.
+    /// The rewrite target, as text and parsed.
     pub rewrite: Option<(String, Template)>,
     pub backend: Backend,
     pub is_passthrough: bool,
-    /// A body size of zero is no limit.
+    /// The timeouts and the body size, for which zero means no limit.
     pub limits: Limits,
     pub access: Access,
     pub cookie: Option<Cookie>,
@@ -42,7 +42,7 @@ pub(super) struct Settings {
     pub closure: Option<String>,
 }
 
-/// How to talk to the backends.
+/// The protocol and TLS settings for the backends.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Backend {
     pub is_tls: bool,
@@ -68,7 +68,7 @@ impl Settings {
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
         let reader = &mut Reader::new(annotations, namespace);
         let (mut access, backend) = (Access::read(reader), Backend::read(reader));
-        // A rewrite confines clients to a part of the backend.
+        // The rewrite is read with the access rules, because it confines clients to a part of the backend.
         let rewrite = reader.get("rewrite-target", |text| Ok((text.to_owned(), text.parse()?)));
         let closure = reader.take_faults().into_iter().next();
         access.guards.rate_limits = access::rate_limits(reader);

@@ -7,10 +7,10 @@ use ipnet::IpNet;
 use skiff_ingress::{PatternError, TemplateError};
 use skiff_protocol::ingress::nginx;
 
-/// For all but lists of addresses. Each route of the Ingress may hold a copy.
+/// The limit on an annotation's value, except for lists of addresses. Each route of the Ingress may hold a copy of a value.
 pub(in crate::ingress) const MAX_VALUE_BYTES: usize = 4096;
 
-/// Why a value cannot be used.
+/// The reason why a value cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Invalid {
     #[error("expected {0}")]
@@ -26,7 +26,7 @@ pub(super) enum Invalid {
 pub(super) struct Reader<'a> {
     all: &'a BTreeMap<String, String>,
     pub namespace: &'a str,
-    /// For events.
+    /// The descriptions of invalid values, for events.
     faults: Vec<String>,
 }
 
@@ -51,21 +51,25 @@ impl<'a> Reader<'a> {
         self.raw(name).is_some()
     }
 
-    /// Returns `None` for an absent or empty value, and for an invalid one, which is noted.
+    /// Parses an annotation. Returns `None` if its value is absent, empty or invalid, and records a fault for an invalid one.
     pub fn get<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Result<T, Invalid>) -> Option<T> {
-        let value = Some(self.raw(name)?).filter(|value| value.len() <= MAX_VALUE_BYTES);
-        value
-            .ok_or(Invalid::TooLong)
-            .and_then(parse)
-            .map_err(|error| self.fault(name, error))
-            .ok()
+        let value = self.raw(name)?;
+        let parsed = if value.len() <= MAX_VALUE_BYTES {
+            parse(value)
+        } else {
+            Err(Invalid::TooLong)
+        };
+        if let Err(error) = &parsed {
+            self.fault(name, error);
+        }
+        parsed.ok()
     }
 
     pub fn is_on(&mut self, name: &str) -> bool {
         self.get(name, switch) == Some(true)
     }
 
-    /// Reads one of some words, in any case.
+    /// Reads an annotation whose value is one of `words`, ignoring case.
     pub fn word(&mut self, name: &str, words: &[&'static str]) -> Option<&'static str> {
         let value = self.raw(name)?;
         let word = words
@@ -112,7 +116,7 @@ pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// The words of Go's `ParseBool`.
+/// Parses a boolean as Go's `ParseBool` does.
 pub(super) fn switch(value: &str) -> Result<bool, Invalid> {
     match value {
         "true" | "True" | "TRUE" | "t" | "T" | "1" => Ok(true),
@@ -129,7 +133,7 @@ pub(super) fn number(value: &str) -> Result<u32, Invalid> {
     parsed("a whole number")(value)
 }
 
-/// ingress-nginx ignores `600s`, but its meaning is plain.
+/// Parses seconds. It also accepts `600s`, which ingress-nginx ignores although its meaning is plain.
 pub(super) fn seconds(value: &str) -> Result<Duration, Invalid> {
     let seconds: u32 = parsed("a number of seconds")(value.strip_suffix('s').unwrap_or(value))?;
     Ok(Duration::from_secs(seconds.into()))
@@ -148,7 +152,7 @@ pub(super) fn header_name(value: &str) -> Result<HeaderName, Invalid> {
     parsed("a name without spaces or separators")(value)
 }
 
-/// Cookie names have the syntax of header names, but keep their case.
+/// Parses a cookie name, which has the syntax of a header name but keeps its case.
 pub(super) fn cookie_name(value: &str) -> Result<String, Invalid> {
     header_name(value).map(|_| value.to_owned())
 }

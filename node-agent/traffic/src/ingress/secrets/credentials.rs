@@ -3,16 +3,16 @@
 use k8s_openapi::api::core::v1::Secret;
 use skiff_ingress::{Certificate, Passwords, Roots};
 
-/// Every reading of the Secret, since Ingresses may use it in different ways. A part that is absent or invalid is `None`.
+/// A Secret parsed in every way that Ingresses may use it. A part that is absent or invalid is `None`.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::ingress) struct Credentials {
     /// The htpasswd file under `auth`.
     pub file: Option<Passwords>,
-    /// The keys as users.
+    /// The passwords of a Secret whose keys are the users.
     pub map: Passwords,
-    /// `ca.crt`.
+    /// The CAs in `ca.crt`.
     pub roots: Option<Roots>,
-    /// `tls.crt` and `tls.key`.
+    /// The client certificate in `tls.crt` and `tls.key`.
     pub identity: Option<Certificate>,
 }
 

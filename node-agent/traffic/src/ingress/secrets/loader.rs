@@ -33,7 +33,7 @@ pub(super) const MAX_READS: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause of a failed read before it returns to the queue.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// A server of release 0.2.0 signals no changes. Then up to [`POLL_BATCH`] Secrets are read again this often.
+/// The interval at which up to [`POLL_BATCH`] Secrets are read again if the server signals no changes, as in release 0.2.0.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_BATCH: usize = 20;
 /// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
@@ -54,10 +54,10 @@ struct Loader {
     namespace_sizes: HashMap<String, usize>,
     due: Queue,
     reads: FuturesUnordered<BoxFuture<'static, (String, ReadResult)>>,
-    /// The Secrets being read, and whether each became due again. Two reads of one could finish in the wrong order.
+    /// The Secrets being read, and whether each became due again. Concurrent reads of one Secret could finish in the wrong order.
     reading: HashMap<String, bool>,
     signals: BoxStream<'static, Signal>,
-    /// While the server signals no changes: all wanted Secrets, in the order in which they are read again.
+    /// All wanted Secrets in polling order, or `None` while the server signals changes.
     polled: Option<Queue>,
 }
 
@@ -109,7 +109,7 @@ impl Loader {
         for (key, _) in dropped {
             self.set_size(&key, 0);
         }
-        // The controller has dropped them itself, so it needs no notice.
+        // The controller has dropped these Secrets itself, so it is not notified.
         self.loaded.send_if_modified(|loaded| {
             loaded.retain(|key, _| keys.contains(key));
             false

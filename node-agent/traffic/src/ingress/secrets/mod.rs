@@ -25,10 +25,10 @@ use tokio::{sync::watch, time::Instant};
 pub(super) use self::credentials::Credentials;
 use super::certificate::NamedCertificate;
 
-/// Each change is followed by a translation, so many Secrets that arrive one by one share a few.
+/// The minimum interval between notifications. Each causes a translation, so Secrets that arrive one by one are batched.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Ends the key of a Secret that is read as [`Credentials`]. No name contains it.
+/// The suffix of the key of a Secret that is read as [`Credentials`]. No name contains it.
 const CREDENTIALS: &str = "#credentials";
 
 /// Returns the key under which to request the Secret `namespace/name` for an annotation.
@@ -84,7 +84,7 @@ impl Secrets {
             .send_if_modified(|known| std::mem::replace(known, wanted) != *known);
     }
 
-    /// Returns the Secrets by `namespace/name`. One that is absent has not been read yet. Reading waits while this is held.
+    /// Returns the Secrets by `namespace/name`. An absent one has not been read yet. The loader waits while the result is held.
     pub fn loaded(&self) -> watch::Ref<'_, BTreeMap<String, Loaded>> {
         self.loaded.borrow()
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use skiff_tasks::shares::{Limits, Turns};
 
-/// Holds each `namespace/name` at most once.
+/// A queue that holds each `namespace/name` at most once.
 pub(super) struct Queue {
     turns: Turns<String>,
     queued: HashSet<String>,

@@ -18,16 +18,16 @@ use tracing::debug;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The longest wait before asking a server again that does not offer the stream.
 const UNAVAILABLE_DELAY: Duration = Duration::from_secs(40);
-/// The server sends a line every minute.
+/// The timeout for one line. The server sends a line every minute.
 const READ_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A reason to read Secrets again.
 pub(super) enum Signal {
-    /// Those in these buckets may have changed.
+    /// The Secrets in these buckets may have changed.
     Changed(HashSet<u16>),
-    /// Any may have changed.
+    /// Any Secret may have changed.
     Reset,
-    /// The server is too old to signal changes. Holds until the next signal.
+    /// The server is too old to signal changes. This state lasts until the next signal.
     Unavailable,
 }
 

@@ -5,7 +5,7 @@ use skiff_protocol::ingress::nginx;
 
 use super::*;
 
-/// Takes the annotations as `name=value`, separated by spaces.
+/// Builds an Ingress whose annotations are given as `name=value`, separated by spaces.
 fn with(key: &str, year: u32, words: &str, spec: Value) -> Source {
     let pairs = words.split(' ').filter_map(|word| word.split_once('='));
     annotated(

@@ -154,7 +154,7 @@ fn a_late_certificate_is_never_served_for_the_host_of_another_namespace() {
             ingress("b/site", 2020, site(held, "/")),
         ];
         let plan = plan(&all, &secrets);
-        // As the proxy chooses.
+        // The certificate is chosen as the proxy does it.
         let served = ["www.b.test", "*.b.test", ""].into_iter().find_map(|name| {
             let mut certificates = plan.table.certificates.iter();
             certificates.find(|(host, _)| *host == Host::parse(name))

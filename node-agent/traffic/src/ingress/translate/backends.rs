@@ -8,17 +8,17 @@ use k8s_openapi::api::{
 use super::Translator;
 use crate::{ingress::source::Source, services::subscription::Resolved};
 
-/// Where the endpoints of a backend group come from.
+/// The Service port that the endpoints of a backend group come from.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::ingress) struct GroupSource {
     /// `namespace/name`.
     pub service: String,
     pub port: i32,
-    /// Whether an Ingress of the Service's own namespace uses it, which opens it to the proxy under any NetworkPolicy.
+    /// Whether an Ingress of the Service's own namespace uses the port, which opens it to the proxy under any NetworkPolicy.
     pub is_opened: bool,
 }
 
-/// Why a reference has no group.
+/// The reason why a reference has no group.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Unresolved {
     Unavailable,
@@ -26,7 +26,7 @@ pub(super) enum Unresolved {
 }
 
 impl<'a> Translator<'a> {
-    /// Resolves the backend of a route that does or does not speak TLS, and returns the name of its group.
+    /// Resolves the backend of a route, and returns the name of its group. `is_tls` says whether the route speaks TLS to the backend.
     pub(super) fn resolve(
         &mut self,
         ingress: &Source,
@@ -34,17 +34,12 @@ impl<'a> Translator<'a> {
         is_tls: bool,
     ) -> Result<String, Unresolved> {
         let Some(service) = &backend.service else {
-            return self.unavailable(
-                ingress,
-                "UnsupportedBackend",
-                "resource backends are not supported; use a Service".to_owned(),
-            );
+            let message = "resource backends are not supported; use a Service".to_owned();
+            return self.unavailable(ingress, "UnsupportedBackend", message);
         };
         let key = ingress.qualify(&service.name);
         let port = self.find_port(ingress, &key, &service.port.clone().unwrap_or_default())?;
-        if let (false, Some(protocol @ ("https" | "kubernetes.io/wss"))) =
-            (is_tls, port.app_protocol.as_deref())
-        {
+        if !is_tls && let Some(protocol @ ("https" | "kubernetes.io/wss")) = port.app_protocol.as_deref() {
             let message = format!(
                 "port {} of Service {:?} has appProtocol {protocol}; set the annotation nginx.ingress.kubernetes.io/backend-protocol to HTTPS",
                 port.port, service.name
@@ -64,11 +59,8 @@ impl<'a> Translator<'a> {
         let ports = match &**self.inputs.services.get(key).ok_or(Unresolved::Unavailable)? {
             Resolved::Ports(ports) => ports,
             Resolved::Missing => {
-                return self.unavailable(
-                    ingress,
-                    "ServiceNotFound",
-                    format!("Service {name:?} does not exist"),
-                );
+                let message = format!("Service {name:?} does not exist");
+                return self.unavailable(ingress, "ServiceNotFound", message);
             }
             Resolved::Restricted(annotations) => {
                 let message = format!(
@@ -94,14 +86,11 @@ impl<'a> Translator<'a> {
             || wanted.number.unwrap_or_default().to_string(),
             |name| format!("{name:?}"),
         );
-        self.unavailable(
-            ingress,
-            "PortNotFound",
-            format!("Service {name:?} has no TCP port {port}"),
-        )
+        let message = format!("Service {name:?} has no TCP port {port}");
+        self.unavailable(ingress, "PortNotFound", message)
     }
 
-    /// Adds a group to the plan. Other namespaces get one of their own, so that their failures eject no backend of the owner's.
+    /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no backend of the owner's.
     pub(super) fn add_group(&mut self, ingress: &Source, service: String, port: &ServicePort) -> String {
         let (is_opened, port) = (local_name(ingress, &service).is_some(), port.port);
         let name = match is_opened {

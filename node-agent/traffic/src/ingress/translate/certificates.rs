@@ -1,7 +1,7 @@
 //! Chooses the certificate of each host. Only the namespace that owns a host provides it.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{HashMap, HashSet, hash_map::Entry},
     sync::LazyLock,
 };
 
@@ -15,7 +15,7 @@ use crate::ingress::{
     source::{Source, Standing},
 };
 
-/// Served for a host that would otherwise get the certificate of a namespace that came later.
+/// The certificate for a host that would otherwise get the certificate of a namespace that came later.
 static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| Certificate::self_signed().ok());
 
 /// A Secret that an Ingress names for a host.
@@ -23,9 +23,9 @@ struct Offer<'a> {
     ingress: &'a Source,
     secret: &'a str,
     host: Host,
-    /// `None` until the Secret has been read.
+    /// The state of the Secret; `None` until it has been read.
     loaded: Option<&'a Loaded>,
-    /// The entry lists no hosts, and has no certificate that would tell them.
+    /// Whether the hosts are guessed, because the `tls` entry lists none and has no certificate that would tell them.
     is_guess: bool,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Translator<'a> {
         for ingress in ingresses {
             self.collect_offers(ingress, &mut offers);
         }
-        // An exact name depends on the certificate of its wildcard.
+        // Wildcards go first, because an exact name depends on the certificate of its wildcard.
         offers.sort_by_key(|offer| matches!(offer.host, Host::Exact(_)));
         let mut providers = Providers::new();
         // A Secret gets one event of each kind, for the first host concerned.
@@ -61,23 +61,24 @@ impl<'a> Translator<'a> {
             }
             let Offer { host, loaded, .. } = offer;
             let Some(named) = loaded.and_then(Loaded::certificate) else {
-                self.plan.awaited.extend(loaded.is_none().then_some(host));
+                if loaded.is_none() {
+                    self.plan.awaited.insert(host);
+                }
                 continue;
             };
-            if !named.is_valid_for(&host) && mismatched.insert((&ingress.uid, secret)) {
+            if !named.is_valid_for(&host) && !mismatched.contains(&(&ingress.uid, secret)) {
+                mismatched.insert((&ingress.uid, secret));
                 let message = format!(
                     "the certificate in Secret {secret:?} is not valid for {}",
                     describe(&host)
                 );
                 self.warn(ingress, "CertificateMismatch", message);
             }
-            providers.entry(host.clone()).or_insert_with(|| {
-                self.plan
-                    .table
-                    .certificates
-                    .push((host, named.certificate.clone()));
-                (ingress, secret, &named.certificate)
-            });
+            if let Entry::Vacant(entry) = providers.entry(host.clone()) {
+                let certificate = &named.certificate;
+                self.plan.table.certificates.push((host, certificate.clone()));
+                entry.insert((ingress, secret, certificate));
+            }
         }
         self.shield_hosts(&providers);
     }

@@ -26,8 +26,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Takes the prefixes of protected patterns that are invalid or read literally. Their requests would reach a broader route of
-    /// the namespace.
+    /// Closes the prefixes of protected patterns that are invalid or read literally. Their requests would otherwise reach a broader route
+    /// of the namespace.
     pub(super) fn close_prefixes(
         &mut self,
         table: &mut Table<'a>,
@@ -94,20 +94,14 @@ impl<'a> Translator<'a> {
             };
             // A host without routes has no other purpose than to carry the rule for the paths that others add.
             let routed: HashSet<_> = ingress.routes().into_iter().map(|route| route.host).collect();
-            for host in ingress
-                .restricted_hosts()
-                .into_iter()
-                .filter(|host| restriction.covers_hosts || !routed.contains(host))
-            {
+            let hosts = ingress.restricted_hosts().into_iter();
+            for host in hosts.filter(|host| restriction.covers_hosts || !routed.contains(host)) {
                 self.close_rest(table, ingress, host.clone());
                 by_host.insert((host, ingress.namespace.as_str()), ingress);
             }
-            by_service.extend(
-                ingress
-                    .unserved_services
-                    .iter()
-                    .map(|name| (ingress.qualify(name), ingress)),
-            );
+            for name in &ingress.unserved_services {
+                by_service.insert(ingress.qualify(name), ingress);
+            }
         }
         if by_host.is_empty() && by_service.is_empty() {
             return;
@@ -121,11 +115,8 @@ impl<'a> Translator<'a> {
             let cause =
                 closers.find_map(|closer| by_host.get(&(route.host.clone(), closer.namespace.as_str())));
             let of_service = || {
-                route
-                    .rule
-                    .backends
-                    .iter()
-                    .find_map(|backend| by_service.get(&backend.service))
+                let mut backends = route.rule.backends.iter();
+                backends.find_map(|backend| by_service.get(&backend.service))
             };
             if let Some(cause) = cause.or_else(of_service) {
                 self.close(route, cause);

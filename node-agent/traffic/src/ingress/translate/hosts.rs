@@ -1,4 +1,4 @@
-//! What an Ingress sets for all paths of a host. ingress-nginx applies that across namespaces; here it stays within one.
+//! The settings that an Ingress makes for all paths of a host. ingress-nginx applies them across namespaces; skiff only within one.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -14,18 +14,18 @@ pub(super) struct HostSettings<'a> {
     pub app_root: Option<&'a Arc<str>>,
 }
 
-/// By namespace and host.
+/// The settings of each host, by namespace.
 #[derive(Default)]
 pub(super) struct Hosts<'a>(HashMap<&'a str, HashMap<Host, HostSettings<'a>>>);
 
 impl<'a> Hosts<'a> {
     pub fn new(ingresses: &[&'a Source]) -> Self {
         let mut hosts = Self::default();
-        for ingress in ingresses
-            .iter()
-            .filter(|ingress| ingress.settings.canary.is_none())
-        {
+        for ingress in ingresses {
             let settings = &ingress.settings;
+            if settings.canary.is_some() {
+                continue;
+            }
             for host in ingress.tls_hosts() {
                 hosts.entry(ingress, Host::parse(host)).has_tls = true;
             }

@@ -1,5 +1,11 @@
 //! Translates Ingresses, Services and Secrets into the proxy's configuration.
 //!
+//! Terms:
+//! - A *claim* is an Ingress's use of a host, path or certificate. It is *late* if another namespace had named an overlapping host.
+//! - A *standing* is the seniority of one claim.
+//! - A *tenant* is a namespace, or several whose routes compete by their paths on one host. A *guest* does not own the host.
+//! - A *closed* route answers 403, because an access rule cannot be honoured or would be evaded.
+//!
 //! The first namespace to claim a host owns it (`owners.rs`), and with it its routes and its certificate. A route with a broken
 //! backend stays in the table and answers 503, so that its requests never fall through to another backend.
 
@@ -29,10 +35,10 @@ use super::{
 };
 use crate::{events::Problem, services::subscription::Services};
 
-/// The most events with one reason that an Ingress gets. Every node submits each.
+/// The limit on the events with one reason that an Ingress gets. Every node submits each event.
 const MAX_PROBLEMS: usize = 10;
 
-/// What a translation reads besides the Ingresses. Of a Service, it reads no endpoints.
+/// The inputs of a translation besides the Ingresses. A translation never reads the endpoints of a Service.
 #[derive(Clone, Copy)]
 pub(super) struct Inputs<'a> {
     pub services: &'a Services,
@@ -62,11 +68,8 @@ impl Plan {
             by_owner.entry(&route.owner).or_default().push(route);
         }
         for route in &mut self.table.routes {
-            if let Some(old) = by_owner
-                .get_mut(&*route.owner)
-                .and_then(Vec::pop)
-                .filter(|old| *old == route)
-            {
+            let old = by_owner.get_mut(&*route.owner).and_then(Vec::pop);
+            if let Some(old) = old.filter(|old| *old == route) {
                 *route = Arc::clone(old);
             }
         }
@@ -105,11 +108,8 @@ pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Pla
             translator.warn(ingress, "UnsupportedAccessRule", message);
         }
         for fault in &ingress.settings.ignored {
-            translator.warn(
-                ingress,
-                "InvalidAnnotation",
-                format!("ignoring the annotation {fault}"),
-            );
+            let message = format!("ignoring the annotation {fault}");
+            translator.warn(ingress, "InvalidAnnotation", message);
         }
     }
     translator.add_routes(ingresses);
@@ -151,10 +151,10 @@ struct Translator<'a> {
     inputs: Inputs<'a>,
     owners: Owners<'a>,
     hosts: Hosts<'a>,
-    /// By the uid of the Ingress.
+    /// The settings that the routes of an Ingress share, by its uid.
     shared: HashMap<&'a str, Arc<Shared>>,
     plan: Plan,
-    /// By the uid of the Ingress, and the reason.
+    /// The number of problems so far, by the uid of the Ingress and the reason.
     problem_counts: HashMap<(String, &'static str), usize>,
 }
 
@@ -168,7 +168,10 @@ impl Translator<'_> {
             .problem_counts
             .entry((ingress.uid.clone(), reason))
             .or_default();
-        if *count < MAX_PROBLEMS && self.plan.problems.insert(ingress.problem(reason, message)) {
+        if *count >= MAX_PROBLEMS {
+            return;
+        }
+        if self.plan.problems.insert(ingress.problem(reason, message)) {
             *count += 1;
         }
     }

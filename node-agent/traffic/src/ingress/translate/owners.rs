@@ -21,7 +21,7 @@ impl<'a> Owners<'a> {
             let hosts = ingress.claimed_hosts();
             claims.extend(hosts.map(|host| (ingress.standing(Claim::Host(host)), Host::parse(host))));
             let served = ingress.routes().into_iter().map(|route| route.host);
-            // An access rule gives each of these a route that answers 403, if it has no other.
+            // An access rule gives each restricted host a route that answers 403, if the host has no other.
             let closed = ingress
                 .restricted_hosts()
                 .into_iter()
@@ -67,7 +67,7 @@ impl<'a> Owners<'a> {
         self.hosts.iter().map(|(host, standing)| (host, *standing))
     }
 
-    /// Whether the routes of a host belong to the namespace of `ingress`. Those without a host belong to none.
+    /// Whether the routes of a host belong to the namespace of `ingress`. Routes without a host belong to no namespace.
     pub fn is_owner(&self, ingress: &Source, host: &Host) -> bool {
         *host != Host::Any
             && self

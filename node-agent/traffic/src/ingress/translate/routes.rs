@@ -44,26 +44,22 @@ impl<'a> Translator<'a> {
                     .text
                     .filter(|_| is_prefix || condition.is_none())
                     .and_then(pattern_prefix);
-                uncovered.extend(
-                    prefix
-                        .or(route.text.filter(|_| condition.is_none()))
-                        .map(|prefix| (ingress, route.host.clone(), prefix, rank)),
-                );
+                if let Some(prefix) = prefix.or(route.text.filter(|_| condition.is_none())) {
+                    uncovered.push((ingress, route.host.clone(), prefix, rank));
+                }
             }
-            let conflict = condition.and_then(|condition| match &ingress.settings.canary {
+            let Some(condition) = condition else { continue };
+            let conflict = match &ingress.settings.canary {
                 Some(canary) => self.add_canary(&mut table, &route, &condition, canary),
                 None => self.add_route(&mut table, &route, condition, rank),
-            });
+            };
             if let Some(conflict) = conflict {
-                let what = route.text.map_or_else(
-                    || "the default backend".to_owned(),
-                    |path| format!("path {path:?}"),
-                );
-                self.warn(
-                    ingress,
-                    "RouteConflict",
-                    format!("{what} of {} {conflict}", describe(&route.host)),
-                );
+                let what = match route.text {
+                    Some(path) => format!("path {path:?}"),
+                    None => "the default backend".to_owned(),
+                };
+                let message = format!("{what} of {} {conflict}", describe(&route.host));
+                self.warn(ingress, "RouteConflict", message);
             }
         }
         self.add_app_roots(&mut table);
@@ -91,12 +87,8 @@ impl<'a> Translator<'a> {
             .collect();
         reserved.sort_by_key(|(host, _)| *host);
         for (host, owner) in reserved {
-            table.push(Draft::empty(
-                owner.ingress,
-                host.clone(),
-                PathMatch::Reserved,
-                Rank::MAX,
-            ));
+            let draft = Draft::empty(owner.ingress, host.clone(), PathMatch::Reserved, Rank::MAX);
+            table.push(draft);
         }
     }
 
@@ -104,7 +96,8 @@ impl<'a> Translator<'a> {
         route.standing.is_late && !self.owners.is_owner(route.standing.ingress, &route.host)
     }
 
-    /// Reads a path as ingress-nginx would, where annotations or the class ask for that. `None` for an invalid pattern.
+    /// Returns the condition of a route, reading its path as ingress-nginx would where annotations or the class ask for that. Returns
+    /// `None` for an invalid pattern.
     fn condition(&mut self, route: &SourceRoute<'a>) -> Option<Condition> {
         let ingress = route.standing.ingress;
         let (text, prefix, syntax) = match route.text {
@@ -120,17 +113,18 @@ impl<'a> Translator<'a> {
             }
             _ => return Some(route.path.clone().into()),
         };
-        let pattern = ingress.patterns.compile(text, syntax).map_err(|error| {
-            self.warn(
-                ingress,
-                "InvalidPath",
-                format!("path {text:?} is not served: {error}"),
-            )
-        });
+        let pattern = match ingress.patterns.compile(text, syntax) {
+            Ok(pattern) => pattern,
+            Err(error) => {
+                let message = format!("path {text:?} is not served: {error}");
+                self.warn(ingress, "InvalidPath", message);
+                return None;
+            }
+        };
         let owner = self.owners.get(&route.host).filter(|_| route.host != Host::Any);
         Some(Condition {
             path: PathMatch::Prefix(prefix.to_owned()),
-            pattern: Some(pattern.ok()?),
+            pattern: Some(pattern),
             is_literal: syntax == Syntax::Literal,
             is_confined: !owner.is_some_and(|owner| owner.ingress.shares_with(ingress)),
         })
@@ -215,7 +209,7 @@ impl<'a> Translator<'a> {
         let main = table
             .same(ingress, &route.host, condition)
             .map(|index| &mut table.routes[index]);
-        // A canary inherits the access rules of the main route, so a namespace that comes later must not be able to provide that.
+        // A canary inherits the access rules of the main route, so a namespace that comes later must not be able to provide that route.
         let host = route.host.to_string();
         let order = |one: &'a Source| one.standing(Claim::Host(&host)).order();
         let admits = |main: &'a Source| {
@@ -239,22 +233,20 @@ impl<'a> Translator<'a> {
         for (backend, weight) in rule.backends.iter_mut().zip(canary.weights) {
             backend.weight = weight;
         }
-        (rule.overrides, rule.falls_back) = (canary.overrides(&ingress.patterns), true);
+        rule.overrides = canary.overrides(&ingress.patterns);
+        rule.falls_back = true;
         let own_affinity = || Some(ingress.settings.cookie.as_ref()?.affinity(condition.prefix()));
         rule.affinity = rule.affinity.take().or_else(own_affinity);
-        rule.affinity
-            .iter_mut()
-            .for_each(|affinity| affinity.pins_backend = canary.is_sticky);
+        if let Some(affinity) = &mut rule.affinity {
+            affinity.pins_backend = canary.is_sticky;
+        }
         None
     }
 
     /// Redirects `/` on the hosts with an `app-root` that have no route for it.
     fn add_app_roots(&mut self, table: &mut Table<'a>) {
-        if table
-            .routes
-            .iter()
-            .all(|route| route.ingress.settings.app_root.is_none())
-        {
+        let has_app_root = |route: &Draft<'_>| route.ingress.settings.app_root.is_some();
+        if !table.routes.iter().any(has_app_root) {
             return;
         }
         table.narrow(Scope::Tenant);
@@ -292,15 +284,11 @@ impl<'a> Translator<'a> {
         }
         asking.sort_by_key(|index| table.routes[*index].condition.prefix().len());
         let (mut restricted, mut seen) = (HashMap::<_, Vec<_>>::new(), HashSet::new());
-        for Draft { ingress, host, .. } in table
-            .routes
-            .iter()
-            .filter(|route| route.ingress.restriction.is_some())
-        {
-            restricted
-                .entry((host.clone(), &ingress.namespace))
-                .or_default()
-                .push(*ingress);
+        for Draft { ingress, host, .. } in &table.routes {
+            if ingress.restriction.is_some() {
+                let key = (host.clone(), &ingress.namespace);
+                restricted.entry(key).or_default().push(*ingress);
+            }
         }
         for index in asking {
             let Draft {
@@ -310,14 +298,9 @@ impl<'a> Translator<'a> {
                 ..
             } = table.routes[index];
             if !self.owners.is_owner(ingress, host) {
-                self.warn(
-                    ingress,
-                    "RouteConflict",
-                    format!(
-                        "ssl-passthrough needs a host that the namespace owns, unlike {}",
-                        describe(host)
-                    ),
-                );
+                let host = describe(host);
+                let message = format!("ssl-passthrough needs a host that the namespace owns, unlike {host}");
+                self.warn(ingress, "RouteConflict", message);
             } else if seen.insert(host.clone()) {
                 let mut others = restricted
                     .get(&(host.clone(), &ingress.namespace))
@@ -332,9 +315,9 @@ impl<'a> Translator<'a> {
                     filters: Vec::new(),
                     ..rule.clone()
                 };
-                rule.backends
-                    .iter_mut()
-                    .for_each(|backend| backend.upstream = Upstream::plain(&backend.upstream.group));
+                for backend in &mut rule.backends {
+                    backend.upstream = Upstream::plain(&backend.upstream.group);
+                }
                 table.push(Draft {
                     rule,
                     ..Draft::empty(ingress, host.clone(), PathMatch::Passthrough, Rank::MAX)

@@ -21,12 +21,12 @@ const NGINX_BODY_SIZE: u64 = 1 << 20;
 const NGINX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const NGINX_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What all routes of an Ingress have in common.
+/// The settings that all routes of an Ingress have in common.
 #[derive(Default)]
 pub(super) struct Shared {
     guards: Option<Arc<Guards>>,
     tls: Option<BackendTls>,
-    /// Set if they must not reach a backend.
+    /// The reason why the routes must not reach a backend, if there is one.
     failure: Option<Unresolved>,
 }
 
@@ -35,16 +35,13 @@ impl<'a> Translator<'a> {
         let ingress = route.standing.ingress;
         let (settings, shared) = (&ingress.settings, self.shared(ingress));
         let (backend, failure) = self.backend(route, ingress);
-        let mut filters = Vec::from_iter(
-            self.redirects_to_https(ingress, &route.host)
-                .then_some(Filter::RequireHttps),
-        );
-        filters.extend(
-            self.hosts
-                .get(ingress, &route.host)
-                .app_root
-                .map(|path| Filter::RedirectRoot(Arc::clone(path))),
-        );
+        let mut filters = Vec::new();
+        if self.redirects_to_https(ingress, &route.host) {
+            filters.push(Filter::RequireHttps);
+        }
+        if let Some(path) = self.hosts.get(ingress, &route.host).app_root {
+            filters.push(Filter::RedirectRoot(Arc::clone(path)));
+        }
         filters.extend(settings.filters.iter().cloned());
         if let Some(pattern) = &condition.pattern
             && let Some(template) = settings.rewrite_of(pattern.as_str())
@@ -70,23 +67,18 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Resolves the backend of a route with the annotations of `main`, which a canary inherits. After a failure it has no group.
+    /// Resolves the backend of a route with the annotations of `main`, which a canary inherits. After a failure the backend has no group.
     pub(super) fn backend(
         &mut self,
         route: &SourceRoute<'a>,
         main: &'a Source,
     ) -> (BackendRef, Option<Unresolved>) {
         let (ingress, settings, shared) = (route.standing.ingress, &main.settings, self.shared(main));
-        let group = shared.failure.map_or_else(
-            || {
-                self.resolve(
-                    ingress,
-                    route.backend,
-                    settings.backend.is_tls || settings.is_passthrough,
-                )
-            },
-            Err,
-        );
+        let is_tls = settings.backend.is_tls || settings.is_passthrough;
+        let group = match shared.failure {
+            Some(failure) => Err(failure),
+            None => self.resolve(ingress, route.backend, is_tls),
+        };
         let failure = group.as_ref().err().copied();
         let backend = BackendRef {
             service: route
@@ -135,7 +127,7 @@ impl<'a> Translator<'a> {
                 limits.send.get_or_insert(NGINX_TIMEOUT);
             }
         }
-        limits.body_size.take_if(|size| *size == 0);
+        limits.body_size = limits.body_size.filter(|size| *size != 0);
         limits
     }
 
@@ -152,7 +144,7 @@ impl<'a> Translator<'a> {
                 tls,
                 failure: None,
             },
-            // Empty rules keep other spellings of the paths from broader routes.
+            // Empty guards keep other spellings of the paths from reaching broader routes.
             Err(failure) => Shared {
                 guards: Some(Arc::default()),
                 tls: None,
@@ -171,17 +163,13 @@ impl<'a> Translator<'a> {
         let mut guards = access.guards.clone();
         if let Some(basic) = &access.basic {
             let (name, secret) = (&basic.secret, self.credentials(ingress, &basic.secret)?);
-            let Some(passwords) = basic
-                .is_map
-                .then_some(&secret.map)
-                .or(secret.file.as_ref())
-                .cloned()
-            else {
-                return self.unavailable(
-                    ingress,
-                    "InvalidSecret",
-                    format!("Secret {name:?} has no key \"auth\""),
-                );
+            let passwords = match &secret.file {
+                _ if basic.is_map => secret.map.clone(),
+                Some(file) => file.clone(),
+                None => {
+                    let message = format!("Secret {name:?} has no key \"auth\"");
+                    return self.unavailable(ingress, "InvalidSecret", message);
+                }
             };
             if let count @ 1.. = passwords.unusable() {
                 let message = format!(
@@ -206,14 +194,11 @@ impl<'a> Translator<'a> {
                 port, authority, tls, ..
             } = external.server.clone()
         {
-            let port = self.find_port(
-                ingress,
-                &key,
-                &ServiceBackendPort {
-                    name: None,
-                    number: Some(port.into()),
-                },
-            )?;
+            let wanted = ServiceBackendPort {
+                name: None,
+                number: Some(port.into()),
+            };
+            let port = self.find_port(ingress, &key, &wanted)?;
             let group = self.add_group(ingress, key, port);
             external.server = AuthServer::Service(
                 Upstream {
@@ -232,20 +217,16 @@ impl<'a> Translator<'a> {
         if !backend.is_tls {
             return Ok(None);
         }
-        let secret = backend
-            .secret
-            .as_ref()
-            .map(|name| self.credentials(ingress, name))
-            .transpose()?;
+        let secret = match &backend.secret {
+            Some(name) => Some(self.credentials(ingress, name)?),
+            None => None,
+        };
         let roots = match secret.map(|secret| secret.roots.clone()) {
             _ if !backend.verifies => None,
             None => Some(Roots::system()),
             Some(None) => {
-                return self.unavailable(
-                    ingress,
-                    "InvalidSecret",
-                    "the Secret of proxy-ssl-secret has no valid \"ca.crt\"".to_owned(),
-                );
+                let message = "the Secret of proxy-ssl-secret has no valid \"ca.crt\"".to_owned();
+                return self.unavailable(ingress, "InvalidSecret", message);
             }
             Some(roots) => roots,
         };
@@ -258,18 +239,13 @@ impl<'a> Translator<'a> {
     }
 
     fn credentials(&mut self, ingress: &Source, name: &str) -> Result<&'a Credentials, Unresolved> {
-        match self
-            .inputs
-            .secrets
-            .get(&credentials_key(ingress.qualify(name)))
-            .ok_or(Unresolved::Unavailable)?
-        {
+        let key = credentials_key(ingress.qualify(name));
+        match self.inputs.secrets.get(&key).ok_or(Unresolved::Unavailable)? {
             Loaded::Credentials(credentials) => Ok(credentials),
-            Loaded::Invalid { error, .. } => self.unavailable(
-                ingress,
-                "InvalidSecret",
-                format!("Secret {name:?} cannot be used: {error}"),
-            ),
+            Loaded::Invalid { error, .. } => {
+                let message = format!("Secret {name:?} cannot be used: {error}");
+                self.unavailable(ingress, "InvalidSecret", message)
+            }
             Loaded::Missing | Loaded::Valid(_) => {
                 let message = format!(
                     "Secret {name:?} does not exist, or has neither type Opaque nor kubernetes.io/tls"

@@ -1,4 +1,4 @@
-//! The routes so far, indexed to find conflicts.
+//! The route table under construction, indexed to find conflicts.
 //!
 //! While the claims are judged, a lookup sees the routes of all namespaces. Later its [`Scope`] narrows, so that the routes which skiff
 //! derives for a namespace do not depend on a stranger's.
@@ -16,12 +16,12 @@ use crate::ingress::source::Source;
 
 /// The paths of a route.
 pub(super) struct Condition {
-    /// What it claims. For a pattern, that is its literal prefix.
+    /// The path that the route claims. For a pattern, that is its literal prefix.
     pub path: PathMatch,
     pub pattern: Option<Pattern>,
     /// Whether the pattern competes with other namespaces only as its prefix, because they have rights on the host.
     pub is_confined: bool,
-    /// Whether it is no regular expression. A literal pattern conflicts with the prefix of the same text.
+    /// Whether the path is not a regular expression. A literal pattern conflicts with the prefix of the same text.
     pub is_literal: bool,
 }
 
@@ -87,12 +87,11 @@ impl<'a> Draft<'a> {
         draft
     }
 
-    /// Makes it answer 403, and returns whether it did not before.
+    /// Makes the route answer 403, and returns whether it did not before.
     pub fn close(&mut self) -> bool {
-        self.rule
-            .backends
-            .iter_mut()
-            .for_each(|backend| backend.upstream.group.clear());
+        for backend in &mut self.rule.backends {
+            backend.upstream.group.clear();
+        }
         let old = self.rule.guards.replace(Arc::new(Guards::closed()));
         !old.is_some_and(|guards| guards.is_closed)
     }
@@ -130,9 +129,9 @@ impl<'a> Draft<'a> {
 pub(super) enum Scope {
     #[default]
     All,
-    /// Those of the tenant that asks.
+    /// The routes of the tenant that asks.
     Tenant,
-    /// Those of the namespace that asks.
+    /// The routes of the namespace that asks.
     Namespace,
 }
 
@@ -140,10 +139,10 @@ pub(super) enum Scope {
 pub(super) struct Table<'a> {
     pub routes: Vec<Draft<'a>>,
     by_condition: HashMap<Key<'a>, usize>,
-    /// By a keyed hash of host, scope and path elements, so that all prefixes of a path are looked up in one pass over it.
+    /// Route indexes by a keyed hash of host, scope and path elements, so that one pass over a path looks up all its prefixes.
     by_prefix: HashMap<u64, usize>,
     keys: RandomState,
-    /// For a namespace on a host, the namespace whose tenant it has joined there.
+    /// The namespace whose tenant each namespace has joined, by host.
     joined: HashMap<&'a str, HashMap<Host, &'a str>>,
     scope: Scope,
 }

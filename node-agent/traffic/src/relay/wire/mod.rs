@@ -171,7 +171,7 @@ pub(super) struct Stream<C: Wire = Connection> {
     sent: usize,
     to_write: usize,
     write_ended: bool,
-    /// TLS has accepted the end frame; only a flush is missing.
+    /// Whether TLS has accepted the end frame, so that only a flush is missing.
     end_written: bool,
 }
 
@@ -425,7 +425,7 @@ mod tests {
                         dialler.read_to_end(&mut to_dialler).await.unwrap();
                     },
                     async {
-                        // A half-close: the response is sent after the end of the request.
+                        // The client half-closes, and the response is sent after the end of the request.
                         server.read_to_end(&mut to_server).await.unwrap();
                         server.write_all(b"seen").await.unwrap();
                         server.shutdown().await.unwrap();
@@ -557,7 +557,7 @@ mod tests {
             frame(OPEN, b"10.244.1.2:80 10.244.0.9:70000"),
             frame(OPEN, b"\xff\xfe \xff"),
             frame(DATA, b"10.244.1.2:80 10.244.0.9:5000"),
-            // Rejected by its length alone, without waiting for the payload.
+            // This frame is rejected by its length alone, without waiting for the payload.
             header(OPEN, MAX_LINE_BYTES + 1).to_vec(),
         ];
         for bytes in odd {

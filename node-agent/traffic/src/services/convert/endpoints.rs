@@ -22,11 +22,11 @@ pub(crate) struct NodeLocation {
     pub zone: Option<String>,
     /// Addresses of the host that node ports listen on; empty: all.
     pub node_port_addresses: Vec<IpAddr>,
-    /// Whether it is excluded from load balancers.
+    /// Whether the node is excluded from load balancers.
     pub is_excluded: bool,
-    /// Its current address.
+    /// The node's current address.
     pub address: Option<IpAddr>,
-    /// All current addresses of its machine.
+    /// All current addresses of the node's machine.
     pub addresses: Vec<IpAddr>,
     /// The API server that it joined, at loopback, if that runs on the same machine.
     pub server: Option<SocketAddr>,
@@ -47,11 +47,11 @@ pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Ve
 /// The endpoints to consider.
 #[derive(Clone, Copy)]
 pub(crate) enum Reach<'a> {
-    /// All, preferring those hinted for this node or its zone.
+    /// All endpoints, preferring those hinted for this node or its zone.
     Cluster(&'a NodeLocation),
     /// Those on this node: traffic policy `Local`.
     Node(&'a NodeLocation),
-    /// The same, but all for a TCP port that has no ready one here.
+    /// The endpoints on this node, or all for a TCP port that has no ready one here.
     NodeFirst(&'a NodeLocation),
 }
 

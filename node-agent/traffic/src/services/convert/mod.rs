@@ -12,10 +12,7 @@ mod spec;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
@@ -34,10 +31,17 @@ use crate::sleep;
 /// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proxied {
-    /// Empty for headless and ExternalName Services, which exist only in DNS.
+    /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS.
     pub services: Vec<proxy::Service>,
     /// The health-check node port, and the number of local endpoints.
     pub health: Option<(u16, usize)>,
+}
+
+/// Whether a proxy service listens on the Service's node ports.
+#[derive(Clone, Copy, PartialEq)]
+enum NodePorts {
+    Included,
+    Omitted,
 }
 
 /// The name suffix of the proxy service for external clients, if that is a separate one.
@@ -79,15 +83,7 @@ pub(super) fn service(
     let (addresses, second): (Vec<IpAddr>, Vec<IpAddr>) = addresses
         .iter()
         .partition(|address| address.is_ipv4() == first.is_ipv4());
-    let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-        let seconds = spec
-            .session_affinity_config
-            .as_ref()
-            .and_then(|config| config.client_ip.as_ref()?.timeout_seconds)
-            .and_then(|seconds| u64::try_from(seconds).ok())
-            .unwrap_or(10_800);
-        Duration::from_secs(seconds)
-    });
+    let affinity = spec::affinity(spec);
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let reach = |local: bool| {
         if local {
@@ -97,7 +93,7 @@ pub(super) fn service(
         }
     };
     let own_server = own_server(name, slices, location);
-    let ports = |family: IpAddr, reach: Reach<'_>, outside: bool| -> Vec<Port> {
+    let ports = |family: IpAddr, reach: Reach<'_>, node_ports: NodePorts| -> Vec<Port> {
         let slices = of_family(slices, family);
         let ports = spec.ports.iter().flatten();
         ports
@@ -109,7 +105,7 @@ pub(super) fn service(
                     node_port: port
                         .node_port
                         .and_then(|port| u16::try_from(port).ok())
-                        .filter(|port| outside && *port != 0),
+                        .filter(|port| node_ports == NodePorts::Included && *port != 0),
                     backends: match own_server {
                         Some(address) => vec![Backend {
                             address,
@@ -130,7 +126,7 @@ pub(super) fn service(
         None => Vec::new(),
     };
     external.retain(|address| !balanced.contains(address));
-    // Its pod may wake on any node, and a held client cannot move there.
+    // A Service that may sleep only prefers local endpoints: its pod may wake on any node, and a held client cannot move there.
     let prefers_local = outside_local && sleep::settings(service).is_some();
     let outside = if prefers_local {
         Reach::NodeFirst(location)
@@ -138,10 +134,15 @@ pub(super) fn service(
         reach(outside_local)
     };
     let together = inside_local == outside_local && !prefers_local;
+    let inside_node_ports = if together {
+        NodePorts::Included
+    } else {
+        NodePorts::Omitted
+    };
     let inside = proxy::Service {
         name: name.to_owned(),
         addresses,
-        ports: ports(*first, reach(inside_local), together),
+        ports: ports(*first, reach(inside_local), inside_node_ports),
         affinity,
         host_addresses: location.node_port_addresses.clone(),
         external: if together { external.clone() } else { Vec::new() },
@@ -154,7 +155,7 @@ pub(super) fn service(
         services.push(proxy::Service {
             name: format!("{name}{EXTERNAL_SUFFIX}"),
             addresses: Vec::new(),
-            ports: ports(*first, outside, true),
+            ports: ports(*first, outside, NodePorts::Included),
             affinity,
             host_addresses: location.node_port_addresses.clone(),
             external,
@@ -165,7 +166,7 @@ pub(super) fn service(
         services.push(proxy::Service {
             name: format!("{name}{LOAD_BALANCER_SUFFIX}"),
             addresses: Vec::new(),
-            ports: ports(*first, outside, false),
+            ports: ports(*first, outside, NodePorts::Omitted),
             affinity,
             host_addresses: Vec::new(),
             external: balanced,
@@ -173,13 +174,14 @@ pub(super) fn service(
         });
     }
     if let Some(one) = second.first() {
-        let mut ports = ports(*one, reach(inside_local), together);
+        let mut ports = ports(*one, reach(inside_local), inside_node_ports);
         // TCP listeners accept both families, and listeners on specific addresses exist already.
         let everywhere = location.node_port_addresses.is_empty();
-        let served = ports
-            .iter_mut()
-            .filter(|port| port.protocol == Protocol::Tcp || !everywhere);
-        served.for_each(|port| port.node_port = None);
+        for port in &mut ports {
+            if port.protocol == Protocol::Tcp || !everywhere {
+                port.node_port = None;
+            }
+        }
         services.push(proxy::Service {
             name: format!("{name}{SECOND_FAMILY_SUFFIX}"),
             ports,
@@ -190,28 +192,28 @@ pub(super) fn service(
             clients: None,
         });
     }
-    // A host-network pod may be about to bind the same port. Such pods never sleep.
+    // External addresses without backends are left unbound, because a host-network pod may be about to bind the same port. Such pods never
+    // sleep.
     if sleep::settings(service).is_some() && !sleep::has_slept(service, slices) {
-        let unserved = services
-            .iter_mut()
-            .filter(|one| one.ports.iter().all(|port| port.backends.is_empty()));
-        unserved.for_each(|one| one.external.clear());
+        for one in &mut services {
+            if one.ports.iter().all(|port| port.backends.is_empty()) {
+                one.external.clear();
+            }
+        }
     }
     let health = spec
         .health_check_node_port
         .and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port != 0 && outside_local)
         .map(|port| {
-            (
-                port,
-                local_endpoints(&of_family(slices, *first), location).max(prefers_local.into()),
-            )
+            let count = local_endpoints(&of_family(slices, *first), location);
+            (port, count.max(prefers_local.into()))
         });
     Proxied { services, health }
 }
 
-/// Returns where pods reach the cluster's only API server, if it runs on this machine. It published the address that the machine had at
-/// its start, which may have changed since, or be gone without a network.
+/// Returns the address at which pods reach the cluster's only API server, if it runs on this machine. The server published the address that
+/// the machine had at its start, which may have changed since, or be gone without a network.
 fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) -> Option<SocketAddr> {
     let server = location.server.filter(|_| name == super::API_SERVICE)?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
@@ -243,5 +245,8 @@ pub(super) fn announced(
         spec.external_traffic_policy.as_deref() == Some("Local") && sleep::settings(service).is_none();
     let is_fit = !location.is_excluded && (!is_local || local_endpoints(slices, location) > 0);
     let ingress = status.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
-    (is_from_pool(service) && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
+    if !is_from_pool(service) || !is_fit {
+        return None;
+    }
+    ingress.ip.as_ref()?.parse().ok()
 }

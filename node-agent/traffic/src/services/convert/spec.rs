@@ -1,9 +1,9 @@
 //! Reads the addresses and protocols of a Service.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, time::Duration};
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use skiff_netns_proxy::Protocol;
 use skiff_protocol::names::load_balancer::FROM_POOL;
 
@@ -40,7 +40,7 @@ pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAd
         .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
 }
 
-/// Whether its address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
+/// Whether a Service's address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
 pub(crate) fn is_from_pool(service: &Service) -> bool {
     let mut conditions = service
         .status
@@ -49,11 +49,21 @@ pub(crate) fn is_from_pool(service: &Service) -> bool {
     conditions.any(|known| known.type_ == FROM_POOL && known.status == "True")
 }
 
-/// Whether it has ports of an unsupported protocol (SCTP).
+/// Whether a Service has ports of an unsupported protocol (SCTP).
 pub(crate) fn has_unserved_ports(service: &Service) -> bool {
     let spec = service.spec.iter();
     let mut ports = spec.flat_map(|spec| spec.ports.iter().flatten());
     ports.any(|port| protocol(port.protocol.as_deref()).is_none())
+}
+
+/// Returns the timeout of a Service's `ClientIP` session affinity, if it has that.
+pub(super) fn affinity(spec: &ServiceSpec) -> Option<Duration> {
+    if spec.session_affinity.as_deref() != Some("ClientIP") {
+        return None;
+    }
+    let config = spec.session_affinity_config.as_ref();
+    let seconds = config.and_then(|config| u64::try_from(config.client_ip.as_ref()?.timeout_seconds?).ok());
+    Some(Duration::from_secs(seconds.unwrap_or(10_800)))
 }
 
 pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
@@ -64,7 +74,7 @@ pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
     }
 }
 
-/// Whether its name resolves to its endpoints.
+/// Whether a Service's name resolves to its endpoints.
 pub(crate) fn is_headless(service: &Service) -> bool {
     service
         .spec

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use k8s_openapi::api::discovery::v1::Endpoint;
 use serde_json::json;
 use skiff_netns_proxy::dns;

@@ -1,6 +1,6 @@
 //! Keeps Services and host ports off the ports of skiff itself, and off those of other namespaces' Services.
 //!
-//! A bound socket protects a port only while its process runs. So the reservations follow from the configuration and from what
+//! A bound socket protects a port only while its process runs. The reservations therefore follow from the configuration and from what
 //! earlier agents have seen, and the proxy has them before it opens its first listener. `rules` decides; this file collects the facts.
 
 mod rules;
@@ -28,7 +28,7 @@ use self::rules::{Claims, OwnPort, Purpose, Rules};
 use super::{API_SERVICE, ServiceCache, balancer::lowest_port};
 use crate::{config::Config, context::Context, peers};
 
-/// Reserved on every node, because a server may be started beside it at any time.
+/// The API's default port, which is reserved on every node because a server may be started beside it at any time.
 const DEFAULT_API_PORT: u16 = 6443;
 
 /// The file of [`Observed`] in the agent's data directory, and its format version.
@@ -52,7 +52,7 @@ struct Observed {
     /// The ports of the API servers that were last seen on this machine.
     server_ports: BTreeSet<u16>,
     ingress: Option<IngressListeners>,
-    /// The sockets that Gateways have open. No address stands for all.
+    /// The sockets that Gateways have open. A socket without an address listens on all addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     gateways: Vec<Socket>,
 }
@@ -114,12 +114,9 @@ fn configured_ports(config: &Config) -> Vec<OwnPort> {
     let kubelet = config.own_ports.kubelet;
     ports.extend(kubelet.map(|port| tcp(config.own_ports.kubelet_address, port, Purpose::Kubelet)));
     let loopback = Some(Ipv4Addr::LOCALHOST.into());
-    ports.extend(
-        config
-            .own_ports
-            .forwarder
-            .map(|port| tcp(loopback, port, Purpose::Forwarder)),
-    );
+    if let Some(port) = config.own_ports.forwarder {
+        ports.push(tcp(loopback, port, Purpose::Forwarder));
+    }
     let ingress = config
         .ingress
         .http_port
@@ -172,12 +169,9 @@ impl Reservations {
             context.kubelet_port,
             Purpose::Kubelet,
         ));
-        fixed.extend(
-            context
-                .node
-                .local_server()
-                .map(|server| tcp(None, server.port(), Purpose::Api)),
-        );
+        if let Some(server) = context.node.local_server() {
+            fixed.push(tcp(None, server.port(), Purpose::Api));
+        }
         let file = config.data_dir.join(FILE);
         let saved = Observed::load(&file);
         let mut loaded = Self {
@@ -242,7 +236,7 @@ impl Reservations {
             (https, config.https_port, 443, 8443),
         ] {
             let (port, purpose) = match listener {
-                // Reserved in any case.
+                // A configured port is among the fixed reservations already.
                 _ if configured.is_some() => continue,
                 Some(address) => (address.port(), Purpose::Ingress),
                 None if lowest_port(context) <= standard => (standard, Purpose::WaitingIngress),
@@ -291,10 +285,8 @@ impl Reservations {
             }
         }
         if is_news {
-            let (observed, file) = (
-                self.saved.insert(self.observed.clone()).clone(),
-                self.file.clone(),
-            );
+            self.saved = Some(self.observed.clone());
+            let (observed, file) = (self.observed.clone(), self.file.clone());
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || observed.save(&file)).await {
                 warn!(%error, path = ?self.file, "failed to save the port reservations");
             }

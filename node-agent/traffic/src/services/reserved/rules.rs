@@ -1,4 +1,4 @@
-//! Decides who may listen on each port of the host.
+//! Decides which claimant may listen on each port of the host.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,12 +20,12 @@ pub(super) enum Purpose {
     Forwarder,
     Tunnel,
     Relay,
-    /// The Ingress listens on it, or a flag names it.
+    /// The Ingress listens on the port, or a flag names it.
     Ingress,
     /// An Ingress exists, but another listener was there first. A host port or a load balancer that has the port keeps it: it may be
     /// the cluster's own ingress controller, which any tenant could otherwise stop by creating an Ingress.
     WaitingIngress,
-    /// A Gateway listens on it.
+    /// A Gateway listens on the port.
     Gateway,
 }
 
@@ -64,11 +64,11 @@ fn overlaps(one: IpAddr, other: IpAddr) -> bool {
     one == other || one.is_unspecified() || other.is_unspecified()
 }
 
-/// The ports that the cluster has assigned to Services, with their namespaces. They hold also while a Service has no listener.
+/// The ports that the cluster has assigned to Services, with their namespaces. A claim also holds while its Service has no listener.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Claims {
     node_ports: HashMap<(Protocol, u16), String>,
-    /// Empty: all.
+    /// The addresses that node ports listen on; empty for all.
     node_port_addresses: Vec<IpAddr>,
     balancers: HashMap<(Protocol, SocketAddr), String>,
 }
@@ -122,7 +122,8 @@ impl Claims {
         namespace.filter(|_| applies).map(String::as_str)
     }
 
-    /// Whether a Gateway would take a Service's port. On one address it may have those of its namespace, as its own Service is there.
+    /// Whether a Gateway would take a Service's port. On a single address it may have the ports of its own namespace, because its own
+    /// Service is there.
     fn excludes_gateway(&self, gateway: &str, protocol: Protocol, address: SocketAddr) -> bool {
         let is_in_the_way = |((other, at), namespace): (&(Protocol, SocketAddr), &String)| {
             let is_own = *at == address && gateway.split('/').next() == Some(namespace);
@@ -174,7 +175,7 @@ impl PortGuard for Rules {
         let is_held = || self.own.iter().any(|own| own.contains(&held));
         let owner = match self.own.iter().find(is_in_the_way) {
             Some(own) => own.purpose.owner(),
-            // The event is for a tenant, and does not name the other.
+            // The event is shown to a tenant, so it does not name the other namespace.
             None if namespace.is_some_and(|own| assigned.any(|other| other != own)) => {
                 "a Service of another namespace"
             }
@@ -202,7 +203,7 @@ mod tests {
     const RED: Claimant<'_> = Claimant::External("red/web:external");
     const BLUE: Claimant<'_> = Claimant::External("blue/web");
 
-    /// One port of skiff's, and a LoadBalancer of `blue` at 192.0.2.1:80 with the node ports 30080 and 30081.
+    /// Returns rules with one port of skiff's, and a LoadBalancer of `blue` at 192.0.2.1:80 with the node ports 30080 and 30081.
     fn rules(address: &str, purpose: Purpose) -> Rules {
         let service = json!({
             "metadata": {"namespace": "blue", "name": "web"},

@@ -1,4 +1,4 @@
-//! The keys that clients ask for, on their way from the traffic threads to the Service loop.
+//! Passes clients' requests for endpoints from the traffic threads to the Service loop.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -7,13 +7,14 @@ use skiff_netns_proxy::Fetch;
 use skiff_protocol::endpoints::address_key;
 use tokio::sync::Notify;
 
-/// The addresses whose PTR records are followed. From then on all headless Services are, so that clients cannot ask forever.
+/// The limit on addresses whose PTR records are followed. At the limit all headless Services are followed, so that clients cannot ask
+/// forever.
 pub(super) const MAX_ADDRESSES: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Asks {
     pub services: Mutex<Vec<String>>,
-    /// By key.
+    /// The fetches for the addresses that clients have asked about, by subscription key.
     pub addresses: Mutex<HashMap<String, Arc<Fetch>>>,
     pub arrived: Arc<Notify>,
 }
@@ -27,7 +28,7 @@ impl Asks {
         })
     }
 
-    /// Returns `None` if the address is followed already, or if too many are.
+    /// Returns the fetch for an address; `None` if the address is followed already, or if too many are.
     pub fn address(&self, address: IpAddr) -> Option<Arc<Fetch>> {
         let (key, mut addresses) = (address_key(address), self.addresses.lock());
         if let Some(fetch) = addresses.get(&key) {

@@ -1,4 +1,4 @@
-//! Decides whose endpoints this node follows: in a small cluster all, and in a large one those that it uses.
+//! Decides which Services' endpoints this node follows: in a small cluster all, and in a large one those that it uses.
 //!
 //! ```text
 //! deferred ─ a client asks, or a listener needs it ─► selected ─ its slices arrive ─► applied ─► clients released
@@ -29,16 +29,16 @@ pub(super) struct Selection {
     context: Arc<Context>,
     table: Arc<Table>,
     node_count: watch::Receiver<u32>,
-    /// `None` until the Nodes are listed.
+    /// Whether the cluster is large enough to follow endpoints on demand; `None` until the Nodes are listed.
     is_large: Option<bool>,
     /// The selected Services, and perhaps this node's key.
     selected: watch::Sender<Interest>,
-    /// The same with the addresses.
+    /// The keys of `selected`, and those of the addresses that clients have asked about.
     interest: watch::Sender<Interest>,
-    /// Not polled before the first selection.
+    /// The slices of `interest`. The stream is not polled before the first selection.
     updates: BoxStream<'static, Update>,
     has_selected: bool,
-    /// An earlier agent has left its pod network.
+    /// Whether an earlier agent has left its pod network.
     has_predecessor: bool,
     asks: Arc<Asks>,
     was_asked: bool,
@@ -47,7 +47,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Call it before the pod network starts and the Nodes are watched.
+    /// Creates an empty selection. Call it before the pod network starts and the Nodes are watched.
     pub fn new(context: &Arc<Context>, table: &Arc<Table>) -> Self {
         let [selected, interest] = [Interest::All, Interest::All].map(watch::Sender::new);
         context.tasks.spawn_until_stop(saved::keep(
@@ -90,7 +90,8 @@ impl Selection {
         let Some(is_large) = self.is_large.filter(|_| cache.services_listed) else {
             return;
         };
-        let is_first = !std::mem::replace(&mut self.has_selected, true);
+        let is_first = !self.has_selected;
+        self.has_selected = true;
         let old = self.selected.borrow().clone();
         let mut keys = match &old {
             Interest::All if !is_large && !is_first => return,
@@ -106,7 +107,7 @@ impl Selection {
                 Arc::new(self.initial_keys(cache, is_first))
             }
         };
-        let mut add = |key: &str| !keys.contains(key) && Arc::make_mut(&mut keys).insert(key.to_owned());
+
         let mut needed = std::mem::take(&mut *self.asks.services.lock());
         let is = |name: &str, test: fn(&Service) -> bool| {
             cache.services.get(name).is_some_and(|service| test(service))
@@ -120,14 +121,22 @@ impl Selection {
             let routed = subscription.wanted.lock();
             // The relay admits other nodes' requests only to backends that it knows.
             if !routed.is_empty() {
-                add(&node_key(&self.context.node.name));
+                let own = node_key(&self.context.node.name);
+                if !keys.contains(&own) {
+                    Arc::make_mut(&mut keys).insert(own);
+                }
             }
             // A UDP route has no gate, and a draining agent passes requests on by the cluster address.
             let cannot_wait =
                 |name: &&String| subscription.has_udp && is(name, has_udp) || is(name, convert::is_headless);
             needed.extend(routed.iter().filter(cannot_wait).cloned());
         }
-        dirty.extend(needed.into_iter().filter(|name| add(name)));
+        for name in needed {
+            if !keys.contains(&name) {
+                Arc::make_mut(&mut keys).insert(name.clone());
+                dirty.insert(name);
+            }
+        }
         for name in dirty.iter().filter(|name| !cache.services.contains_key(*name)) {
             if keys.contains(name) {
                 Arc::make_mut(&mut keys).remove(name);
@@ -157,7 +166,7 @@ impl Selection {
         keys
     }
 
-    /// Defers a Service, or ends that. Call it before any proxy gets its slices.
+    /// Defers a Service, or ends its deferral. Call it before any proxy gets the Service's slices.
     pub fn prepare(&mut self, cache: &mut ServiceCache, proxy: &Proxy, name: &str) {
         if !cache.services.contains_key(name) || cache.covers(name) && self.selected.borrow().has(name) {
             if let Some((fetch, _)) = cache.deferred.remove(name) {
@@ -180,15 +189,17 @@ impl Selection {
         }
         if !self.arrived.is_empty() {
             let (arrived, table) = (std::mem::take(&mut self.arrived), Arc::clone(&self.table));
-            // Not awaited here, because the controllers of routes may be waiting for the Service loop.
+            // The wait runs in a task, because the controllers of routes may be waiting for the Service loop.
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(ROUTES_TIMEOUT, table.routes_applied()).await;
-                arrived.iter().for_each(|fetch| fetch.release());
+                for fetch in &arrived {
+                    fetch.release();
+                }
             });
         }
     }
 
-    /// Returns DNS's way to ask about the addresses of pods and nodes.
+    /// Returns the function by which DNS asks for the endpoints at the address of a pod or node.
     pub fn address_fetcher(&self) -> AddressFetcher {
         let (asks, services) = (Arc::clone(&self.asks), self.context.config.service_cidr);
         let network = self
@@ -200,7 +211,11 @@ impl Selection {
         Box::new(move |address, is_node| {
             let may_be_endpoint =
                 is_node || network.upgrade()?.is_inside(address) && !services.contains(address);
-            may_be_endpoint.then(|| asks.address(address))?
+            if may_be_endpoint {
+                asks.address(address)
+            } else {
+                None
+            }
         })
     }
 }
@@ -214,12 +229,12 @@ fn is_always_needed(service: &Service) -> bool {
     else {
         return false;
     };
-    // They decide which nodes bind, announce and report healthy.
+    // The endpoints of an exposed Service decide which nodes bind, announce and report healthy.
     spec.type_.as_deref() == Some("LoadBalancer")
         || !convert::external_addresses(service).is_empty()
-        // Every node acknowledges their withdrawal.
+        // Every node must acknowledge the withdrawal of a sleeping Service's endpoints.
         || sleep::settings(service).is_some()
-        // Slices of other authors may lack the node names and the label by which a server finds them.
+        // Slices that another controller writes may lack the node names and the label by which a server finds them.
         || spec.selector.as_ref().is_none_or(|selector| selector.is_empty())
 }
 

@@ -22,7 +22,7 @@ const FORMAT: Format = Format {
 /// The pause between writes, per key.
 const PACE: Duration = Duration::from_millis(1);
 
-/// Returns `None` if the file is missing or unreadable.
+/// Reads the saved keys. Returns `None` if the file is missing or unreadable.
 pub(super) fn load(path: &Path) -> Option<BTreeSet<String>> {
     #[derive(Deserialize)]
     struct Saved {
@@ -41,10 +41,8 @@ pub(super) async fn keep(path: PathBuf, mut selections: watch::Receiver<Interest
             let _ = tokio::fs::remove_file(&path).await;
             continue;
         };
-        let (file, text) = (
-            path.clone(),
-            json!({"version": FORMAT.version, "keys": keys}).to_string(),
-        );
+        let file = path.clone();
+        let text = json!({"version": FORMAT.version, "keys": keys}).to_string();
         if let Ok(Err(error)) =
             tokio::task::spawn_blocking(move || AtomicFile::new(&file).private().write(text)).await
         {

@@ -199,7 +199,7 @@ fn ingress(namespace: &str, number: usize, random: &mut StdRng) -> Value {
         }
     }
     if random.random_bool(0.2) {
-        // Whom a namespace shares with gives it no rights itself.
+        // Sharing its hosts with others gives a namespace no rights itself.
         annotations[SHARED_WITH_ANNOTATION] = json!(if namespace == "red" { "*" } else { "green" });
     }
     let service = |random: &mut StdRng| backend(pick(random, ["web", "web", "other"].into_iter()), json!(80));
