@@ -21,7 +21,7 @@ use std::{
 };
 
 use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{
     Api, ResourceExt as _,
     runtime::watcher::{self, Event},
@@ -160,12 +160,31 @@ struct AppliedState {
     reservations: Reservations,
 }
 
+/// The state of the loop that applies Services.
+struct ServiceLoop {
+    context: Arc<Context>,
+    table: Arc<Table>,
+    cache: ServiceCache,
+    selection: Selection,
+    applied: AppliedState,
+    names: host_network::Names,
+    retries: Retries,
+    /// The Services of a list that is not complete yet.
+    listing: BTreeMap<String, Arc<Service>>,
+    /// The Services to apply in the next pass.
+    dirty: BTreeSet<String>,
+    /// Whether a Service object has changed since the last pass.
+    services_changed: bool,
+    /// Whether the first pass is still to be finished.
+    is_first: bool,
+}
+
 async fn run(
     context: Arc<Context>,
     table: Arc<Table>,
     mut outputs: watch::Receiver<Option<Outputs>>,
     announcer: Announcer,
-    mut selection: Selection,
+    selection: Selection,
     loading: Loading,
     first_list: Obstacle,
 ) {
@@ -179,17 +198,15 @@ async fn run(
     let mut own = context.node.object.subscribe();
     own.mark_changed();
     let mut cache = ServiceCache::default();
-    cache.location.node.clone_from(&context.node.name);
-    cache
-        .location
-        .node_port_addresses
-        .clone_from(&context.config.node_port_addresses);
-    cache.location.server = context.node.local_server();
-    cache.location.address = Some(context.node.host_ip());
-    cache.location.addresses = own_addresses();
-    let mut listing_services: BTreeMap<String, Arc<Service>> = BTreeMap::new();
-    let mut dirty: BTreeSet<String> = BTreeSet::new();
-    let mut applied = AppliedState {
+    cache.location = NodeLocation {
+        node: context.node.name.clone(),
+        node_port_addresses: context.config.node_port_addresses.clone(),
+        server: context.node.local_server(),
+        address: Some(context.node.host_ip()),
+        addresses: own_addresses(),
+        ..NodeLocation::default()
+    };
+    let applied = AppliedState {
         proxied: BTreeSet::new(),
         health_ports: HealthPorts::default(),
         warned: BTreeSet::new(),
@@ -197,133 +214,173 @@ async fn run(
         balancers: Balancers::start(Arc::clone(&context)),
         reservations: Reservations::load(&context),
     };
-    let mut names = host_network::Names::default();
-    let mut retries = Retries::default();
+    let mut state = ServiceLoop {
+        context,
+        table: Arc::clone(&table),
+        cache,
+        selection,
+        applied,
+        names: host_network::Names::default(),
+        retries: Retries::default(),
+        listing: BTreeMap::new(),
+        dirty: BTreeSet::new(),
+        services_changed: false,
+        is_first: true,
+    };
     let mut waiting = true;
-    let mut is_first = true;
-    let mut services_changed = false;
     loop {
-        let due = retries.next();
+        let due = state.retries.next();
         tokio::select! {
-            Some(event) = services.next() => match event {
-                Event::Init => listing_services.clear(),
-                Event::InitApply(service) => {
-                    listing_services.insert(key(&service), Arc::new(service));
+            Some(event) = services.next() => state.observe_service(event),
+            update = state.selection.next() => {
+                if let Some(update) = update {
+                    state.dirty.extend(state.cache.update(update));
                 }
-                Event::InitDone => {
-                    dirty.extend(cache.services.keys().cloned());
-                    cache.services = std::mem::take(&mut listing_services);
-                    dirty.extend(cache.services.keys().cloned());
-                    cache.services_listed = true;
-                    services_changed = true;
-                    table.services.write().clone_from(&cache.services);
-                    table.synced.send_replace(true);
-                }
-                Event::Apply(service) => {
-                    let key = key(&service);
-                    let service = Arc::new(service);
-                    table.services.write().insert(key.clone(), Arc::clone(&service));
-                    cache.services.insert(key.clone(), service);
-                    services_changed = true;
-                    dirty.insert(key);
-                }
-                Event::Delete(service) => {
-                    let key = key(&service);
-                    table.services.write().remove(&key);
-                    cache.services.remove(&key);
-                    services_changed = true;
-                    dirty.insert(key);
-                }
-            },
-            update = selection.next() => dirty.extend(update.into_iter().flat_map(|update| cache.update(update))),
+            }
             Ok(()) = own.changed() => {
                 let Some(node) = own.borrow_and_update().clone() else { continue };
-                applied.reservations.note_node(&node);
-                let location = NodeLocation {
-                    zone: node.labels().get(ZONE).cloned(),
-                    is_excluded: node.labels().contains_key(EXCLUDED),
-                    address: Some(context.node.host_ip()),
-                    addresses: own_addresses(),
-                    ..cache.location.clone()
-                };
-                if cache.location != location {
-                    cache.location = location;
-                    dirty.extend(cache.services.keys().cloned());
-                }
+                state.observe_node(&node);
             }
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
-                dirty.extend(retries.due(tokio::time::Instant::now()));
+                state.dirty.extend(state.retries.due(tokio::time::Instant::now()));
             }
-            () = table.sleepers.outdated.notified() => dirty.extend(table.sleepers.stale()),
+            () = table.sleepers.outdated.notified() => state.dirty.extend(table.sleepers.stale()),
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
             () = table.gateway_subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
-        selection.select(&cache, &mut dirty, names.is_used());
-        first_list.take_if(|_| cache.services_listed && cache.covered.is_some());
-        let ready = cache.covered.is_some() && applied.reservations.is_ready();
+        state
+            .selection
+            .select(&state.cache, &mut state.dirty, state.names.is_used());
+        let has_slices = state.cache.covered.is_some();
+        if state.cache.services_listed && has_slices {
+            drop(first_list.take());
+        }
+        let ready = has_slices && state.applied.reservations.is_ready();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
-        for name in &dirty {
-            selection.prepare(&mut cache, &outputs.proxy, name);
-            let service = cache.services.get(name).map(Arc::as_ref);
+        state.apply_dirty(&outputs).await;
+        drop(loading.take());
+    }
+}
+
+impl ServiceLoop {
+    /// Records an event of the Service watch, and marks the affected Services as dirty.
+    fn observe_service(&mut self, event: Event<Service>) {
+        match event {
+            Event::Init => self.listing.clear(),
+            Event::InitApply(service) => {
+                self.listing.insert(key(&service), Arc::new(service));
+            }
+            Event::InitDone => {
+                self.dirty.extend(self.cache.services.keys().cloned());
+                self.cache.services = std::mem::take(&mut self.listing);
+                self.dirty.extend(self.cache.services.keys().cloned());
+                self.cache.services_listed = true;
+                self.services_changed = true;
+                self.table.services.write().clone_from(&self.cache.services);
+                self.table.synced.send_replace(true);
+            }
+            Event::Apply(service) => {
+                let key = key(&service);
+                let service = Arc::new(service);
+                self.table
+                    .services
+                    .write()
+                    .insert(key.clone(), Arc::clone(&service));
+                self.cache.services.insert(key.clone(), service);
+                self.services_changed = true;
+                self.dirty.insert(key);
+            }
+            Event::Delete(service) => {
+                let key = key(&service);
+                self.table.services.write().remove(&key);
+                self.cache.services.remove(&key);
+                self.services_changed = true;
+                self.dirty.insert(key);
+            }
+        }
+    }
+
+    /// Records a change of this node's Node. A new location makes all Services dirty.
+    fn observe_node(&mut self, node: &Node) {
+        self.applied.reservations.note_node(node);
+        let location = NodeLocation {
+            zone: node.labels().get(ZONE).cloned(),
+            is_excluded: node.labels().contains_key(EXCLUDED),
+            address: Some(self.context.node.host_ip()),
+            addresses: own_addresses(),
+            ..self.cache.location.clone()
+        };
+        if self.cache.location != location {
+            self.cache.location = location;
+            self.dirty.extend(self.cache.services.keys().cloned());
+        }
+    }
+
+    /// Runs one pass, which applies the dirty Services to the proxy, to DNS and to the subscribers.
+    async fn apply_dirty(&mut self, outputs: &Outputs) {
+        let (context, table) = (&self.context, &self.table);
+        for name in &self.dirty {
+            self.selection.prepare(&mut self.cache, &outputs.proxy, name);
+            let service = self.cache.services.get(name).map(Arc::as_ref);
             table
                 .sleepers
-                .prepare(&outputs.proxy, name, service, &cache.slices_of(name));
+                .prepare(&outputs.proxy, name, service, &self.cache.slices_of(name));
         }
         // The Ingress listens once it has its Services, so it gets them one pass later. A load balancer that had the Ingress's port before
         // a restart then binds it first.
-        if is_first && applied.reservations.is_ingress_waiting() {
+        if self.is_first && self.applied.reservations.is_ingress_waiting() {
             table.subscription.requested.notify_one();
         } else {
-            table.subscription.publish(&cache, &dirty, &outputs.proxy);
+            table
+                .subscription
+                .publish(&self.cache, &self.dirty, &outputs.proxy);
         }
-        table.gateway_subscription.publish(&cache, &dirty, &outputs.proxy);
-        if is_first {
+        table
+            .gateway_subscription
+            .publish(&self.cache, &self.dirty, &outputs.proxy);
+        if self.is_first {
             // All records are replaced at once, because a name that is briefly missing would be reported as nonexistent.
-            outputs.dns.replace(cache.records());
-            outputs.dns.set_address_fetcher(selection.address_fetcher());
+            outputs.dns.replace(self.cache.records());
+            outputs.dns.set_address_fetcher(self.selection.address_fetcher());
         }
-        let has_new_claims = std::mem::take(&mut services_changed);
-        dirty.extend(
-            applied
-                .reservations
-                .update(&context, &cache, has_new_claims, &outputs.proxy)
-                .await,
-        );
-        let changed = is_first || !dirty.is_empty();
+        let has_new_claims = std::mem::take(&mut self.services_changed);
+        let reservations = &mut self.applied.reservations;
+        let affected = reservations.update(context, &self.cache, has_new_claims, &outputs.proxy);
+        self.dirty.extend(affected.await);
+        let changed = self.is_first || !self.dirty.is_empty();
         if let Some(network) = context.network_now().filter(|_| changed) {
             network
-                .set_host_addresses(HostAddresses::Services, cache.host_addresses())
+                .set_host_addresses(HostAddresses::Services, self.cache.host_addresses())
                 .await;
         }
-        for name in std::mem::take(&mut dirty) {
-            let listening = apply_service(&context, &cache, &name, &outputs, &mut applied).await;
-            table.sleepers.note_applied(&name, &cache.slices_of(&name));
-            retries.record(&name, listening, tokio::time::Instant::now());
+        for name in std::mem::take(&mut self.dirty) {
+            let listening = apply_service(context, &self.cache, &name, outputs, &mut self.applied).await;
+            table.sleepers.note_applied(&name, &self.cache.slices_of(&name));
+            self.retries.record(&name, listening, tokio::time::Instant::now());
         }
-        selection.release(&cache);
+        self.selection.release(&self.cache);
         if changed {
-            applied.balancers.publish(&context);
+            self.applied.balancers.publish(context);
             let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;
-            let has_gateways = cache.services.contains_key(&format!("{namespace}/{name}"));
+            let has_gateways = self.cache.services.contains_key(&format!("{namespace}/{name}"));
             table
                 .has_gateways
                 .send_if_modified(|known| known.replace(has_gateways) != *known);
         }
-        let records = || cache.has_all_names().then(|| cache.records());
-        names
-            .update(&context, &table.host_pods, &outputs.dns, changed, records)
+        let records = || self.cache.has_all_names().then(|| self.cache.records());
+        self.names
+            .update(context, &table.host_pods, &outputs.dns, changed, records)
             .await;
-        if std::mem::take(&mut is_first) {
+        if std::mem::take(&mut self.is_first) {
             let proxy = Arc::clone(&outputs.proxy);
             context.tasks.spawn(async move { proxy.close_unwanted().await });
             if let Some(translation) = context.network_now().and_then(|network| network.translation()) {
                 translation.complete().await;
             }
-            drop(loading.take());
         }
     }
 }
