@@ -40,7 +40,7 @@ pub struct Config {
     pub node_name: String,
     /// The kubeconfig with the node's client certificate. The list of servers and the forwarder's port are saved beside it.
     pub kubeconfig: PathBuf,
-    /// The fingerprint of that certificate's key, by which the server knows this node.
+    /// The fingerprint of the client certificate's key, by which the server knows this node.
     pub key: String,
     /// The node's address; `None`: the source address of the route to the API server.
     pub node_ip: Option<IpAddr>,
@@ -48,12 +48,13 @@ pub struct Config {
     pub is_dual_stack: bool,
     /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
     pub forwarder_port: Option<u16>,
-    /// Tells this machine's own addresses from the API's virtual IP.
-    pub own_address: OwnAddress,
+    /// Replaces the API's virtual IP with this machine's own address, which unlike the virtual IP never moves to another machine.
+    pub own_address: OwnAddressFn,
 }
 
-/// Maps a virtual IP that this machine holds to the machine's own address in that subnet, if any, and other addresses to themselves.
-pub type OwnAddress = fn(IpAddr) -> Option<IpAddr>;
+/// A function that maps a virtual IP held by this machine to the machine's own address in that subnet, if it has one. Any other address
+/// maps to itself.
+pub type OwnAddressFn = fn(IpAddr) -> Option<IpAddr>;
 
 /// This node as a client of the API.
 pub struct NodeContext {
@@ -73,7 +74,7 @@ pub struct NodeContext {
     pub node_count: watch::Sender<u32>,
     /// Changes whenever the kubeconfig gets another certificate.
     pub renewals: watch::Receiver<u64>,
-    /// Notified of each 401 from a server.
+    /// Is notified of each 401 response from a server.
     pub unauthorized: Arc<Notify>,
     /// The settings for tunnels and packet streams to the API server.
     pub uplink: skiff_streaming::tunnel::Config,
@@ -84,7 +85,7 @@ pub struct NodeContext {
     host_ips: watch::Sender<Vec<IpAddr>>,
     /// The API server that this node joined.
     server: http::Uri,
-    /// Locked while the port in this file is the forwarder's.
+    /// The file that holds the forwarder's port. It stays locked while that port is current.
     port_file: File,
 }
 
