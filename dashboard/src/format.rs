@@ -1,21 +1,6 @@
 //! Formats numbers and times for display.
 
-use jiff::Timestamp;
-
-pub fn age(time: Option<Timestamp>) -> String {
-    time.map_or(String::new(), |time| {
-        span(Timestamp::now().as_second() - time.as_second())
-    })
-}
-
-pub fn span(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{}s", seconds.max(0)),
-        120..7200 => format!("{}m", seconds / 60),
-        7200..172_800 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
-}
+pub use skiff_diagnosis::format::{age, count, span};
 
 /// Rounds to one decimal below 10 and to none above.
 fn short(value: f64) -> f64 {
@@ -73,9 +58,4 @@ pub fn micros(micros: u64) -> String {
         1000..1_000_000 => format!("{} ms", short(micros as f64 / 1e3)),
         _ => format!("{} s", short(micros as f64 / 1e6)),
     }
-}
-
-/// Returns "1 pod" or "2 pods".
-pub fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

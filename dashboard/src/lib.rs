@@ -4,12 +4,10 @@
 //! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is the page
 //! rendered again (`views`) from watches and polls that run only while a page reads them (`cache`). `guard` decides which
 //! requests are served. Only `actions`, `drain`, `edit` and `terminal` change the cluster.
-//! `diagnosis` explains problems, for the pages and for `skiff why` ([`diagnose`]).
+//! The crate `skiff-diagnosis` explains problems, and provides the API client, the watches and the model of objects.
 
 mod actions;
-mod api;
 mod cache;
-mod diagnosis;
 mod drain;
 mod edit;
 mod format;
@@ -17,7 +15,6 @@ mod guard;
 mod helm;
 mod live;
 mod logs;
-mod object;
 mod route;
 mod server;
 mod styled;
@@ -26,13 +23,11 @@ mod views;
 
 use std::{convert::Infallible, io, net::Ipv4Addr, sync::Arc};
 
+use skiff_diagnosis::{api, object};
 use tokio::net::TcpListener;
 
+pub use crate::cache::Forwarded;
 use crate::{cache::Cache, guard::Guard, server::App};
-pub use crate::{
-    cache::Forwarded,
-    diagnosis::once::{Diagnosis, DiagnosisError, diagnose},
-};
 
 /// A dashboard that is bound to its port.
 pub struct Dashboard {
@@ -52,11 +47,9 @@ impl Dashboard {
         forwarded: Option<Forwarded>,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        let mut cache = Cache::new(api::Api::new(client));
-        cache.forwarded = forwarded;
         let app = Arc::new(App {
             guard: Guard::new(listener.local_addr()?),
-            cache,
+            cache: Cache::new(api::Api::new(client), forwarded),
             context,
         });
         Ok(Self { listener, app })

@@ -23,7 +23,7 @@ pub struct LivePage {
 
 impl LivePage {
     pub fn new(app: Arc<App>, route: Route) -> Self {
-        let mut changes = app.cache.changes();
+        let mut changes = app.cache.cluster.changes();
         changes.mark_changed();
         Self {
             app,

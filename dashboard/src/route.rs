@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
+pub use skiff_diagnosis::api::url;
 use url::form_urlencoded;
 
 use crate::api::{Resource, escape};
@@ -122,18 +123,6 @@ impl Route {
     /// Returns the URL of another page with the same namespace filter.
     pub fn to(&self, path: &str) -> String {
         url(path, [("ns", self.get("ns"))])
-    }
-}
-
-/// Joins a path and the parameters that have a value.
-pub fn url<'a>(path: &str, query: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let pairs = query.into_iter().filter(|(_, value)| !value.is_empty());
-    match form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(pairs)
-        .finish()
-    {
-        query if query.is_empty() => path.to_owned(),
-        query => format!("{path}?{query}"),
     }
 }
 

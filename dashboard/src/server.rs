@@ -116,7 +116,7 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
     }
     // The `url` parameter is the URL of the page that the request is about.
     let route = || Route::parse(Route::parse(&head.uri.to_string()).get("url"));
-    let api = &app.cache.api;
+    let api = &app.cache.cluster.api;
     Ok(match (&head.method, path) {
         (&Method::GET, "/api/page") => page(LivePage::new(app, route())),
         (&Method::GET, "/api/log") => log(app, route()),
@@ -245,7 +245,7 @@ fn page(page: LivePage) -> Response {
 }
 
 fn log(app: Arc<App>, route: Route) -> Response {
-    let lines = logs::follow(app.cache.api.clone(), move || {
+    let lines = logs::follow(app.cache.cluster.api.clone(), move || {
         views::chosen_logs(&app.cache, &route)
     });
     streamed(TEXT, lines.map(|lines| Ok(lines.into())))
@@ -259,7 +259,7 @@ async fn download(app: &App, route: &Route) -> Result<Response, Failure> {
     let timestamps = !route.get("timestamps").is_empty();
     Ok(streamed(
         TEXT,
-        logs::download(app.cache.api.clone(), sources, timestamps).await?,
+        logs::download(app.cache.cluster.api.clone(), sources, timestamps).await?,
     ))
 }
 
@@ -289,11 +289,15 @@ async fn secret(app: &App, request: SecretRequest) -> Result<String, Failure> {
         (&route.page, request.key.split_once('/'))
     {
         let (path, part) = (SECRETS.object(namespace, record), part.to_owned());
-        return crate::helm::read(app.cache.api.clone(), path, move |release| release.reveal(&part)).await;
+        return crate::helm::read(app.cache.cluster.api.clone(), path, move |release| {
+            release.reveal(&part)
+        })
+        .await;
     }
     let target = target(&route)?;
     let secret = app
         .cache
+        .cluster
         .api
         .get(&SECRETS.object(&target.namespace, &target.name))
         .await?;

@@ -1,4 +1,4 @@
-//! `skiff why`: prints the dashboard's diagnosis.
+//! `skiff why`: prints the diagnosis that the dashboard also shows.
 
 use anyhow::{Context as _, Result, anyhow};
 use kube::Client;
@@ -24,7 +24,7 @@ pub fn run(paths: &Paths, args: &WhyArgs) -> Result<i32> {
         };
         let object = args.object.as_ref().map(|(kind, name)| (&**kind, &**name));
         let server = config.cluster_url.clone();
-        skiff_dashboard::diagnose(Client::try_from(config)?, &namespace, object)
+        skiff_diagnosis::diagnose(Client::try_from(config)?, &namespace, object)
             .await
             .map_err(|error| anyhow!(printable(&error.to_string())))
             .with_context(|| format!("ask {server}"))

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
+use skiff_diagnosis::cache::{Kind, Kinds};
 
-use super::kinds::{Kind, Kinds};
 use crate::{
     api::{Api, Failure, JSON, PODS},
     object::{Object as _, plain},

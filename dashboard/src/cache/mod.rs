@@ -1,32 +1,25 @@
-//! Cluster state for the pages. Reading a feed starts its watch or poll; a feed that no page has read for [`LINGER`] stops.
+//! Cluster state for the pages: the feeds that the diagnosis shares, and those for search, usage, traffic and Helm.
 
-mod collection;
 mod index;
-mod kinds;
 pub mod traffic;
 pub mod usage;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
-use futures::AsyncReadExt as _;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::{sync::watch, time::Instant};
+pub use skiff_diagnosis::cache::{Collection, Snapshot};
+use skiff_diagnosis::cache::{Feed, Feeds};
 
-pub use self::collection::Collection;
-use self::{index::Index, kinds::Kinds, traffic::Traffic, usage::Usage};
+use self::{index::Index, traffic::Traffic, usage::Usage};
 use crate::{
-    api::{Api, Failure, NODES, SECRETS},
+    api::{Api, SECRETS},
     helm::{self, Release},
     object::Object as _,
 };
 
-const LINGER: Duration = Duration::from_secs(20);
-const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-const CATALOG_POLL: Duration = Duration::from_secs(30);
+const INDEX_POLL: Duration = Duration::from_secs(30);
 const RELEASE_POLL: Duration = Duration::from_secs(300);
-const EXCERPT_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_EXCERPT_BYTES: u64 = 16 << 20;
 
 /// The addresses of this machine that lead to nodes which it cannot reach directly, as under `skiff up --nodes`.
 #[derive(Clone, Copy)]
@@ -37,90 +30,24 @@ pub struct Forwarded {
     pub node_ports: IpAddr,
 }
 
-/// The latest state of a feed.
-#[derive(Default)]
-pub struct Snapshot<T> {
-    pub data: Arc<T>,
-    /// Whether `data` came from the server. It stays, stale, while the server is unreachable.
-    pub loaded: bool,
-    pub failure: Option<Failure>,
-}
-
-impl<T> Snapshot<T> {
-    pub fn is_loading(&self) -> bool {
-        !self.loaded && self.failure.is_none()
-    }
-
-    pub fn is_forbidden(&self) -> bool {
-        matches!(self.failure, Some(Failure::Forbidden(_)))
-    }
-}
-
-/// A value that one task keeps current and pages read.
-struct Feed<T> {
-    state: Mutex<Snapshot<T>>,
-    last_read: Mutex<Instant>,
-    changes: watch::Sender<()>,
-}
-
-impl<T: Clone + Default> Feed<T> {
-    fn read(&self) -> Snapshot<T> {
-        *self.last_read.lock() = Instant::now();
-        let state = self.state.lock();
-        Snapshot {
-            data: state.data.clone(),
-            loaded: state.loaded,
-            failure: state.failure.clone(),
-        }
-    }
-
-    fn update(&self, change: impl FnOnce(&mut T)) {
-        let mut state = self.state.lock();
-        change(Arc::make_mut(&mut state.data));
-        (state.loaded, state.failure) = (true, None);
-        self.changes.send_replace(());
-    }
-
-    fn fail(&self, failure: Failure) {
-        let mut state = self.state.lock();
-        if matches!(failure, Failure::Forbidden(_) | Failure::NotFound(_)) {
-            *state = Snapshot::default();
-        }
-        state.failure = Some(failure);
-        self.changes.send_replace(());
-    }
-
-    fn expiry(&self) -> Instant {
-        *self.last_read.lock() + LINGER
-    }
-}
-
-type Feeds<T> = Arc<Mutex<HashMap<String, Arc<Feed<T>>>>>;
-
 #[derive(Clone)]
 pub struct Cache {
-    pub api: Api,
+    pub cluster: skiff_diagnosis::cache::Cache,
     pub forwarded: Option<Forwarded>,
-    changes: watch::Sender<()>,
-    collections: Feeds<Collection>,
-    documents: Feeds<Value>,
-    kinds: Feeds<Kinds>,
+    releases: Feeds<Value>,
     indexes: Feeds<Index>,
     traffic: Feeds<Traffic>,
     usage: Feeds<Usage>,
-    /// Outlives the usage feeds, so that charts continue when a page comes back.
+    /// The usage samples outlive their feeds, so that charts continue when a page comes back.
     history: Arc<Mutex<HashMap<String, Usage>>>,
 }
 
 impl Cache {
-    pub fn new(api: Api) -> Self {
+    pub fn new(api: Api, forwarded: Option<Forwarded>) -> Self {
         Self {
-            api,
-            forwarded: None,
-            changes: watch::Sender::new(()),
-            collections: Feeds::default(),
-            documents: Feeds::default(),
-            kinds: Feeds::default(),
+            cluster: skiff_diagnosis::cache::Cache::new(api),
+            forwarded,
+            releases: Feeds::default(),
             indexes: Feeds::default(),
             traffic: Feeds::default(),
             usage: Feeds::default(),
@@ -128,177 +55,33 @@ impl Cache {
         }
     }
 
-    /// Returns a receiver that wakes when any feed changes.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
-    }
-
-    /// Reads a watched collection.
-    pub fn collection(&self, path: &str, fields: &str, accept: &'static str) -> Snapshot<Collection> {
-        self.read(&self.collections, format!("{path} {fields} {accept}"), |feed| {
-            let source = collection::Source::new(self.api.clone(), path, fields, accept);
-            async move { source.run(&feed).await }
-        })
-    }
-
-    /// Reads a polled JSON document.
-    pub fn document(&self, path: &str, interval: Duration) -> Snapshot<Value> {
-        self.poll(&self.documents, path, "", interval, |api, path| async move {
-            api.get(&path).await
-        })
-    }
-
-    /// Polls a text, and keeps what `extract` returns. Another `version` starts a new feed.
-    pub fn excerpt(
-        &self,
-        path: &str,
-        version: &str,
-        interval: Duration,
-        extract: fn(&str) -> Option<Value>,
-    ) -> Snapshot<Value> {
-        self.poll(
-            &self.documents,
-            path,
-            &format!("excerpt {version}"),
-            interval,
-            move |api, path| async move {
-                let mut bytes = Vec::new();
-                let read = async {
-                    let mut body = api.stream(&path, "*/*").await?.take(MAX_EXCERPT_BYTES);
-                    body.read_to_end(&mut bytes)
-                        .await
-                        .map_err(|error| Failure::Unreachable(error.to_string()))
-                };
-                tokio::time::timeout(EXCERPT_TIMEOUT, read)
-                    .await
-                    .map_err(|error| Failure::Unreachable(error.to_string()))??;
-                extract(&String::from_utf8_lossy(&bytes))
-                    .ok_or_else(|| Failure::Refused("the response is malformed".into()))
-            },
-        )
-    }
-
     /// Reads the part that `extract` takes from the Secret of a Helm revision.
     pub fn release(&self, record: &Value, part: &str, extract: fn(Release) -> Value) -> Snapshot<Value> {
         let path = SECRETS.object(record.namespace(), record.name());
         let version = format!("{part} {}", record.uid());
-        self.poll(
-            &self.documents,
-            &path,
-            &version,
-            RELEASE_POLL,
-            move |api, path| helm::read(api, path, extract),
-        )
-    }
-
-    pub fn kinds(&self) -> Snapshot<Kinds> {
-        self.poll(&self.kinds, "", "", CATALOG_POLL, |api, _| Kinds::fetch(api))
+        self.cluster
+            .poll(&self.releases, &path, &version, RELEASE_POLL, move |api, path| {
+                helm::read(api, path, extract)
+            })
     }
 
     /// Reads the search index of one namespace, or of the cluster for an empty one.
     pub fn index(&self, namespace: &str) -> Snapshot<Index> {
-        self.poll(&self.indexes, namespace, "", CATALOG_POLL, Index::fetch)
+        self.cluster
+            .poll(&self.indexes, namespace, "", INDEX_POLL, Index::fetch)
     }
 
     /// Reads the usage history of the nodes or pods at a path of the metrics API.
     pub fn usage(&self, path: &str) -> Snapshot<Usage> {
-        self.read(&self.usage, path.to_owned(), |feed| {
+        self.cluster.read(&self.usage, path.to_owned(), |feed| {
             usage::run(self.clone(), path.to_owned(), feed)
         })
     }
 
     /// Reads the traffic through the proxies of all nodes.
     pub fn traffic(&self) -> Snapshot<Traffic> {
-        self.read(&self.traffic, String::new(), |feed| {
-            traffic::run(self.clone(), feed)
+        self.cluster.read(&self.traffic, String::new(), |feed| {
+            traffic::run(self.cluster.clone(), feed)
         })
-    }
-
-    pub fn nodes(&self) -> Snapshot<Collection> {
-        self.collection(&NODES.collection(""), "", crate::api::JSON)
-    }
-
-    /// Calls `fetch` with `source` at each interval.
-    fn poll<T, F>(
-        &self,
-        feeds: &Feeds<T>,
-        source: &str,
-        version: &str,
-        interval: Duration,
-        fetch: impl Fn(Api, String) -> F + Send + 'static,
-    ) -> Snapshot<T>
-    where
-        T: Clone + Default + Send + Sync + 'static,
-        F: Future<Output = Result<T, Failure>> + Send,
-    {
-        self.read(feeds, format!("{source} {version}"), |feed| {
-            let (api, source) = (self.api.clone(), source.to_owned());
-            async move {
-                loop {
-                    let result = fetch(api.clone(), source.clone()).await;
-                    let is_transient = matches!(result, Err(Failure::Unreachable(_)));
-                    match result {
-                        Ok(fetched) => feed.update(|data| *data = fetched),
-                        Err(failure) => feed.fail(failure),
-                    }
-                    tokio::time::sleep(if is_transient { RETRY_INTERVAL } else { interval }).await;
-                }
-            }
-        })
-    }
-
-    fn read<T, F>(&self, feeds: &Feeds<T>, key: String, run: impl FnOnce(Arc<Feed<T>>) -> F) -> Snapshot<T>
-    where
-        T: Clone + Default + Send + Sync + 'static,
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let mut running = feeds.lock();
-        if let Some(feed) = running.get(&key) {
-            return feed.read();
-        }
-        let feed = Arc::new(Feed {
-            state: Mutex::default(),
-            last_read: Mutex::new(Instant::now()),
-            changes: self.changes.clone(),
-        });
-        running.insert(key.clone(), feed.clone());
-        let (task, feeds) = (tokio::spawn(run(feed.clone())), feeds.clone());
-        tokio::spawn(async move {
-            while feed.expiry() > Instant::now() {
-                tokio::time::sleep_until(feed.expiry()).await;
-            }
-            task.abort();
-            feeds.lock().remove(&key);
-        });
-        Snapshot::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn polling_stops_when_no_page_reads() {
-        let requests = Arc::new(AtomicUsize::new(0));
-        let counter = requests.clone();
-        let server = tower::service_fn(move |_: http::Request<kube::client::Body>| {
-            counter.fetch_add(1, Ordering::Relaxed);
-            async { http::Response::builder().body(kube::client::Body::from(b"{}".to_vec())) }
-        });
-        let cache = Cache::new(Api::new(kube::Client::new(server, "default")));
-        let read = || cache.document("/version", Duration::from_secs(1));
-        assert!(read().is_loading());
-        for _ in 0..3 {
-            tokio::time::sleep(LINGER / 2).await;
-            assert!(read().loaded);
-        }
-        tokio::time::sleep(LINGER * 2).await;
-        let total = requests.load(Ordering::Relaxed);
-        tokio::time::sleep(LINGER * 10).await;
-        assert_eq!(requests.load(Ordering::Relaxed), total);
-        assert!(read().is_loading());
     }
 }

@@ -3,9 +3,9 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use serde_json::Value;
+use skiff_diagnosis::cache::{Cache, Feed};
 use tokio::time::Instant;
 
-use super::{Cache, Feed};
 use crate::{
     api::{Failure, NODES},
     object::{IngressRule, Object as _},

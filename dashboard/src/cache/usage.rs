@@ -84,7 +84,7 @@ impl Usage {
 
 pub(super) async fn run(cache: Cache, path: String, feed: Arc<Feed<Usage>>) {
     loop {
-        match cache.api.get(&path).await {
+        match cache.cluster.api.get(&path).await {
             Ok(list) => {
                 let now = Timestamp::now().as_second();
                 let mut history = cache.history.lock();

@@ -8,7 +8,7 @@ mod screen;
 use std::{pin::pin, time::Duration};
 
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, channel::mpsc};
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,10 +23,12 @@ use self::{
     screen::{Screen, Size},
 };
 use crate::{
-    api::{Api, Failure, PODS, Socket},
+    api::{Api, Failure, PODS},
     object::Object as _,
     route::url,
 };
+
+type Socket = tokio_tungstenite::WebSocketStream<TokioIo<Upgraded>>;
 
 const MAX_SESSIONS: usize = 8;
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
@@ -134,7 +136,7 @@ async fn session(api: &Api, browser: &mut Socket) -> Result<String, SessionError
             .chain(streams)
             .chain([("container", &*start.container)]);
         let path = url(&format!("{pod}/exec"), query);
-        match async { relay(browser, api.connect(&path).await?, start.size).await }.await {
+        match async { relay(browser, api.connect(&path).await?.into_stream(), start.size).await }.await {
             // Runtimes report a missing program only in words.
             Err(SessionError::Api(Failure::Refused(message)))
                 if ["executable file not found", "no such file"]

@@ -13,7 +13,7 @@ use crate::{
 
 pub fn create_button(cx: &Context) -> Markup {
     let namespace = if cx.namespace.is_empty() {
-        cx.cache.api.default_namespace()
+        cx.cache.cluster.api.default_namespace()
     } else {
         cx.namespace
     };

@@ -4,6 +4,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use maud::{Markup, html};
 use serde_json::Value;
+use skiff_diagnosis::Subject;
 use skiff_protocol::volume::{REQUEST, STATUS};
 
 use super::{
@@ -18,7 +19,6 @@ use crate::{
         AUTOSCALERS, CLAIMS, CONFIG_MAPS, EVENTS, INGRESSES, NODE_METRICS, NODES, PODS, SECRETS, SERVICES,
     },
     cache::{Cache, traffic::Flow},
-    diagnosis::{self, Subject},
     edit::secret::redact,
     format,
     logs::{Run, Source},
@@ -74,7 +74,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
         kind: kind.into(),
         object,
     };
-    let report = cx.track_report(diagnosis::of_object(cx.cache, &subject));
+    let report = cx.track_report(skiff_diagnosis::of_object(&cx.cache.cluster, &subject));
     let object = &*subject.object;
     let workload = workload::kind(resource).map(|kind| Workload {
         kind,

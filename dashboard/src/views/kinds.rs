@@ -58,7 +58,11 @@ pub fn list(cx: &Context, resource: &Resource) -> Markup {
             .unwrap_or_else(|| widgets::empty("Not found", "The cluster does not serve this resource."));
     };
     let namespace = if entry.is("namespaced") { cx.namespace } else { "" };
-    let objects = cx.track(cx.cache.collection(&resource.collection(namespace), "", TABLE));
+    let objects = cx.track(
+        cx.cache
+            .cluster
+            .collection(&resource.collection(namespace), "", TABLE),
+    );
     // A table's rows have only the metadata.
     let whole = open::has_links(resource).then(|| cx.list(resource).data);
     let whole = |row: &Value| whole.as_ref()?.get(row.namespace(), row.name());

@@ -27,12 +27,12 @@ use std::{cell::Cell, time::Duration};
 
 use maud::{Markup, html};
 use serde_json::Value;
+use skiff_diagnosis::Report;
 
 pub use self::{detail::chosen_logs, frame::shell};
 use crate::{
     api::{CLAIMS, JSON, NODE_METRICS, NODES, PODS, Resource},
     cache::{Cache, Collection, Snapshot, usage::Usage},
-    diagnosis::Report,
     object::Object as _,
     route::{Page, Route, object_path},
 };
@@ -52,7 +52,7 @@ pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
     let probe = cx.document(&format!("{}?limit=1", PODS.collection("")), SLOW_POLL);
     cx.is_confined = probe.is_forbidden();
     if cx.is_confined && cx.namespace.is_empty() {
-        cx.namespace = cache.api.default_namespace();
+        cx.namespace = cache.cluster.api.default_namespace();
     }
     if probe.loaded {
         // Keeps the overview's history growing behind other pages.
@@ -125,12 +125,13 @@ impl<'a> Context<'a> {
     fn list_in(&self, resource: &Resource, namespace: &str, fields: &str) -> Snapshot<Collection> {
         self.track(
             self.cache
+                .cluster
                 .collection(&resource.collection(namespace), fields, JSON),
         )
     }
 
     fn document(&self, path: &str, interval: Duration) -> Snapshot<Value> {
-        self.track(self.cache.document(path, interval))
+        self.track(self.cache.cluster.document(path, interval))
     }
 
     fn usage(&self, metrics: &Resource, namespace: &str) -> Snapshot<Usage> {

@@ -87,7 +87,7 @@ fn node_port_host(cx: &Context) -> Option<String> {
     if let Some(forwarded) = cx.cache.forwarded {
         return Some(forwarded.node_ports.to_string());
     }
-    let nodes = cx.track(cx.cache.nodes());
+    let nodes = cx.track(cx.cache.cluster.nodes());
     let node = nodes
         .data
         .iter()
@@ -142,7 +142,7 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
             .filter(|port| ports.contains(port))
     };
     let port = cx
-        .track(cx.cache.nodes())
+        .track(cx.cache.cluster.nodes())
         .data
         .iter()
         .take_while(|_| !ports.is_empty())
@@ -164,7 +164,7 @@ pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
             .any(|c| c["type"] == "Accepted" && c["status"] == "True")
     };
     let parent = &route.items("status.parents").iter().find(is_accepted)?["parentRef"];
-    let (kinds, namespace) = (cx.track(cx.cache.kinds()), namespace_of(route, parent));
+    let (kinds, namespace) = (cx.track(cx.cache.cluster.kinds()), namespace_of(route, parent));
     let kind = kinds
         .data
         .get(GATEWAY_GROUP, parent["kind"].as_str().unwrap_or("Gateway"))?;

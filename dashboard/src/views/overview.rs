@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use serde_json::Value;
+use skiff_diagnosis::Problem;
 
 use super::{
     Context, FAST_POLL, chart, node, problems,
@@ -11,7 +12,6 @@ use super::{
 use crate::{
     api::{self, Failure, NODE_METRICS, NODES, POD_METRICS, PODS},
     cache::{Collection, Snapshot},
-    diagnosis::{self, Problem},
     object::{Object as _, Tone, pod_state},
     route::list_path,
 };
@@ -19,7 +19,7 @@ use crate::{
 pub fn page(cx: &Context) -> Markup {
     let nodes = cx.list_in(&NODES, "", "");
     let (pods, deployments) = (&cx.list(&PODS), &cx.list(&api::DEPLOYMENTS));
-    let report = cx.track_report(diagnosis::of_namespace(cx.cache, cx.namespace));
+    let report = cx.track_report(skiff_diagnosis::of_namespace(&cx.cache.cluster, cx.namespace));
     let problems = &report.problems;
     let node_usage = (cx.namespace.is_empty() && !nodes.is_forbidden()).then(|| cx.usage(&NODE_METRICS, ""));
     let usage = node_usage.unwrap_or_else(|| cx.usage(&POD_METRICS, cx.namespace));
@@ -38,7 +38,7 @@ pub fn page(cx: &Context) -> Markup {
             (tile(cx, "Pods ready", &list_path(&PODS), pods, |pod| Some(pod_state(pod).0).filter(|tone| *tone != Tone::Idle).map(|tone| tone == Tone::Good)))
             a.card.tile href="#problems" {
                 span.muted { "Problems" }
-                strong class=[problems.first().map(|worst| worst.tone.class())] { @if pods.loaded { (problems.len()) } @else { "–" } }
+                strong class=[problems.first().map(|worst| super::widgets::tone_class(worst.tone))] { @if pods.loaded { (problems.len()) } @else { "–" } }
             }
         }
         section.card #problems {

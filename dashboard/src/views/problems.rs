@@ -1,12 +1,10 @@
 //! The card "What is wrong".
 
 use maud::{Markup, html};
+use skiff_diagnosis::{Problem, Report};
 
 use super::{Context, widgets::badge};
-use crate::{
-    diagnosis::{Problem, Report},
-    object::Object as _,
-};
+use crate::object::Object as _;
 
 /// On an object's page, whose `page` parameter belongs to its table.
 const MAX_PROBLEMS: usize = 20;

@@ -30,6 +30,7 @@ const COLUMNS: [&str; 7] = [
 fn records(cx: &Context, namespace: &str) -> Snapshot<Collection> {
     cx.track(
         cx.cache
+            .cluster
             .collection(&SECRETS.collection(namespace), helm::RECORDS, TABLE),
     )
 }
@@ -124,7 +125,7 @@ pub fn detail(cx: &Context, namespace: &str, name: &str) -> Markup {
 fn objects(cx: &Context, record: &Value) -> Markup {
     let (manifest, kinds) = (
         cx.track(cx.cache.release(record, "objects", Release::objects)),
-        cx.track(cx.cache.kinds()),
+        cx.track(cx.cache.cluster.kinds()),
     );
     let objects = manifest.data.as_array().map_or(&[][..], Vec::as_slice);
     let row = |object: &Value| {

@@ -18,12 +18,22 @@ pub fn card(title: &str, body: Markup) -> Markup {
     html! { section.card { h2 { (title) } (body) } }
 }
 
+/// Returns the CSS class that colours a state.
+pub fn tone_class(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Bad => "bad",
+        Tone::Warn => "warn",
+        Tone::Good => "good",
+        Tone::Idle => "idle",
+    }
+}
+
 pub fn badge((tone, text): (Tone, &str)) -> Markup {
-    html! { span class={ "badge " (tone.class()) } { (text) } }
+    html! { span class={ "badge " (tone_class(tone)) } { (text) } }
 }
 
 pub fn bar(tone: Tone, value: f64, max: f64) -> Markup {
-    html! { progress class=(tone.class()) value=(value) max=(max) {} }
+    html! { progress class=(tone_class(tone)) value=(value) max=(max) {} }
 }
 
 /// Shows usage against a capacity.

@@ -24,7 +24,7 @@ pub struct Gateways(BTreeMap<&'static str, (Resource, Snapshot<Collection>)>);
 impl Gateways {
     pub fn read(cx: &Context) -> Self {
         // A list of a missing kind would be Forbidden for most users, not NotFound.
-        let kinds = cx.track(cx.cache.kinds());
+        let kinds = cx.track(cx.cache.cluster.kinds());
         let installed = ROUTE_KINDS.into_iter().chain(["Gateway"]).filter_map(|kind| {
             let resource = &kinds.data.get(GATEWAY_GROUP, kind)?.resource;
             Some((kind, (resource.clone(), cx.list(resource))))

@@ -281,7 +281,7 @@ impl Map<'_> {
                 .filter(|suffix| suffix.len() >= 5)
                 .unwrap_or(name);
             let label = format!("{name}: {state}");
-            html! { a class={ "badge " (tone.class()) } href=[href] title=(label) aria-label=(label) data-key=(name) {
+            html! { a class={ "badge " (super::widgets::tone_class(tone)) } href=[href] title=(label) aria-label=(label) data-key=(name) {
                 @if pods.len() <= MAX_NAMED_PODS { (short) }
             } }
         };

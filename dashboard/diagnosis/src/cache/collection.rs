@@ -7,9 +7,8 @@ use serde_json::Value;
 
 use super::{Feed, RETRY_INTERVAL};
 use crate::{
-    api::{Api, Failure},
+    api::{Api, Failure, url},
     object::Object as _,
-    route::url,
 };
 
 const PAGE_SIZE: &str = "500";
@@ -17,6 +16,7 @@ const WATCH_SECONDS: u64 = 300;
 /// Between lists of a collection that is forbidden or not served.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The objects of one list and watch.
 #[derive(Clone, Default)]
 pub struct Collection {
     /// Column definitions, if this is a table. Each object is then `{metadata, cells}`.
@@ -31,16 +31,18 @@ impl Collection {
     }
 
     /// Iterates over one namespace, or over all for an empty one.
-    pub fn within(&self, namespace: &str) -> impl Iterator<Item = &Arc<Value>> {
+    pub(crate) fn within(&self, namespace: &str) -> impl Iterator<Item = &Arc<Value>> {
         let rest = self.objects.range((namespace.to_owned(), String::new())..);
         rest.take_while(move |(key, _)| namespace.is_empty() || key.0 == namespace)
             .map(|(_, object)| object)
     }
 
+    /// Finds an object. The namespace of a cluster-scoped object is empty.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Value>> {
         self.objects.get(&(namespace.to_owned(), name.to_owned()))
     }
 
+    /// Adds or replaces an object, without its `managedFields`.
     pub fn insert(&mut self, mut object: Value) {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");

@@ -6,33 +6,42 @@ use skiff_formats::quantity::Quantity;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
 
+/// The API group of the Gateway API.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+/// The route kinds of the Gateway API.
 pub const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
 
 /// Field access by dotted path.
 pub trait Object {
+    /// Returns the field at `path`, or null.
     fn at(&self, path: &str) -> &Value;
 
+    /// Reads a string.
     fn text(&self, path: &str) -> &str {
         self.at(path).as_str().unwrap_or_default()
     }
 
+    /// Reads an integer.
     fn int(&self, path: &str) -> i64 {
         self.at(path).as_i64().unwrap_or_default()
     }
 
+    /// Whether the field is `true`.
     fn is(&self, path: &str) -> bool {
         self.at(path) == true
     }
 
+    /// Reads an array.
     fn items(&self, path: &str) -> &[Value] {
         self.at(path).as_array().map_or(&[], Vec::as_slice)
     }
 
+    /// Reads a map.
     fn entries(&self, path: &str) -> impl Iterator<Item = (&String, &Value)> {
         self.at(path).as_object().into_iter().flatten()
     }
 
+    /// Reads an RFC 3339 timestamp.
     fn time(&self, path: &str) -> Option<Timestamp> {
         self.at(path).as_str()?.parse().ok()
     }
@@ -42,14 +51,17 @@ pub trait Object {
         Quantity::from_value(self.at(path)).map_or(0.0, |quantity| quantity.ratio(Quantity::units(1)))
     }
 
+    /// Returns the object's name.
     fn name(&self) -> &str {
         self.text("metadata.name")
     }
 
+    /// Returns the object's namespace, which is empty for a cluster-scoped object.
     fn namespace(&self) -> &str {
         self.text("metadata.namespace")
     }
 
+    /// Returns the object's UID.
     fn uid(&self) -> &str {
         self.text("metadata.uid")
     }
@@ -59,6 +71,7 @@ pub trait Object {
         format!("{}/{}", self.namespace(), self.name())
     }
 
+    /// Whether the object has a deletion timestamp.
     fn is_deleting(&self) -> bool {
         !self.at("metadata.deletionTimestamp").is_null()
     }
@@ -122,21 +135,14 @@ pub fn name_selector(name: &str) -> String {
 /// How a state is coloured, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tone {
+    /// Failed.
     Bad,
+    /// Degraded or waiting.
     Warn,
+    /// Healthy.
     Good,
+    /// Finished or stopped on purpose.
     Idle,
-}
-
-impl Tone {
-    pub fn class(self) -> &'static str {
-        match self {
-            Self::Bad => "bad",
-            Self::Warn => "warn",
-            Self::Good => "good",
-            Self::Idle => "idle",
-        }
-    }
 }
 
 /// Returns the statuses of a pod's init containers, then of its other containers.
@@ -206,10 +212,12 @@ pub fn is_built_in_dns(service: &Value) -> bool {
         && service.at("spec.selector").is_null()
 }
 
+/// Whether a Service works only if it has endpoints.
 pub fn needs_endpoints(service: &Value) -> bool {
     service.at("spec.type") != "ExternalName" && !is_built_in_dns(service)
 }
 
+/// Counts the ready endpoints of an EndpointSlice.
 pub fn ready_endpoints(slice: &Value) -> usize {
     slice
         .items("endpoints")
@@ -249,6 +257,7 @@ pub fn namespace_of<'a>(route: &'a Value, reference: &'a Value) -> &'a str {
     }
 }
 
+/// Whether a `backendRef` of a Gateway API route names a Service.
 pub fn is_service_reference(backend: &Value) -> bool {
     matches!(
         (backend.text("group"), backend.text("kind")),
@@ -279,13 +288,18 @@ pub fn covers(pattern: &str, host: &str) -> bool {
 
 /// One rule of an Ingress. The default backend has an empty host and path.
 pub struct IngressRule<'a> {
+    /// The host pattern, empty for any host.
     pub host: &'a str,
+    /// The request path.
     pub path: &'a str,
+    /// The name of the backend Service.
     pub service: &'a str,
+    /// The Service's port, as an object with `number` or `name`.
     pub port: &'a Value,
 }
 
 impl IngressRule<'_> {
+    /// Whether `ingress` has a TLS entry for this rule's host.
     pub fn has_tls(&self, ingress: &Value) -> bool {
         let mut lists = ingress.items("spec.tls").iter().map(|tls| tls.items("hosts"));
         lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|host| covers(&plain(host), self.host)))

@@ -1,12 +1,17 @@
-//! Finds and explains problems, for the overview, an object's page and `skiff why`.
+//! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why` ([`diagnose`]).
 //!
 //! `scope` chooses the objects, and the other modules check them. They read the cache through `evidence`, which starts the
-//! fetches that are missing, so a caller repeats the diagnosis until it is no longer loading.
+//! fetches that are missing, so a caller repeats the diagnosis until it is no longer loading. The dashboard's pages read the cluster
+//! through the same [`api`], [`cache`] and [`object`].
 
+pub mod api;
+pub mod cache;
 mod cluster;
 mod evidence;
+pub mod format;
 mod history;
-pub mod once;
+pub mod object;
+mod once;
 mod pods;
 mod ports;
 mod routes;
@@ -20,6 +25,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use self::evidence::Evidence;
+pub use self::once::{Diagnosis, DiagnosisError, diagnose};
 use crate::{
     api::{NAMESPACES, NODES, PODS, Resource},
     cache::Cache,
@@ -33,23 +39,34 @@ const MAX_MESSAGE_CHARS: usize = 1000;
 /// An object with its kind.
 #[derive(Clone)]
 pub struct Subject {
+    /// The resource that serves the object.
     pub resource: Resource,
+    /// The name of the kind, which the items of a list do not carry.
     pub kind: String,
+    /// The object as JSON.
     pub object: Arc<Value>,
 }
 
+/// One thing that is wrong.
 pub struct Problem {
+    /// The object that has the problem.
     pub subject: Subject,
+    /// The severity.
     pub tone: Tone,
+    /// The problem in one word, such as `CrashLoopBackOff`.
     pub reason: String,
+    /// The explanation.
     pub why: String,
+    /// The last line that the crashed container logged.
     pub last_log_line: Option<String>,
     /// Other pods of the same controller with the same reason.
     pub others: usize,
 }
 
+/// The result of one pass over the cached evidence.
 #[derive(Default)]
 pub struct Report {
+    /// The problems that were found.
     pub problems: Vec<Problem>,
     /// States that are no problem, but may be taken for one.
     pub notes: Vec<String>,
@@ -60,6 +77,7 @@ pub struct Report {
 }
 
 impl Report {
+    /// Whether some evidence has not arrived yet.
     pub fn is_loading(&self) -> bool {
         !self.loading.is_empty()
     }

@@ -6,10 +6,9 @@ use tokio::time::Instant;
 
 use super::{Report, Subject};
 use crate::{
-    api::{Api, Failure, NAMESPACES, Resource},
+    api::{Api, Failure, NAMESPACES, Resource, url},
     cache::Cache,
     object::{Object as _, name_selector},
-    route::url,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);

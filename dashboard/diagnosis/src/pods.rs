@@ -6,11 +6,9 @@ use serde_json::Value;
 
 use super::{Case, Report, is_recent, ports::Ports};
 use crate::{
-    api::PODS,
+    api::{PODS, url},
     format,
     object::{Object as _, Tone, container_failure, container_statuses, pod_state},
-    route::url,
-    styled::LogStyler,
 };
 
 /// The logs that one diagnosis reads.
@@ -160,7 +158,21 @@ fn last_log_line(case: &Case, pod: &Value, status: &Value) -> Option<String> {
     case.evidence.read("pods/log", line)?.as_str().map(str::to_owned)
 }
 
+/// Drops the escape sequences of a line, and all control characters but tabs.
 fn without_colours(line: &str) -> String {
-    let spans = LogStyler::default().line(line.as_bytes());
-    spans.into_iter().map(|span| span.text).collect()
+    struct Text(String);
+    impl vte::Perform for Text {
+        fn print(&mut self, character: char) {
+            self.0.push(character);
+        }
+
+        fn execute(&mut self, byte: u8) {
+            if byte == b'\t' {
+                self.0.push('\t');
+            }
+        }
+    }
+    let mut text = Text(String::new());
+    vte::Parser::new().advance(&mut text, line.as_bytes());
+    text.0
 }

@@ -9,10 +9,14 @@ use crate::{
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
+/// A kind in one version.
 #[derive(Clone)]
 pub struct Kind {
+    /// The name, such as `Deployment`.
     pub name: String,
+    /// The resource that serves the kind.
     pub resource: Resource,
+    /// Whether objects of the kind belong to a namespace.
     pub is_namespaced: bool,
     /// Whether it can be watched, unlike metrics and reviews.
     pub is_stored: bool,
@@ -25,7 +29,8 @@ pub struct Kind {
 pub struct Kinds(pub Vec<Kind>);
 
 impl Kinds {
-    pub(super) async fn fetch(api: Api) -> Result<Self, Failure> {
+    /// Fetches the discovery documents.
+    pub async fn fetch(api: Api) -> Result<Self, Failure> {
         let mut kinds = Self::default();
         for path in ["/api", "/apis"] {
             for group in api.get_as(path, AGGREGATED).await?.items("items") {
@@ -54,6 +59,7 @@ impl Kinds {
         }
     }
 
+    /// Finds a kind by its group and its exact name.
     pub fn get(&self, group: &str, name: &str) -> Option<&Kind> {
         self.0
             .iter()
@@ -61,7 +67,7 @@ impl Kinds {
     }
 
     /// Resolves a word as kubectl does: `deploy`, `Deployment`, `deployments.apps` or `deployments.v1.apps`.
-    pub fn resolve(&self, word: &str) -> Option<&Kind> {
+    pub(crate) fn resolve(&self, word: &str) -> Option<&Kind> {
         let word = word.to_lowercase();
         let (name, suffix) = word.split_once('.').unwrap_or((&word, ""));
         let mut candidates = self.0.iter().filter(|Kind { resource, .. }| {

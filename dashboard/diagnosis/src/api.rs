@@ -4,29 +4,33 @@ use std::{borrow::Cow, error::Error as _, pin::Pin, time::Duration};
 
 use futures::AsyncBufRead;
 use http::{Method, Request, StatusCode, header};
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use url::form_urlencoded;
 
+pub use self::built_in::*;
+
+/// The media type of JSON.
 pub const JSON: &str = "application/json";
+/// The media type of a JSON merge patch.
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 /// Asks for the columns that `kubectl get` prints.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub type Socket = tokio_tungstenite::WebSocketStream<TokioIo<Upgraded>>;
-
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
+    /// The server answered 403.
     #[error("{0}")]
     Forbidden(String),
+    /// The server answered 404.
     #[error("{0}")]
     NotFound(String),
     /// Any other error status.
     #[error("{0}")]
     Refused(String),
+    /// The request got no usable response.
     #[error("{0}")]
     Unreachable(String),
 }
@@ -57,44 +61,65 @@ pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// A group, version and resource. The core group is empty.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resource {
-    pub group: Cow<'static, str>,
-    pub version: Cow<'static, str>,
-    pub plural: Cow<'static, str>,
-}
-
-const fn built_in(group: &'static str, version: &'static str, plural: &'static str) -> Resource {
-    Resource {
-        group: Cow::Borrowed(group),
-        version: Cow::Borrowed(version),
-        plural: Cow::Borrowed(plural),
+/// Joins a path and the parameters that have a value.
+pub fn url<'a>(path: &str, query: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let pairs = query.into_iter().filter(|(_, value)| !value.is_empty());
+    match form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish()
+    {
+        query if query.is_empty() => path.to_owned(),
+        query => format!("{path}?{query}"),
     }
 }
 
-pub static AUTOSCALERS: Resource = built_in("autoscaling", "v2", "horizontalpodautoscalers");
-pub static CLAIMS: Resource = built_in("", "v1", "persistentvolumeclaims");
-pub static CONFIG_MAPS: Resource = built_in("", "v1", "configmaps");
-pub static CRON_JOBS: Resource = built_in("batch", "v1", "cronjobs");
-pub static DAEMON_SETS: Resource = built_in("apps", "v1", "daemonsets");
-pub static DEPLOYMENTS: Resource = built_in("apps", "v1", "deployments");
-pub static EVENTS: Resource = built_in("", "v1", "events");
-pub static INGRESSES: Resource = built_in("networking.k8s.io", "v1", "ingresses");
-pub static JOBS: Resource = built_in("batch", "v1", "jobs");
-pub static NAMESPACES: Resource = built_in("", "v1", "namespaces");
-pub static NODES: Resource = built_in("", "v1", "nodes");
-pub static NODE_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "nodes");
-pub static PODS: Resource = built_in("", "v1", "pods");
-pub static POD_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "pods");
-pub static REPLICA_SETS: Resource = built_in("apps", "v1", "replicasets");
-pub static REVISIONS: Resource = built_in("apps", "v1", "controllerrevisions");
-pub static SECRETS: Resource = built_in("", "v1", "secrets");
-pub static SERVICES: Resource = built_in("", "v1", "services");
-pub static SLICES: Resource = built_in("discovery.k8s.io", "v1", "endpointslices");
-pub static STATEFUL_SETS: Resource = built_in("apps", "v1", "statefulsets");
+/// A group, version and resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resource {
+    /// The API group, empty for the core group.
+    pub group: Cow<'static, str>,
+    /// The version, such as `v1`.
+    pub version: Cow<'static, str>,
+    /// The name in paths, such as `pods`.
+    pub plural: Cow<'static, str>,
+}
+
+#[allow(missing_docs, reason = "each resource is named by its plural")]
+mod built_in {
+    use super::{Cow, Resource};
+
+    const fn built_in(group: &'static str, version: &'static str, plural: &'static str) -> Resource {
+        Resource {
+            group: Cow::Borrowed(group),
+            version: Cow::Borrowed(version),
+            plural: Cow::Borrowed(plural),
+        }
+    }
+
+    pub static AUTOSCALERS: Resource = built_in("autoscaling", "v2", "horizontalpodautoscalers");
+    pub static CLAIMS: Resource = built_in("", "v1", "persistentvolumeclaims");
+    pub static CONFIG_MAPS: Resource = built_in("", "v1", "configmaps");
+    pub static CRON_JOBS: Resource = built_in("batch", "v1", "cronjobs");
+    pub static DAEMON_SETS: Resource = built_in("apps", "v1", "daemonsets");
+    pub static DEPLOYMENTS: Resource = built_in("apps", "v1", "deployments");
+    pub static EVENTS: Resource = built_in("", "v1", "events");
+    pub static INGRESSES: Resource = built_in("networking.k8s.io", "v1", "ingresses");
+    pub static JOBS: Resource = built_in("batch", "v1", "jobs");
+    pub static NAMESPACES: Resource = built_in("", "v1", "namespaces");
+    pub static NODES: Resource = built_in("", "v1", "nodes");
+    pub static NODE_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "nodes");
+    pub static PODS: Resource = built_in("", "v1", "pods");
+    pub static POD_METRICS: Resource = built_in("metrics.k8s.io", "v1beta1", "pods");
+    pub static REPLICA_SETS: Resource = built_in("apps", "v1", "replicasets");
+    pub static REVISIONS: Resource = built_in("apps", "v1", "controllerrevisions");
+    pub static SECRETS: Resource = built_in("", "v1", "secrets");
+    pub static SERVICES: Resource = built_in("", "v1", "services");
+    pub static SLICES: Resource = built_in("discovery.k8s.io", "v1", "endpointslices");
+    pub static STATEFUL_SETS: Resource = built_in("apps", "v1", "statefulsets");
+}
 
 impl Resource {
+    /// Creates a resource from an `apiVersion`, such as `apps/v1`, and a plural.
     pub fn new(api_version: &str, plural: &str) -> Self {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         Self {
@@ -121,6 +146,7 @@ impl Resource {
         }
     }
 
+    /// Returns the path of an object. The namespace of a cluster-scoped object is empty.
     pub fn object(&self, namespace: &str, name: &str) -> String {
         format!("{}/{}", self.collection(namespace), escape(name))
     }
@@ -128,12 +154,16 @@ impl Resource {
 
 /// The response to a write.
 pub struct Reply {
+    /// The HTTP status, which may be an error.
     pub status: StatusCode,
+    /// The JSON body, or null if the body is not JSON.
     pub body: Value,
+    /// The texts of the `Warning` headers.
     pub warnings: Vec<String>,
 }
 
 impl Reply {
+    /// Turns an error status into a [`Failure`].
     pub fn checked(self) -> Result<Self, Failure> {
         if self.status.is_success() {
             return Ok(self);
@@ -145,10 +175,12 @@ impl Reply {
     }
 }
 
+/// A client that exchanges untyped JSON with the API server. Every request but a stream has a timeout.
 #[derive(Clone)]
 pub struct Api(kube::Client);
 
 impl Api {
+    /// Wraps a configured client.
     pub fn new(client: kube::Client) -> Self {
         Self(client)
     }
@@ -158,10 +190,12 @@ impl Api {
         self.0.default_namespace()
     }
 
+    /// Gets a JSON document.
     pub async fn get(&self, path: &str) -> Result<Value, Failure> {
         self.get_as(path, JSON).await
     }
 
+    /// Gets a JSON document in the representation that `accept` names.
     pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value, Failure> {
         let request = Request::get(path).header(header::ACCEPT, accept);
         in_time(self.0.request(build(request, Vec::new())?)).await
@@ -180,6 +214,7 @@ impl Api {
         Ok(object)
     }
 
+    /// Sends a write and returns the response's body. An error status is a [`Failure`].
     pub async fn write(
         &self,
         method: Method,
@@ -219,10 +254,8 @@ impl Api {
     }
 
     /// Opens an exec session.
-    pub async fn connect(&self, path: &str) -> Result<Socket, Failure> {
-        Ok(in_time(self.0.connect(build(Request::get(path), Vec::new())?))
-            .await?
-            .into_stream())
+    pub async fn connect(&self, path: &str) -> Result<kube::client::Connection, Failure> {
+        in_time(self.0.connect(build(Request::get(path), Vec::new())?)).await
     }
 
     /// Opens a watch or a log.
