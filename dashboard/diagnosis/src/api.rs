@@ -201,7 +201,7 @@ impl Api {
         in_time(self.0.request(build(request, Vec::new())?)).await
     }
 
-    /// Gets the object that the user saw, identified by `uid`.
+    /// Gets an object, and fails unless it still has the `uid` that the user saw.
     pub async fn get_same(&self, path: &str, uid: &str) -> Result<Value, Failure> {
         let object = self.get(path).await?;
         let [found, name] =
@@ -225,7 +225,7 @@ impl Api {
         Ok(self.send(method, path, media, body).await?.checked()?.body)
     }
 
-    /// Writes, and leaves an error status to the caller.
+    /// Sends a write and returns the response, even one with an error status.
     pub async fn send(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Nodes, volume claims, stuck deletions and the backups of the control plane.
+//! Checks nodes, volume claims, stuck deletions and the backups of the control plane.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 const METRICS_POLL: Duration = Duration::from_secs(60);
-/// An upload may take this long.
+/// A backup is late only after this time, which its upload may take.
 const BACKUP_GRACE: SignedDuration = SignedDuration::from_hours(1);
 
 pub fn nodes(case: &Case, report: &mut Report) {
@@ -43,13 +43,8 @@ pub fn claims(case: &Case, report: &mut Report) {
         } else if phase == "Lost" {
             report.add(claim, Tone::Bad, phase, "Its volume is gone.");
         }
-        for problem in Summary::of(
-            &claim_status(&claim.object),
-            &claim.object.key(),
-            Timestamp::now(),
-        )
-        .problems
-        {
+        let status = claim_status(&claim.object);
+        for problem in Summary::of(&status, &claim.object.key(), Timestamp::now()).problems {
             report.add(claim, Tone::Warn, problem.reason, problem.message);
         }
     }
@@ -71,15 +66,11 @@ pub fn deletion(subject: &Subject, report: &mut Report) {
         None if subject.kind == "Pod" => "Its node has not confirmed that it stopped.".into(),
         None => String::new(),
     };
-    report.add(
-        subject,
-        Tone::Warn,
-        "Terminating",
-        format!("Its deletion was due {} ago. {cause}", format::age(due)),
-    );
+    let why = format!("Its deletion was due {} ago. {cause}", format::age(due));
+    report.add(subject, Tone::Warn, "Terminating", why);
 }
 
-/// Checks the scheduled backups of the server that answers. It has no such metrics if they are off.
+/// Checks the scheduled backups of the server that answers. A server without scheduled backups has no such metrics.
 pub fn backups(case: &Case, report: &mut Report) {
     if case.root.is_some() {
         return;
@@ -117,10 +108,6 @@ pub fn backups(case: &Case, report: &mut Report) {
         kind: "Control plane".into(),
         object: json!({}).into(),
     };
-    report.add(
-        &subject,
-        Tone::Warn,
-        reason,
-        format!("A scheduled backup {what}, and {last}. Run `skiff status` on the server."),
-    );
+    let why = format!("A scheduled backup {what}, and {last}. Run `skiff status` on the server.");
+    report.add(&subject, Tone::Warn, reason, why);
 }

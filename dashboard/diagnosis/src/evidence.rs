@@ -16,28 +16,32 @@ use crate::{
     object::{Object as _, event_time, slice_service},
 };
 
-/// The nodes that one check asks.
+/// The most nodes that one check queries.
 const MAX_NODES: usize = 50;
 const NODE_POLL: Duration = Duration::from_secs(5);
 
-/// Objects by a key.
 type Groups = HashMap<String, Vec<Arc<Value>>>;
+
+/// Whether each kind is listed once for all namespaces, or once for each.
+pub enum Listing {
+    ClusterWide,
+    PerNamespace,
+}
 
 pub struct Evidence<'a> {
     pub cache: &'a Cache,
-    /// Whether one list of a kind serves all namespaces.
-    is_cluster_wide: bool,
-    /// By the path of their collection.
+    listing: Listing,
+    /// Grouped objects, keyed by the path of their collection. `None` marks a collection that is not loaded.
     groups: RefCell<HashMap<String, Option<Groups>>>,
     unchecked: RefCell<BTreeSet<String>>,
     loading: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Evidence<'a> {
-    pub fn new(cache: &'a Cache, is_cluster_wide: bool) -> Self {
+    pub fn new(cache: &'a Cache, listing: Listing) -> Self {
         Self {
             cache,
-            is_cluster_wide,
+            listing,
             groups: RefCell::default(),
             unchecked: RefCell::default(),
             loading: RefCell::default(),
@@ -61,24 +65,27 @@ impl<'a> Evidence<'a> {
             Some(Failure::Forbidden(_)) => self.skip(what, "forbidden"),
             Some(_) => self.skip(what, "unavailable"),
             None if snapshot.loaded => {}
-            None => drop(self.loading.borrow_mut().insert(what.into())),
+            None => _ = self.loading.borrow_mut().insert(what.into()),
         }
         snapshot.loaded.then_some(snapshot.data)
     }
 
-    /// Returns the namespace to ask for, in order to learn about this one.
+    /// Returns the namespace to list in order to read `namespace`: itself, or empty for all.
     pub fn widen<'n>(&self, namespace: &'n str) -> &'n str {
-        if self.is_cluster_wide { "" } else { namespace }
+        match self.listing {
+            Listing::ClusterWide => "",
+            Listing::PerNamespace => namespace,
+        }
     }
 
-    /// Returns a collection that covers the namespace. Of events, it has only warnings.
+    /// Returns a collection that covers the namespace. A collection of events holds only warnings.
     pub fn list(&self, resource: &Resource, namespace: &str) -> Option<Arc<Collection>> {
         let fields = if *resource == EVENTS { "type=Warning" } else { "" };
         let path = resource.collection(self.widen(namespace));
         self.read(&resource.plural, self.cache.collection(&path, fields, JSON))
     }
 
-    /// Returns the objects of a kind that pass a test; none if the cluster does not serve it.
+    /// Returns the objects of a kind that `wanted` accepts, or none if the cluster does not serve the kind.
     pub fn find(
         &self,
         (group, kind): (&str, &str),
@@ -133,21 +140,17 @@ impl<'a> Evidence<'a> {
     }
 
     pub fn warning_that(&self, object: &Value, wanted: impl Fn(&Value) -> bool) -> Option<Arc<Value>> {
-        // With the namespace, so that no tenant's event explains another's object.
+        // The key includes the namespace, so that one tenant's event cannot explain another tenant's object.
         let key_of = |event: &Value| [event.namespace(), event.text("involvedObject.uid")].join("/");
-        let events = self.group(
-            &EVENTS,
-            object.namespace(),
-            key_of,
-            &[object.namespace(), object.uid()].join("/"),
-        )?;
+        let key = [object.namespace(), object.uid()].join("/");
+        let events = self.group(&EVENTS, object.namespace(), key_of, &key)?;
         events
             .into_iter()
             .filter(|event| wanted(event))
             .max_by_key(|event| event_time(event))
     }
 
-    /// Returns the JSON documents of these pairs of node and path.
+    /// Reads a JSON document from each pair of node and path, through `nodes/proxy`.
     pub fn ask_nodes(&self, what: &str, questions: BTreeSet<(&str, String)>) -> Vec<Arc<Value>> {
         if questions.len() > MAX_NODES {
             self.skip(what, &format!("beyond {MAX_NODES} nodes"));

@@ -14,7 +14,7 @@ fn owner(object: &Value) -> &str {
     object.controller().map_or("", |owner| owner.text("uid"))
 }
 
-/// The object that the user asked about always stays.
+/// Removes the failed Jobs and pods that a success has replaced. The object that the user asked about always stays.
 pub fn forget(case: &mut Case) {
     let is_root = |object: &Value| case.root.is_some_and(|root| root.object.uid() == object.uid());
     let last_success = |job: &Value| {
@@ -28,8 +28,12 @@ pub fn forget(case: &mut Case) {
         let is_replaced = job.condition("Failed", "True").is_some()
             && !is_root(job)
             && last_success(job) > job.time("metadata.creationTimestamp");
-        past.extend(is_replaced.then(|| job.uid().to_owned()));
-        settled.extend((is_replaced || job.condition("Complete", "True").is_some()).then(|| job.uid()));
+        if is_replaced {
+            past.insert(job.uid().to_owned());
+        }
+        if is_replaced || job.condition("Complete", "True").is_some() {
+            settled.insert(job.uid());
+        }
     }
     let mut available = HashMap::<_, Vec<_>>::new();
     for object in case.of(&DEPLOYMENTS).map(|deployment| &*deployment.object) {

@@ -1,8 +1,11 @@
 //! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why` ([`diagnose`]).
 //!
-//! `scope` chooses the objects, and the other modules check them. They read the cache through `evidence`, which starts the
-//! fetches that are missing, so a caller repeats the diagnosis until it is no longer loading. The dashboard's pages read the cluster
-//! through the same [`api`], [`cache`] and [`object`].
+//! `scope` chooses the objects, and the other modules check them. The checks read the cache through `evidence`, which starts the fetches
+//! that are missing, so a caller repeats the diagnosis until nothing is loading. The dashboard's pages read the cluster through the same
+//! [`api`], [`cache`] and [`object`].
+//!
+//! A *subject* is an object under examination, and the *root* is the one that the user asked about. A *feed* is a cached value that a watch
+//! or poll keeps current while it is read.
 
 pub mod api;
 pub mod cache;
@@ -24,7 +27,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use self::evidence::Evidence;
+use self::evidence::{Evidence, Listing};
 pub use self::once::{Diagnosis, DiagnosisError, diagnose};
 use crate::{
     api::{NAMESPACES, NODES, PODS, Resource},
@@ -68,7 +71,7 @@ pub struct Problem {
 pub struct Report {
     /// The problems that were found.
     pub problems: Vec<Problem>,
-    /// States that are no problem, but may be taken for one.
+    /// Notes on states that look like problems but are harmless.
     pub notes: Vec<String>,
     /// The evidence that could not be read, each with the cause.
     pub unchecked: Vec<String>,
@@ -109,7 +112,7 @@ impl Case<'_> {
             .filter(move |subject| subject.resource == *resource)
     }
 
-    /// Whether a pod is too new to be a problem. A user who asks about an object wants to know all the same.
+    /// Whether a pod is too new to count as a problem. No pod is excused when the user asks about one object.
     fn excuses(&self, pod: &Value) -> bool {
         self.root.is_none() && is_starting(pod, pod.time("metadata.creationTimestamp"))
     }
@@ -155,7 +158,10 @@ fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
 
 /// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes before symptoms.
 pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
-    let evidence = Evidence::new(cache, namespace.is_empty());
+    let evidence = match namespace {
+        "" => Evidence::new(cache, Listing::ClusterWide),
+        _ => Evidence::new(cache, Listing::PerNamespace),
+    };
     let subjects = scope::everything(&evidence, namespace);
     let mut report = Case {
         evidence,
@@ -176,7 +182,7 @@ pub fn of_object(cache: &Cache, root: &Subject) -> Report {
         cluster::deletion(root, &mut report);
         return report;
     }
-    let evidence = Evidence::new(cache, false);
+    let evidence = Evidence::new(cache, Listing::PerNamespace);
     let subjects = scope::follow(&evidence, root);
     Case {
         evidence,

@@ -84,6 +84,11 @@ pub trait Object {
             .find(|c| c["type"] == kind && c["status"] == status)
     }
 
+    /// Whether the condition `Ready` is true.
+    fn is_ready(&self) -> bool {
+        self.condition("Ready", "True").is_some()
+    }
+
     /// Returns the owner reference of the controller.
     fn controller(&self) -> Option<&Value> {
         let owners = self.items("metadata.ownerReferences");

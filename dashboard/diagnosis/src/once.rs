@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Report, Subject};
+use super::{Report, Subject, of_namespace, of_object};
 use crate::{
     api::{Api, Failure, NAMESPACES, Resource, url},
     cache::Cache,
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of [`diagnose`].
 pub struct Diagnosis {
-    /// The text. It may contain any characters from the cluster, line breaks too.
+    /// The lines of text, which may contain any characters from the cluster, including line breaks.
     pub lines: Vec<String>,
     /// Whether a problem was found.
     pub has_problems: bool,
@@ -29,7 +29,7 @@ pub enum DiagnosisError {
     /// A request failed.
     #[error(transparent)]
     Api(#[from] Failure),
-    /// The word names no kind.
+    /// The cluster serves no kind of this name.
     #[error("the cluster has no kind {0:?}; see `kubectl api-resources`")]
     UnknownKind(String),
     /// The name exists in several namespaces.
@@ -40,7 +40,7 @@ pub enum DiagnosisError {
 /// Diagnoses an object, given by kind and name, or else the whole namespace. An empty namespace stands for all.
 ///
 /// # Errors
-/// When the cluster cannot be reached, or the object cannot be read.
+/// Fails if the cluster cannot be reached or the object cannot be read.
 pub async fn diagnose(
     client: kube::Client,
     namespace: &str,
@@ -48,8 +48,10 @@ pub async fn diagnose(
 ) -> Result<Diagnosis, DiagnosisError> {
     let cache = Cache::new(Api::new(client));
     let kinds = settle(&cache, || cache.kinds(), |kinds| kinds.is_loading()).await;
-    kinds.failure.map_or(Ok(()), Err)?;
-    let (report, scope) = if let Some((word, name)) = object {
+    if let Some(failure) = kinds.failure {
+        return Err(failure.into());
+    }
+    if let Some((word, name)) = object {
         let kind = kinds
             .data
             .resolve(word)
@@ -64,34 +66,20 @@ pub async fn diagnose(
             kind: kind.name.clone(),
             object: Arc::new(object),
         };
-        (
-            settle(&cache, || super::of_object(&cache, &root), Report::is_loading).await,
-            format!("with {}", title(&root, 0)),
-        )
-    } else {
-        // A misspelt namespace would look healthy.
-        if !namespace.is_empty()
-            && let Err(missing @ Failure::NotFound(_)) =
-                cache.api.get(&NAMESPACES.object("", namespace)).await
-        {
-            return Err(missing.into());
-        }
-        let scope = if namespace.is_empty() {
-            "in any namespace".into()
-        } else {
-            format!("in namespace {namespace}")
-        };
-        (
-            settle(
-                &cache,
-                || super::of_namespace(&cache, namespace),
-                Report::is_loading,
-            )
-            .await,
-            scope,
-        )
-    };
-    Ok(describe(report, &scope))
+        let report = settle(&cache, || of_object(&cache, &root), Report::is_loading).await;
+        return Ok(describe(report, &format!("with {}", title(&root, 0))));
+    }
+    // The namespace must exist, because a misspelt one would look healthy.
+    if !namespace.is_empty()
+        && let Err(missing @ Failure::NotFound(_)) = cache.api.get(&NAMESPACES.object("", namespace)).await
+    {
+        return Err(missing.into());
+    }
+    let report = settle(&cache, || of_namespace(&cache, namespace), Report::is_loading).await;
+    Ok(match namespace {
+        "" => describe(report, "in any namespace"),
+        _ => describe(report, &format!("in namespace {namespace}")),
+    })
 }
 
 async fn find_anywhere(
@@ -99,12 +87,9 @@ async fn find_anywhere(
     resource: &Resource,
     name: &str,
 ) -> Result<serde_json::Value, DiagnosisError> {
-    let list = api
-        .get(&url(
-            &resource.collection(""),
-            [("fieldSelector", &*name_selector(name))],
-        ))
-        .await?;
+    let selector = name_selector(name);
+    let path = url(&resource.collection(""), [("fieldSelector", &*selector)]);
+    let list = api.get(&path).await?;
     let title = format!("{} {name:?}", resource.plural);
     match list.items("items") {
         [] => Err(Failure::NotFound(format!("{title} not found")).into()),
@@ -113,7 +98,7 @@ async fn find_anywhere(
     }
 }
 
-/// Reads until the result is complete or the time is up.
+/// Calls `read` until its result is complete or [`TIMEOUT`] has passed.
 async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T) -> bool) -> T {
     let (mut changes, started) = (cache.changes(), Instant::now());
     loop {
@@ -121,7 +106,7 @@ async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T) 
         if !is_loading(&result) || started.elapsed() > TIMEOUT {
             return result;
         }
-        // Reading also keeps the feeds alive.
+        // The wait is short because a feed stops unless it is read.
         let _ = tokio::time::timeout(Duration::from_secs(1), changes.changed()).await;
     }
 }
@@ -138,25 +123,17 @@ fn title(Subject { kind, object, .. }: &Subject, others: usize) -> String {
 }
 
 fn describe(mut report: Report, scope: &str) -> Diagnosis {
-    let mut lines = Vec::from_iter(
-        report
-            .problems
-            .is_empty()
-            .then(|| format!("No problems found {scope}.")),
-    );
+    let mut lines = Vec::new();
+    if report.problems.is_empty() {
+        lines.push(format!("No problems found {scope}."));
+    }
     for problem in &report.problems {
-        lines.push(format!(
-            "{}: {}",
-            title(&problem.subject, problem.others),
-            problem.reason
-        ));
+        let title = title(&problem.subject, problem.others);
+        lines.push(format!("{title}: {}", problem.reason));
         lines.push(format!("  {}", problem.why));
-        lines.extend(
-            problem
-                .last_log_line
-                .iter()
-                .map(|line| format!("  Last log line: {line}")),
-        );
+        if let Some(line) = &problem.last_log_line {
+            lines.push(format!("  Last log line: {line}"));
+        }
     }
     lines.extend(report.notes);
     report

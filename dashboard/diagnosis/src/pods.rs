@@ -1,4 +1,4 @@
-//! Pods that do not run, are not ready or cannot be reached.
+//! Checks for pods that do not run, are not ready or cannot be reached.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
     object::{Object as _, Tone, container_failure, container_statuses, pod_state},
 };
 
-/// The logs that one diagnosis reads.
+/// The most logs that one diagnosis reads.
 const MAX_LOGS: usize = 20;
 const MAX_LINE_CHARS: usize = 300;
 const LOG_POLL: Duration = Duration::from_secs(30);
@@ -21,11 +21,9 @@ pub fn check(case: &Case, report: &mut Report) {
     let (mut groups, mut logs, mut starting) = (HashMap::<_, usize>::new(), 0, 0);
     for subject in case.of(&PODS) {
         let pod = &*subject.object;
-        let (fault, crash) = (
-            ports.fault(pod, &mut unused),
-            container_statuses(pod).find_map(|status| Some((status, crash(status)?))),
-        );
-        // By an eviction or a deadline, of which the exit code says nothing.
+        let fault = ports.fault(pod, &mut unused);
+        let crash = container_statuses(pod).find_map(|status| Some((status, crash(status)?)));
+        // The exit code does not show that an eviction or a deadline ended the pod.
         let was_ended = pod.at("status.phase") == "Failed" && !pod.text("status.reason").is_empty();
         let (tone, reason) = match (pod_state(pod), &fault) {
             ((Tone::Idle, _), _) => continue,
@@ -88,7 +86,7 @@ fn crash(status: &Value) -> Option<&Value> {
 }
 
 fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> String {
-    // Repeated events are throttled, so that of a killed container may be from an earlier run.
+    // Repeated events are throttled, so the event for a killed container may be from an earlier run.
     let was_stopped = matches!(exit.int("exitCode"), 0 | 137 | 143) && exit["reason"] != "OOMKilled";
     let is_fatal = |event: &Value| {
         was_stopped && event["reason"] == "Unhealthy" && !event.text("message").starts_with("Readiness")

@@ -22,12 +22,12 @@ const MAX_NAMED_SOCKETS: usize = 5;
 struct Client {
     name: String,
     ports: Vec<i64>,
-    /// The port of a headless Service is often a placeholder.
+    /// Whether the pod need not listen on these ports. The port of a headless Service is often a placeholder.
     is_optional: bool,
 }
 
 pub struct Ports {
-    /// By `namespace/name` of the pod.
+    /// The Services and probes that connect to each pod, keyed by the pod's `namespace/name`.
     clients: HashMap<String, Vec<Rc<Client>>>,
     answers: Vec<Arc<Value>>,
 }
@@ -55,13 +55,11 @@ impl Ports {
                 });
                 let mut is_cut = slice.items("ports").len() > MAX_PORTS;
                 for endpoint in slice.items("endpoints") {
-                    match clients.get_mut(&format!(
-                        "{}/{}",
-                        service.namespace(),
-                        endpoint.text("targetRef.name")
-                    )) {
+                    let pod = format!("{}/{}", service.namespace(), endpoint.text("targetRef.name"));
+                    match clients.get_mut(&pod) {
                         Some(clients) if clients.len() < MAX_CLIENTS => clients.push(client.clone()),
-                        full => is_cut |= full.is_some(),
+                        Some(_) => is_cut = true,
+                        None => {}
                     }
                 }
                 if is_cut {
@@ -83,8 +81,8 @@ impl Ports {
         }
     }
 
-    /// Returns the reason and explanation for the first port that clients cannot reach.
-    /// Charts often list a port that is switched off, so one beside a served port only sets the remark `unused`.
+    /// Returns the reason and explanation for the first port that clients cannot reach. Charts often list a port that is switched off, so a
+    /// closed port of a Service that also has a served one only sets the note `unused`.
     pub fn fault(&self, pod: &Value, unused: &mut Option<String>) -> Option<(&'static str, String)> {
         let sockets = self
             .answers
@@ -94,7 +92,7 @@ impl Ports {
             .iter()
             .filter_map(|socket| socket.as_str()?.parse().ok())
             .collect();
-        let is_ready = pod.condition("Ready", "True").is_some();
+        let is_ready = pod.is_ready();
         let may_follow = container_statuses(pod)
             .any(|status| is_starting(pod, status.time("state.running.startedAt")))
             && (sockets.is_empty() || !is_ready);
@@ -141,8 +139,7 @@ impl Ports {
 
 /// Returns the probes that may keep a pod from being ready, or have restarted it.
 fn probes(pod: &Value) -> Vec<Rc<Client>> {
-    let is_suspect = pod.condition("Ready", "True").is_none()
-        || container_statuses(pod).any(|status| status.int("restartCount") > 0);
+    let is_suspect = !pod.is_ready() || container_statuses(pod).any(|status| status.int("restartCount") > 0);
     let mut clients = Vec::new();
     for container in containers(pod).filter(|_| is_suspect) {
         for kind in ["startupProbe", "readinessProbe", "livenessProbe"] {
@@ -155,14 +152,13 @@ fn probes(pod: &Value) -> Vec<Rc<Client>> {
                     .items("ports")
                     .iter()
                     .find(|named| named["name"] == *port);
-                let port = named.map_or(port, |named| &named["containerPort"]).as_i64();
-                clients.extend(port.map(|port| {
-                    Rc::new(Client {
+                if let Some(port) = named.map_or(port, |named| &named["containerPort"]).as_i64() {
+                    clients.push(Rc::new(Client {
                         name: format!("The {kind}"),
                         ports: vec![port],
                         is_optional: false,
-                    })
-                }));
+                    }));
+                }
             }
         }
     }

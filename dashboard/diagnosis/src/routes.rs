@@ -1,4 +1,4 @@
-//! Ingresses, Gateways and their routes: references, conditions and recent errors.
+//! Checks the references, conditions and recent errors of Ingresses, Gateways and their routes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// A smaller share of errors is no problem.
+/// The share of failed requests from which a route counts as a problem.
 const MIN_ERROR_SHARE: f64 = 0.05;
 
 pub fn is_route(subject: &Subject) -> bool {
@@ -35,7 +35,7 @@ pub fn backends(route: &Value) -> impl Iterator<Item = (&str, &str)> {
     of_route.chain(ingress_rules(route).map(|rule| (route.namespace(), rule.service)))
 }
 
-/// A Service is not blamed for the rules that lead to others.
+/// Whether a rule that leads to `service` is relevant. The diagnosis of a Service ignores rules that lead to other Services.
 fn concerns(case: &Case, service: &str) -> bool {
     case.root
         .is_none_or(|root| root.resource != SERVICES || root.object.key() == service)
@@ -57,31 +57,26 @@ fn references(case: &Case, subject: &Subject, report: &mut Report) {
     let Some(services) = case.evidence.list(&SERVICES, namespace) else {
         return;
     };
-    let mut rules =
-        ingress_rules(ingress).filter(|rule| concerns(case, &format!("{namespace}/{}", rule.service)));
-    let fault = rules.find_map(|rule| {
+    for rule in ingress_rules(ingress).filter(|rule| concerns(case, &format!("{namespace}/{}", rule.service)))
+    {
         let Some(service) = services.get(namespace, rule.service) else {
-            return Some((
-                "MissingService",
-                format!("Service {} does not exist.", rule.service),
-            ));
+            let why = format!("Service {} does not exist.", rule.service);
+            report.add(subject, Tone::Bad, "MissingService", why);
+            return;
         };
         let wanted = rule.port.get("number").unwrap_or(&rule.port["name"]);
         let has_port = service
             .items("spec.ports")
             .iter()
             .any(|port| port["port"] == *wanted || port["name"] == *wanted);
-        (!has_port && service.at("spec.type") != "ExternalName").then(|| {
-            (
-                "MissingPort",
-                format!("Service {} has no port {}.", rule.service, plain(wanted)),
-            )
-        })
-    });
-    if let Some((reason, why)) = fault {
-        report.add(subject, Tone::Bad, reason, why);
-    } else if case.root.is_some() && ingress.items("status.loadBalancer.ingress").is_empty() {
-        // Not every controller publishes one.
+        if !has_port && service.at("spec.type") != "ExternalName" {
+            let why = format!("Service {} has no port {}.", rule.service, plain(wanted));
+            report.add(subject, Tone::Bad, "MissingPort", why);
+            return;
+        }
+    }
+    if case.root.is_some() && ingress.items("status.loadBalancer.ingress").is_empty() {
+        // A missing address is only a note, because not every Ingress controller publishes one.
         report.notes.push(format!(
             "Ingress {} has no address. Check its class and its events.",
             ingress.name()
@@ -105,20 +100,12 @@ fn conditions(case: &Case, subject: &Subject, report: &mut Report) {
                 ("", parent) => format!("On {parent}: "),
                 (listener, _) => format!("Listener {listener}: "),
             };
-            report.add(
-                subject,
-                Tone::Bad,
-                condition.text("reason"),
-                place + condition.text("message"),
-            );
+            let why = place + condition.text("message");
+            report.add(subject, Tone::Bad, condition.text("reason"), why);
         }
         None if is_route(subject) && parents.is_empty() && !is_waiting => {
-            report.add(
-                subject,
-                Tone::Warn,
-                "NotAttached",
-                "No Gateway has accepted it. Check its parentRefs.",
-            );
+            let why = "No Gateway has accepted it. Check its parentRefs.";
+            report.add(subject, Tone::Warn, "NotAttached", why);
         }
         None => {}
     }
@@ -137,9 +124,7 @@ fn errors(case: &Case, report: &mut Report) {
         .evidence
         .read("route errors from nodes", case.evidence.cache.nodes())
         .unwrap_or_default();
-    let ready = nodes
-        .iter()
-        .filter(|node| node.condition("Ready", "True").is_some());
+    let ready = nodes.iter().filter(|node| node.is_ready());
     let answers = case
         .evidence
         .ask_nodes(WHAT, ready.map(|node| (node.name(), "ingress".into())).collect());
@@ -152,10 +137,8 @@ fn errors(case: &Case, report: &mut Report) {
         let sum = sums
             .entry((entry["kind"].as_str().unwrap_or("Ingress"), key))
             .or_default();
-        *sum = (
-            sum.0 + entry.int("recentErrors") as f64,
-            sum.1 + entry.int("recentResponses") as f64,
-        );
+        sum.0 += entry.int("recentErrors") as f64;
+        sum.1 += entry.int("recentResponses") as f64;
     }
     // The monitors of a sleeping Service get errors by design.
     let sleeping = case
@@ -177,16 +160,9 @@ fn errors(case: &Case, report: &mut Report) {
                 "{errors} of {} for {host}{path}{to} failed in the last 30 s.",
                 format::count(total as usize, "request")
             );
-            report.add(
-                route,
-                if errors * 2.0 >= total {
-                    Tone::Bad
-                } else {
-                    Tone::Warn
-                },
-                "RouteErrors",
-                why,
-            );
+            let is_mostly_failing = errors * 2.0 >= total;
+            let tone = if is_mostly_failing { Tone::Bad } else { Tone::Warn };
+            report.add(route, tone, "RouteErrors", why);
         }
     }
 }

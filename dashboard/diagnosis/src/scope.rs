@@ -47,7 +47,7 @@ pub fn everything(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
         .collect()
 }
 
-/// Returns `root` and all that it depends on.
+/// Returns `root` and all objects that it depends on.
 pub fn follow(evidence: &Evidence, root: &Subject) -> Vec<Subject> {
     let (object, mut subjects) = (&*root.object, vec![root.clone()]);
     let mut namespaces = HashSet::from([object.namespace().to_owned()]);
@@ -78,7 +78,7 @@ pub fn follow(evidence: &Evidence, root: &Subject) -> Vec<Subject> {
         );
         next += 1;
     }
-    // Last, so that the other Services of these routes stay out.
+    // A Service's routes are added last, so that their other Services are not followed.
     if root.resource == SERVICES {
         let leads_here = |route: &Value| {
             routes::backends(route).any(|backend| backend == (object.namespace(), object.name()))

@@ -1,4 +1,4 @@
-//! Services without endpoints, and those that cannot sleep or wake.
+//! Checks for Services that have no endpoints, or cannot sleep or wake.
 
 use serde_json::Value;
 use skiff_protocol::sleep::Reason;
@@ -24,7 +24,7 @@ pub fn check(case: &Case, report: &mut Report) {
             Some((Reason::Asleep | Reason::Draining | Reason::Waking, _)) => {}
             Some((Reason::WakeFailed, why)) => _ = report.add(subject, Tone::Bad, "CannotWake", why),
             Some((Reason::Stopped, why)) => _ = report.add(subject, Tone::Warn, "CannotWake", why),
-            // That ends by itself, or is the problem of a pod.
+            // A rollout blocks sleep only until it ends. If it is stuck, a pod shows the problem.
             Some((Reason::Blocked, _)) if is_rolling_out(case, &subject.object) => {
                 endpoints(case, subject, report)
             }
@@ -97,7 +97,7 @@ fn explain(case: &Case, service: &Value) -> Option<String> {
         .iter()
         .all(|workload| workload.object.at("spec.replicas") == 0);
     Some(match workloads.first().filter(|_| is_stopped) {
-        // The headless Service of a StatefulSet that sleeps behind another.
+        // This is the headless Service of a StatefulSet that sleeps behind another Service.
         Some(workload) if is_asleep(&workload.object) && service.at("spec.clusterIP") == "None" => {
             return None;
         }

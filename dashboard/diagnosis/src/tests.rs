@@ -1,10 +1,10 @@
-//! States that a real cluster takes long to reach, from a server with fixed answers.
+//! Tests states that a real cluster takes long to reach, against a server with fixed responses.
 
 use kube::client::Body;
 use serde_json::{Value, json};
 use skiff_protocol::sleep::{CONDITION, SAVED_REPLICAS};
 
-/// `answers` has lists, documents and texts by the last segment of their path.
+/// Diagnoses a mock server. `answers` maps the last segment of a path to a list, document or text.
 async fn diagnose(mut answers: Value) -> Vec<String> {
     let group = |name, version, kinds: &[&str]| {
         let entry = |kind: &&str| json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind}, "scope": "Namespaced"});

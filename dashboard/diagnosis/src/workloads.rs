@@ -1,4 +1,4 @@
-//! The failures that controllers report about their objects.
+//! Checks for the failures that controllers report about their objects.
 
 use serde_json::Value;
 

@@ -80,22 +80,13 @@ fn take_objects(document: &mut Value) -> Vec<Value> {
 }
 
 pub struct Source {
-    api: Api,
-    path: String,
-    fields: String,
-    accept: &'static str,
+    pub api: Api,
+    pub path: String,
+    pub fields: String,
+    pub accept: &'static str,
 }
 
 impl Source {
-    pub fn new(api: Api, path: &str, fields: &str, accept: &'static str) -> Self {
-        Self {
-            api,
-            path: path.to_owned(),
-            fields: fields.to_owned(),
-            accept,
-        }
-    }
-
     /// Keeps the feed current. A collection that can be listed but not watched ends up being polled.
     pub(super) async fn run(&self, feed: &Feed<Collection>) {
         loop {
@@ -165,7 +156,7 @@ impl Source {
                 object.text("metadata.resourceVersion").clone_into(version);
                 match event.text("type") {
                     "ADDED" | "MODIFIED" => feed.update(|data| data.insert(object)),
-                    "DELETED" => feed.update(|data| drop(data.objects.remove(&key(&object)))),
+                    "DELETED" => feed.update(|data| _ = data.objects.remove(&key(&object))),
                     "BOOKMARK" => {}
                     _ => return None,
                 }

@@ -18,7 +18,7 @@ pub struct Kind {
     pub resource: Resource,
     /// Whether objects of the kind belong to a namespace.
     pub is_namespaced: bool,
-    /// Whether it can be watched, unlike metrics and reviews.
+    /// Whether objects of the kind can be watched, unlike metrics and reviews.
     pub is_stored: bool,
     short_names: Vec<String>,
     singular: String,

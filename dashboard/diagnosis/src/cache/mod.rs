@@ -120,7 +120,12 @@ impl Cache {
     /// Reads a watched collection.
     pub fn collection(&self, path: &str, fields: &str, accept: &'static str) -> Snapshot<Collection> {
         self.read(&self.collections, format!("{path} {fields} {accept}"), |feed| {
-            let source = collection::Source::new(self.api.clone(), path, fields, accept);
+            let source = collection::Source {
+                api: self.api.clone(),
+                path: path.to_owned(),
+                fields: fields.to_owned(),
+                accept,
+            };
             async move { source.run(&feed).await }
         })
     }
@@ -132,7 +137,7 @@ impl Cache {
         })
     }
 
-    /// Polls a text, and keeps what `extract` returns. Another `version` starts a new feed.
+    /// Polls a text document and keeps only what `extract` returns. A different `version` starts a new feed.
     pub(crate) fn excerpt(
         &self,
         path: &str,
@@ -172,7 +177,7 @@ impl Cache {
         self.collection(&NODES.collection(""), "", JSON)
     }
 
-    /// Calls `fetch` with `source` at each interval.
+    /// Reads a feed that calls `fetch` with `source` at each interval. A different `version` starts a new feed.
     pub fn poll<T, F>(
         &self,
         feeds: &Feeds<T>,
