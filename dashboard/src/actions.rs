@@ -96,7 +96,7 @@ impl Action {
     }
 }
 
-/// Returns the Job of `kubectl create job --from`.
+/// Returns the Job that `kubectl create job --from` would create.
 fn manual_job(cron_job: &Value) -> Value {
     let template = cron_job.at("spec.jobTemplate");
     let mut annotations = json!({"cronjob.kubernetes.io/instantiate": "manual"});

@@ -1,4 +1,4 @@
-//! Drains a node by the rules of `kubectl drain --ignore-daemonsets`. It advances only while the browser asks for progress.
+//! Drains a node by the rules of `kubectl drain --ignore-daemonsets`. A drain advances only while the browser asks for progress.
 
 use std::time::Duration;
 
@@ -21,16 +21,16 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Loss {
     EmptyDir,
-    /// kubectl does not ask about these, but their claims go with the pod.
+    /// kubectl does not ask about ephemeral volumes, but their claims are deleted with the pod.
     EphemeralVolume,
     Unmanaged,
 }
 
 pub enum State {
-    /// With the reason.
+    /// The pod is not evicted, for this reason.
     Stays(&'static str),
     Planned,
-    /// The server says to try again, as for a PodDisruptionBudget.
+    /// The eviction must be retried, for example because of a PodDisruptionBudget. Holds the message and the time of the attempt.
     Blocked(String, Instant),
     Terminating,
     Gone,
@@ -41,7 +41,7 @@ pub struct Pod {
     pub object: Value,
     pub state: State,
     pub losses: Vec<Loss>,
-    /// Warnings about its volumes that are bound to the node.
+    /// Warnings about the pod's volumes that are bound to the node.
     pub volumes: Vec<String>,
 }
 
@@ -72,9 +72,15 @@ impl Pod {
                     .iter()
                     .any(|volume| volume[kind].is_object())
             };
-            losses.extend(has("emptyDir").then_some(Loss::EmptyDir));
-            losses.extend(has("ephemeral").then_some(Loss::EphemeralVolume));
-            losses.extend((!is_managed).then_some(Loss::Unmanaged));
+            if has("emptyDir") {
+                losses.push(Loss::EmptyDir);
+            }
+            if has("ephemeral") {
+                losses.push(Loss::EphemeralVolume);
+            }
+            if !is_managed {
+                losses.push(Loss::Unmanaged);
+            }
             for volume in object.items("spec.volumes") {
                 volumes.extend(local_volume(api, object.namespace(), volume).await);
             }
@@ -87,7 +93,7 @@ impl Pod {
         })
     }
 
-    /// Returns the word with which the browser consents to a loss of this pod.
+    /// Returns the token with which the browser consents to a loss of this pod.
     pub fn consent(&self, loss: Loss) -> String {
         format!("{loss:?}/{}", self.object.uid())
     }
@@ -152,10 +158,11 @@ impl Drain {
             pods: Vec::new(),
             failure: None,
         };
-        drain.refresh().await.map(|()| drain)
+        drain.refresh().await?;
+        Ok(drain)
     }
 
-    /// Cordons the node, if every loss has its consent.
+    /// Cordons the node, if the user has consented to every loss.
     pub async fn start(&mut self, consents: &[String]) -> Result<(), Failure> {
         self.check(consents)?;
         Action::Cordon.apply(&self.api, &self.node, &self.uid).await?;
@@ -170,12 +177,14 @@ impl Drain {
                 .iter()
                 .any(|loss| !consents.contains(&pod.consent(*loss)))
         };
-        self.pods.iter().find(lacks_consent).map_or(Ok(()), |pod| {
-            Err(Failure::Refused(format!(
+        if let Some(pod) = self.pods.iter().find(lacks_consent) {
+            let message = format!(
                 "evicting {} needs your consent; open Drain again",
                 pod.object.key()
-            )))
-        })
+            );
+            return Err(Failure::Refused(message));
+        }
+        Ok(())
     }
 
     async fn list(&self) -> Result<Value, Failure> {
@@ -199,28 +208,19 @@ impl Drain {
         self.failure.is_some() || self.pods.iter().all(is_settled)
     }
 
-    /// Waits a moment, notes the pods that are gone, and evicts those that are due.
+    /// Waits one poll interval, marks the pods that are gone, and evicts those that are due.
     pub async fn advance(&mut self) -> Result<(), Failure> {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !self
-            .api
-            .get_same(&self.node.api_path(), &self.uid)
-            .await?
-            .is("spec.unschedulable")
-        {
+        let node = self.api.get_same(&self.node.api_path(), &self.uid).await?;
+        if !node.is("spec.unschedulable") {
             return Err(Failure::Refused("the node was uncordoned".into()));
         }
         let present = self.list().await?;
+        let is_present = |uid: &str| present.items("items").iter().any(|pod| pod.uid() == uid);
         for pod in &mut self.pods {
             pod.state = match &pod.state {
                 State::Stays(_) => continue,
-                _ if present
-                    .items("items")
-                    .iter()
-                    .all(|other| other.uid() != pod.object.uid()) =>
-                {
-                    State::Gone
-                }
+                _ if !is_present(pod.object.uid()) => State::Gone,
                 State::Blocked(_, since) if since.elapsed() < EVICTION_INTERVAL => continue,
                 State::Planned | State::Blocked(..) => pod.evict(&self.api).await,
                 _ => continue,

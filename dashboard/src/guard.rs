@@ -52,7 +52,7 @@ impl Guard {
         format!("http://{}/#ticket={}", self.address, self.ticket)
     }
 
-    /// A WebSocket offers the token as a subprotocol, and must state its origin.
+    /// Whether a request carries the token. A WebSocket offers the token as a subprotocol, and must state its origin.
     pub fn has_token(&self, headers: &HeaderMap) -> bool {
         if headers.contains_key(header::SEC_WEBSOCKET_KEY) {
             let offers = text(headers, header::SEC_WEBSOCKET_PROTOCOL).unwrap_or_default();
@@ -74,7 +74,11 @@ impl Guard {
         }
         let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let is_ours = socket_owner(&sockets, peer, self.address)? == rustix::process::geteuid().as_raw();
-        (is_ours && !self.ticket_used.swap(true, Ordering::Relaxed)).then_some(&self.token)
+        if !is_ours {
+            return None;
+        }
+        let was_used = self.ticket_used.swap(true, Ordering::Relaxed);
+        (!was_used).then_some(&self.token)
     }
 }
 

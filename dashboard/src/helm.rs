@@ -1,4 +1,4 @@
-//! Reads Helm's record of a revision: a Secret with gzipped JSON in base64. Any tenant can write one.
+//! Reads Helm's record of a revision: a Secret with gzipped JSON in base64. Records are untrusted, since any tenant can write one.
 
 use std::io::Read as _;
 
@@ -13,11 +13,11 @@ use crate::{
     object::Object as _,
 };
 
-/// The field selector of these Secrets.
+/// The field selector for Helm's Secrets.
 pub const RECORDS: &str = "type=helm.sh/release.v1";
 pub const MAX_OBJECTS: usize = 500;
 const MAX_RECORD_BYTES: u64 = 32 << 20;
-/// Larger values stay JSON, because indentation can multiply their size.
+/// Values above this size are shown as JSON, because YAML's indentation can multiply their size.
 const MAX_YAML_BYTES: usize = 64 << 10;
 const MAX_REVEALED_BYTES: usize = 1 << 20;
 
@@ -68,7 +68,7 @@ pub async fn read<T: Send + 'static>(
         let _permit = permit;
         Release::decode(secret.text("data.release")).map(extract)
     });
-    // A parser's own message could quote a value.
+    // The parser's own message is not used, because it could quote a secret value.
     let refusal = || {
         Failure::Refused(format!(
             "the record is damaged, or larger than {} MiB",

@@ -19,12 +19,12 @@ use crate::{
 };
 
 const TAIL_LINES: &str = "1000";
-/// A longer line is broken.
+/// A line above this length is sent in pieces.
 const MAX_LINE_BYTES: u64 = 16 << 10;
 const MAX_QUEUED_LINES: usize = 256;
 const SELECT_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The last lines of a deleted pod may still be on their way.
+/// How long a log is read after it is deselected. The last lines of a deleted pod may still be on their way.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// One container's log.
@@ -37,7 +37,7 @@ pub struct Source {
     pub is_previous: bool,
 }
 
-/// The container's state. An ended log is opened again when it changes.
+/// The state of a container. A log that has ended is opened again when this state changes.
 #[derive(Clone, PartialEq)]
 pub struct Run {
     pub id: String,
@@ -55,7 +55,7 @@ impl Source {
     }
 }
 
-/// Streams the lines of the logs that `select` names from time to time, as one JSON object each.
+/// Streams log lines as one JSON object each. Calls `select` periodically to learn which logs to follow.
 pub fn follow(
     api: Api,
     select: impl Fn() -> Vec<(Source, Run)> + Send + 'static,
@@ -147,7 +147,7 @@ impl Reader {
                 (position.0, position.1 + 1)
             };
             starts_line = line.ends_with(b"\n");
-            // A character that the break divides goes into the next piece.
+            // If the length limit cut a character in two, its bytes go into the next piece.
             let rest = text.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
             if self.sent < Some(position) {
                 self.sent = Some(position);
@@ -168,7 +168,7 @@ fn split_time(line: &[u8]) -> Option<(Timestamp, &[u8])> {
     ))
 }
 
-/// Streams whole logs unchanged. Of several, each gets a heading, under which a failure is noted.
+/// Streams whole logs unchanged. If there are several, each gets a heading, and a failure to read it is noted there.
 pub async fn download(
     api: Api,
     sources: Vec<Source>,

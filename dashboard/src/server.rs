@@ -123,7 +123,7 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
         (&Method::GET, "/api/download") => download(&app, &route()).await?,
         (&Method::GET, "/api/terminal") => terminal(api, &head)
             .ok_or_else(|| Refusal(StatusCode::BAD_REQUEST, "expected a WebSocket".into()))?,
-        (&Method::POST, "/api/secret") => whole(TEXT, secret(&app, read_json(body).await?).await?),
+        (&Method::POST, "/api/secret") => whole(TEXT, secret(api, read_json(body).await?).await?),
         (&Method::POST, "/api/action") => {
             let (target, uid, action) = read_about::<Action>(body).await?;
             whole(TEXT, action.apply(api, &target, &uid).await?)
@@ -282,25 +282,17 @@ struct SecretRequest {
     key: String,
 }
 
-/// Returns one value of a Secret, or one secret part of a Helm release. No page contains any.
-async fn secret(app: &App, request: SecretRequest) -> Result<String, Failure> {
+/// Returns one value of a Secret, or one secret part of a Helm release. Rendered pages never contain these values.
+async fn secret(api: &Api, request: SecretRequest) -> Result<String, Failure> {
     let route = Route::parse(&request.url);
     if let (Page::Release { namespace, .. }, Some((record, part))) =
         (&route.page, request.key.split_once('/'))
     {
         let (path, part) = (SECRETS.object(namespace, record), part.to_owned());
-        return crate::helm::read(app.cache.cluster.api.clone(), path, move |release| {
-            release.reveal(&part)
-        })
-        .await;
+        return crate::helm::read(api.clone(), path, move |release| release.reveal(&part)).await;
     }
     let target = target(&route)?;
-    let secret = app
-        .cache
-        .cluster
-        .api
-        .get(&SECRETS.object(&target.namespace, &target.name))
-        .await?;
+    let secret = api.get(&SECRETS.object(&target.namespace, &target.name)).await?;
     let encoded = secret.at("data")[&request.key]
         .as_str()
         .ok_or_else(|| Failure::NotFound(format!("the Secret has no key {}", request.key)))?;
@@ -329,7 +321,7 @@ struct DrainRequest {
     consents: Option<Vec<String>>,
 }
 
-/// Sends the plan or, given the consents, the progress: one JSON string of HTML per line.
+/// Responds with the drain's plan or, if the request has consents, with its progress: one JSON string of HTML per line.
 async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
     let line = |html: maud::Markup| Bytes::from(format!("{}\n", serde_json::json!(html.0)));
     let (node, uid, DrainRequest { consents }) = read_about(body).await?;

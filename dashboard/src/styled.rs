@@ -3,7 +3,7 @@
 use serde::Serialize;
 use vt100::Color;
 
-/// In a log line. The rest of the line keeps the last style.
+/// The most spans in a log line. The rest of the line keeps the last style.
 const MAX_SPANS: usize = 128;
 const PALETTE: [u32; 16] = [
     0x3b4354, 0xff7d85, 0x55cc8a, 0xecb44e, 0x74a5ff, 0xd492f0, 0x56c8d8, 0xd3d9e5, 0x8590a8, 0xffa3a9,
@@ -12,7 +12,7 @@ const PALETTE: [u32; 16] = [
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Style {
-    /// As `0xRRGGBB`.
+    /// The foreground colour, as `0xRRGGBB`.
     #[serde(skip_serializing_if = "Option::is_none")]
     fg: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,10 +60,10 @@ pub struct Span {
     pub style: Style,
 }
 
-/// Reads a log. It keeps colours, from one line to the next too, and drops all other escape sequences.
+/// Turns log lines into spans. Keeps colours, also from one line to the next, and drops all other escape sequences.
 #[derive(Default)]
 pub struct LogStyler {
-    /// Receives only the colour sequences. Its first cell shows their effect.
+    /// An emulator that receives only the colour sequences. Its first cell shows their effect.
     pen: Option<vt100::Parser>,
     style: Style,
     spans: Vec<Span>,

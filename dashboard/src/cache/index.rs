@@ -38,26 +38,24 @@ pub struct Index {
 }
 
 impl Index {
-    /// A namespace leaves out the cluster-scoped kinds.
+    /// Lists the objects of one namespace, or for an empty one all objects, including cluster-scoped ones.
     pub(super) async fn fetch(api: Api, namespace: String) -> Result<Self, Failure> {
         let Kinds(mut kinds) = Kinds::fetch(api.clone()).await?;
         kinds.retain(|kind| {
             kind.is_stored && kind.name != "Event" && (kind.is_namespaced || namespace.is_empty())
         });
         let lists = stream::iter(kinds).map(|kind| async {
-            (
-                kind.resource.plural.to_string(),
-                list(&api, Arc::new(kind), &namespace).await,
-            )
+            let plural = kind.resource.plural.to_string();
+            (plural, list(&api, Arc::new(kind), &namespace).await)
         });
         let (mut lists, mut index) = (lists.buffered(CONCURRENT_LISTS), Self::default());
         while let Some((plural, result)) = lists.next().await {
             let room = MAX_OBJECTS - index.entries.len();
             match result {
                 Ok((entries, has_more)) => {
-                    index
-                        .incomplete
-                        .extend((has_more || entries.len() > room).then_some(plural));
+                    if has_more || entries.len() > room {
+                        index.incomplete.push(plural);
+                    }
                     index.entries.extend(entries.into_iter().take(room));
                 }
                 Err(Failure::Forbidden(_)) => index.forbidden.push(plural),
@@ -68,7 +66,7 @@ impl Index {
     }
 }
 
-/// Returns a kind's entries, and whether it has more.
+/// Returns a kind's entries, and whether more pages remain.
 async fn list(api: &Api, kind: Arc<Kind>, namespace: &str) -> Result<(Vec<Entry>, bool), Failure> {
     let resource = &kind.resource;
     let has_images = *resource == PODS || !(resource.group.is_empty() || resource.group.ends_with(".k8s.io"));

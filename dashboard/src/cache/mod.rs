@@ -21,12 +21,12 @@ use crate::{
 const INDEX_POLL: Duration = Duration::from_secs(30);
 const RELEASE_POLL: Duration = Duration::from_secs(300);
 
-/// The addresses of this machine that lead to nodes which it cannot reach directly, as under `skiff up --nodes`.
+/// The addresses of this machine that forward to nodes which it cannot reach directly, as under `skiff up --nodes`.
 #[derive(Clone, Copy)]
 pub struct Forwarded {
-    /// For Ingresses and Gateways.
+    /// The address for Ingresses and Gateways.
     pub ingress: IpAddr,
-    /// For NodePorts.
+    /// The address for NodePorts.
     pub node_ports: IpAddr,
 }
 

@@ -19,7 +19,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
     Route {
-        /// Empty for the sum over all Ingresses, because nodes report a canary under the Ingress whose requests it shares.
+        /// The Ingress, or empty for the sum over all Ingresses. Nodes report a canary under the Ingress whose requests it shares.
         ingress: String,
         service: String,
         host: String,
@@ -143,23 +143,17 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
             ["kind", "ingress", "service", "host", "path"].map(|field| route.text(field).to_owned());
         let of_route = ["requests", "errors", "latencyP99"];
         if !kind.is_empty() {
-            add(
-                Flow::GatewayRoute {
-                    kind,
-                    route: ingress,
-                    service,
-                },
-                route,
-                of_route,
-            );
+            let flow = Flow::GatewayRoute {
+                kind,
+                route: ingress,
+                service,
+            };
+            add(flow, route, of_route);
         } else if path.is_empty() {
             add(Flow::Fallback { ingress, service }, route, of_route);
         } else {
-            add(
-                Flow::route(String::new(), service.clone(), &host, &path),
-                route,
-                of_route,
-            );
+            let of_all_ingresses = Flow::route(String::new(), service.clone(), &host, &path);
+            add(of_all_ingresses, route, of_route);
             add(Flow::route(ingress, service, &host, &path), route, of_route);
         }
     }
@@ -186,10 +180,7 @@ pub(super) async fn run(cache: Cache, feed: Arc<Feed<Traffic>>) {
             let _ = changes.changed().await;
             continue;
         }
-        let ready = nodes
-            .data
-            .iter()
-            .filter(|node| node.condition("Ready", "True").is_some());
+        let ready = nodes.data.iter().filter(|node| node.is_ready());
         let names: Vec<String> = ready.map(|node| node.name().to_owned()).collect();
         let reports = futures::future::join_all(names.iter().map(|name| poll(&cache, name))).await;
         let (mut traffic, mut failure, mut latest) = (Traffic::default(), nodes.failure, HashMap::new());

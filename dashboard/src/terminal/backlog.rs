@@ -1,4 +1,5 @@
-//! Output that waits for the emulator. A flood loses its older part here: queued in sockets, it would outlast Ctrl-C by far.
+//! Output that waits for the emulator. A flood loses its older part here, because if it queued in the sockets, it would go on long after
+//! Ctrl-C.
 
 use bytes::{Buf as _, BytesMut};
 
@@ -25,7 +26,7 @@ impl Backlog {
         }
     }
 
-    /// Takes a few bytes.
+    /// Takes up to 64 bytes, or the notice that output was skipped.
     pub fn pop(&mut self) -> BytesMut {
         if std::mem::take(&mut self.has_gap) {
             return format!("\x1b[m\r\n{SKIPPED}\r\n").as_str().into();

@@ -35,15 +35,15 @@ const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// Input that the container has not read yet is queued in chunks.
 const INPUT_CHUNK_BYTES: usize = 4 << 10;
 const MAX_INPUT_CHUNKS: usize = 1024;
-/// Read between two slices of time.
+/// The most messages that are read between two time slices of the emulator.
 const MAX_OUTPUT_MESSAGES: usize = 256;
 const FRAME_INTERVAL: Duration = Duration::from_millis(16);
-/// A few bytes can ask for much work, so output is emulated in slices of time.
+/// A few bytes of output can cause much work, so the emulator runs in slices of this length.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRIPT: &str = r#"export TERM=xterm-256color LANG="${LANG:-C.UTF-8}"; command -v bash >/dev/null && exec bash; exec "$0""#;
 
-// The channels of the exec protocol.
+// The exec protocol has these channels.
 const STDIN: u8 = 0;
 const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
@@ -84,7 +84,7 @@ enum SessionError {
     Api(#[from] Failure),
 }
 
-/// Serves one session. The node hangs the shell up when this ends.
+/// Serves one session. The node hangs up the shell when the session ends.
 pub async fn serve(api: Api, upgrade: OnUpgrade) {
     let Ok(upgraded) = upgrade.await else { return };
     let limit = Some(MAX_MESSAGE_BYTES);
@@ -121,7 +121,7 @@ async fn receive<T: serde::de::DeserializeOwned>(browser: &mut Socket) -> Result
     }
 }
 
-/// Returns the shell's exit code.
+/// Runs a shell and returns its exit code.
 async fn session(api: &Api, browser: &mut Socket) -> Result<String, SessionError> {
     let _permit = SESSIONS.try_acquire().or(Err(SessionError::TooMany))?;
     let start = tokio::time::timeout(START_TIMEOUT, receive(browser)).await;
@@ -136,8 +136,12 @@ async fn session(api: &Api, browser: &mut Socket) -> Result<String, SessionError
             .chain(streams)
             .chain([("container", &*start.container)]);
         let path = url(&format!("{pod}/exec"), query);
-        match async { relay(browser, api.connect(&path).await?.into_stream(), start.size).await }.await {
-            // Runtimes report a missing program only in words.
+        let outcome = match api.connect(&path).await {
+            Ok(exec) => relay(browser, exec.into_stream(), start.size).await,
+            Err(failure) => Err(failure.into()),
+        };
+        match outcome {
+            // Runtimes report a missing program only in the text of the message.
             Err(SessionError::Api(Failure::Refused(message)))
                 if ["executable file not found", "no such file"]
                     .iter()
@@ -173,7 +177,7 @@ async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String,
             break outcome;
         }
         tokio::select! {
-            // After a failed write, the reader still gets the reason.
+            // A failed write is ignored, because the reader still receives the reason.
             _ = &mut writer => {}
             command = receive(browser) => match command? {
                 Command::Input(text) => write(STDIN, text)?,

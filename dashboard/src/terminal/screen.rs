@@ -8,7 +8,7 @@ use crate::styled::{Span, Style};
 
 const MAX_ROWS: u16 = 200;
 const MAX_COLUMNS: u16 = 500;
-/// Of the scrollback in one frame. A flood loses its older lines.
+/// The most rows of scrollback in one frame. A flood loses its older lines.
 const MAX_SCROLLED_ROWS: usize = 5000;
 const MAX_SCROLLED_SPANS: usize = 20_000;
 pub const SKIPPED: &str = "[output skipped]";
@@ -40,13 +40,13 @@ struct Row {
 pub struct Frame {
     /// The rows that have left the top of the screen.
     scrolled: Vec<Row>,
-    /// `None` for a row that has not changed.
+    /// The visible rows, with `None` for a row that has not changed.
     rows: Vec<Option<Row>>,
     application_cursor: bool,
     bracketed_paste: bool,
 }
 
-/// Recognises the sequences that programs expect of an xterm, and vt100 leaves out.
+/// Recognises the sequences that programs expect of an xterm but that vt100 does not implement.
 #[derive(Default)]
 struct Supplement {
     draws_lines: bool,

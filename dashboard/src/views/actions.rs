@@ -81,7 +81,7 @@ pub fn buttons(
     }
 }
 
-/// Says what else sets the number of replicas.
+/// Returns a note on what else controls the number of replicas.
 fn scaling(cx: &Context, object: &Value, workload: Option<Workload>) -> String {
     let is_asleep = object.at("metadata.annotations")[SAVED_REPLICAS].is_string();
     let autoscalers = cx.list_in(&AUTOSCALERS, object.namespace(), "");

@@ -9,8 +9,8 @@ use skiff_volume_plan::summary::{Summary, age, claim_status};
 
 use super::{
     Context, kinds,
-    table::{Table, by_amount},
-    widgets::{self, badge, fact},
+    table::{Table, by_amount, newest_first},
+    widgets::{self, fact},
 };
 use crate::{
     api::{CLAIMS, NODES, Resource},
@@ -51,13 +51,12 @@ impl<'a> Claim<'a> {
         self.summary.node.as_deref().unwrap_or_default()
     }
 
-    /// Returns the bytes that its node has measured, which it does while a pod uses the volume.
+    /// Returns the used bytes as measured by the claim's node, which measures only while a pod uses the volume.
     fn used(&self, cx: &Context) -> Option<f64> {
         // A tenant can write any name into the status, so only a real node is asked.
-        cx.list_in(&NODES, "", "")
-            .data
-            .get("", self.node())?
-            .condition("Ready", "True")?;
+        if !cx.nodes().data.get("", self.node())?.is_ready() {
+            return None;
+        }
         let stats = cx.document(
             &format!("{}/proxy/stats/summary", NODES.object("", self.node())),
             USAGE_POLL,
@@ -104,7 +103,7 @@ impl<'a> Claim<'a> {
         html! { @if let Some(time) = self.backup_time() { span title=(time.to_string()) { (age(time, self.now)) " ago" } } @else { "–" } }
     }
 
-    /// Returns the facts of its page.
+    /// Returns the facts for the claim's page.
     pub fn facts(&self, cx: &Context) -> Markup {
         let Self { object, summary, .. } = self;
         html! {
@@ -129,10 +128,8 @@ pub fn page(cx: &Context) -> Markup {
     let claims: Vec<_> = objects.data.iter().map(Claim::new).collect();
     let matches = |claim: &&Claim| {
         let object = claim.object;
-        let (class, volume) = (
-            object.text("spec.storageClassName"),
-            object.text("spec.volumeName"),
-        );
+        let class = object.text("spec.storageClassName");
+        let volume = object.text("spec.volumeName");
         cx.matches(&[
             &object.key(),
             claim.state().1,
@@ -145,11 +142,7 @@ pub fn page(cx: &Context) -> Markup {
     let table = Table::<&Claim>::new(cx, |claim| claim.object)
         .name(|claim| cx.link_to(&CLAIMS, claim.object))
         .when(cx.namespace.is_empty(), Table::namespace)
-        .column(
-            "Status",
-            |claim| (claim.state().0 as i64, claim.state().1.into()),
-            |claim| badge(claim.state()),
-        )
+        .state("Status", Claim::state)
         .column(
             "Usage",
             |claim| by_amount(claim.used(cx)),
@@ -162,12 +155,7 @@ pub fn page(cx: &Context) -> Markup {
         )
         .column(
             "Last backup",
-            |claim| {
-                (
-                    claim.backup_time().map_or(0, |time| -time.as_second()),
-                    String::new(),
-                )
-            },
+            |claim| newest_first(claim.backup_time()),
             Claim::last_backup,
         )
         .text("Class", |claim| claim.object.text("spec.storageClassName").into())

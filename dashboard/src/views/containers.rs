@@ -13,9 +13,9 @@ use crate::{
     route::url,
 };
 
-/// Pods that are offered in a list.
+/// The most pods that a list offers.
 const MAX_PODS: usize = 200;
-/// Each is a connection to the API server.
+/// The most logs that are followed at once. Each takes a connection to the API server.
 const MAX_LOGS: usize = 20;
 const ALL_CONTAINERS: &str = "*";
 
@@ -97,7 +97,7 @@ pub fn chosen_logs(cx: &Context, pods: &[Arc<Value>]) -> (Vec<(Source, Run)>, us
     (logs, omitted)
 }
 
-/// The browser fills the `pre`.
+/// Renders the Logs tab. The browser fills its `pre` element.
 pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Markup {
     let choice = ["pod", "container", "previous"].map(|name| (name, cx.route.get(name)));
     let (source, [pod, container, previous]) = (url(&cx.route.path, choice), choice.map(|(_, value)| value));
@@ -126,7 +126,9 @@ pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Markup {
     let default = default.map_or("Default container", |status| status.text("name"));
     let select = |param: &str, label: &str, fixed: &[(&str, &str)], mut names: BTreeSet<_>| {
         let chosen = cx.route.get(param);
-        names.extend(fixed.iter().all(|(value, _)| *value != chosen).then_some(chosen));
+        if fixed.iter().all(|(value, _)| *value != chosen) {
+            names.insert(chosen);
+        }
         html! { select data-key=(param) data-param=(param) aria-label=(label) {
             @for (value, title) in fixed { option value=(value) selected[*value == chosen] { (title) } }
             @for name in names { option selected[name == chosen] { (name) } }

@@ -12,7 +12,7 @@ use super::{
     claim::Claim,
     containers, events, kinds, node, open, pod, problems, service,
     widgets::{self, badge, card, fact},
-    workload::{self, Workload},
+    workload::Workload,
 };
 use crate::{
     api::{
@@ -76,11 +76,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
     };
     let report = cx.track_report(skiff_diagnosis::of_object(&cx.cache.cluster, &subject));
     let object = &*subject.object;
-    let workload = workload::kind(resource).map(|kind| Workload {
-        kind,
-        resource,
-        object,
-    });
+    let workload = Workload::of(resource, object);
     let state = match workload {
         Some(workload) => Some(workload.state()),
         None if *resource == PODS => Some(pod_state(object)),
@@ -133,8 +129,14 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         None if *resource == SERVICES => service(cx, object),
         None if *resource == INGRESSES => ingress(cx, object),
         None if *resource == AUTOSCALERS => autoscaler::detail(cx, object),
-        None if *resource == SECRETS => (fact("Type", object.text("type")), data(object, true)),
-        None if *resource == CONFIG_MAPS => (html! {}, data(object, false)),
+        None if *resource == SECRETS => (
+            fact("Type", object.text("type")),
+            data(object, |key, _| widgets::secret(object, key)),
+        ),
+        None if *resource == CONFIG_MAPS => (
+            html! {},
+            data(object, |_, value| html! { dd { pre { (plain(value)) } } }),
+        ),
         None if *resource == CLAIMS => (Claim::new(object).facts(cx), html! {}),
         None => (scalars(object), html! {}),
     };
@@ -164,10 +166,8 @@ fn scalars(object: &Value) -> Markup {
 
 fn node(cx: &Context, node: &Value) -> (Markup, Markup) {
     let (pods, key) = (cx.list(&PODS), node.key());
-    let (cores, bytes) = (
-        node.quantity("status.allocatable.cpu"),
-        node.quantity("status.allocatable.memory"),
-    );
+    let cores = node.quantity("status.allocatable.cpu");
+    let bytes = node.quantity("status.allocatable.memory");
     let facts = html! {
         @for address in node.items("status.addresses") { (fact(address.text("type"), address.text("address"))) }
         (fact("Allocatable", format!("{}, {}", format::cores(cores), format::bytes(bytes))))
@@ -228,20 +228,13 @@ fn addresses(object: &Value) -> Markup {
     )
 }
 
-fn data(object: &Value, is_secret: bool) -> Markup {
-    let entries = html! { dl.facts { @for (key, value) in object.entries("data") {
-        dt { (key) }
-        @if is_secret { (widgets::secret(object, key)) } @else { dd { pre { (plain(value)) } } }
-    } } };
-    let is_empty = object.entries("data").next().is_none();
-    card(
-        "Data",
-        if is_empty {
-            widgets::empty("No data", "")
-        } else {
-            entries
-        },
-    )
+/// Renders the data of a Secret or ConfigMap. `cell` returns the `dd` for a key and its value.
+fn data(object: &Value, cell: impl Fn(&str, &Value) -> Markup) -> Markup {
+    if object.entries("data").next().is_none() {
+        return card("Data", widgets::empty("No data", ""));
+    }
+    let entries = html! { dl.facts { @for (key, value) in object.entries("data") { dt { (key) } (cell(key, value)) } } };
+    card("Data", entries)
 }
 
 fn conditions(object: &Value) -> Markup {
@@ -255,26 +248,20 @@ fn conditions(object: &Value) -> Markup {
 }
 
 fn logs(cx: &Context, object: &Value, workload: Option<Workload>) -> Markup {
-    containers::pods(cx, object, workload).map_or_else(
-        |state| state,
-        |pods| containers::logs(cx, &pods, workload.is_some()),
-    )
+    match containers::pods(cx, object, workload) {
+        Ok(pods) => containers::logs(cx, &pods, workload.is_some()),
+        Err(state) => state,
+    }
 }
 
-/// Returns the logs that the Logs tab of this URL shows now.
+/// Returns the logs that the Logs tab of this URL shows.
 pub fn chosen_logs(cache: &Cache, route: &Route) -> Vec<(Source, Run)> {
     let cx = &Context::new(cache, route);
     let Page::Object(target @ Target { resource, .. }) = &route.page else {
         return Vec::new();
     };
-    let pods = read(cx, target).and_then(|object| {
-        let workload = workload::kind(resource).map(|kind| Workload {
-            kind,
-            resource,
-            object: &object,
-        });
-        containers::pods(cx, &object, workload)
-    });
+    let pods =
+        read(cx, target).and_then(|object| containers::pods(cx, &object, Workload::of(resource, &object)));
     containers::chosen_logs(cx, &pods.unwrap_or_default()).0
 }
 
@@ -289,11 +276,9 @@ fn event_table(cx: &Context, object: &Value, workload: Option<Workload>) -> Mark
             uids.extend(pod.controller().map(|owner| owner.text("uid").to_owned()));
         }
         let autoscalers = cx.list_in(&AUTOSCALERS, namespace, "");
-        uids.extend(
-            workload
-                .autoscaler(&autoscalers.data)
-                .map(|autoscaler| autoscaler.uid().to_owned()),
-        );
+        if let Some(autoscaler) = workload.autoscaler(&autoscalers.data) {
+            uids.insert(autoscaler.uid().to_owned());
+        }
     }
     // A kubelet's events give the node's name as its uid.
     uids.insert(object.name().to_owned());

@@ -14,7 +14,7 @@ use crate::{
     object::{Object as _, Tone},
 };
 
-/// After this, the diff is still right but no longer the shortest.
+/// After this time, the diff is still correct but may not be the shortest.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn all() -> Markup {

@@ -5,7 +5,11 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, table::Table, widgets};
+use super::{
+    Context,
+    table::{Table, newest_first},
+    widgets,
+};
 use crate::{
     api::EVENTS,
     cache::{Collection, Snapshot},
@@ -46,19 +50,10 @@ pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value
     Table::new(cx, |event| event)
         .column(
             "Last seen",
-            |event| {
-                (
-                    event_time(event).map_or(0, |time| -time.as_second()),
-                    String::new(),
-                )
-            },
+            |event| newest_first(event_time(event)),
             |event| html! { (format::age(event_time(event))) },
         )
-        .column(
-            "Reason",
-            |event| (tone(event) as i64, event.text("reason").to_owned()),
-            |event| widgets::badge((tone(event), event.text("reason"))),
-        )
+        .state("Reason", |event| (tone(event), event.text("reason")))
         .column(
             "Object",
             |event| (0, event.text("involvedObject.name").to_owned()),

@@ -58,12 +58,8 @@ pub fn list(cx: &Context, resource: &Resource) -> Markup {
             .unwrap_or_else(|| widgets::empty("Not found", "The cluster does not serve this resource."));
     };
     let namespace = if entry.is("namespaced") { cx.namespace } else { "" };
-    let objects = cx.track(
-        cx.cache
-            .cluster
-            .collection(&resource.collection(namespace), "", TABLE),
-    );
-    // A table's rows have only the metadata.
+    let objects = cx.watch(&resource.collection(namespace), "", TABLE);
+    // A table's rows have only the metadata, so links and endpoints need the whole objects.
     let whole = open::has_links(resource).then(|| cx.list(resource).data);
     let whole = |row: &Value| whole.as_ref()?.get(row.namespace(), row.name());
     let endpoints = (*resource == SERVICES).then(|| service::endpoints(cx));
@@ -95,7 +91,7 @@ pub fn list(cx: &Context, resource: &Resource) -> Markup {
         table = table.column("Endpoints", state_key, cell);
     }
     for (index, column) in objects.data.columns.iter().enumerate() {
-        // The server prints 80 and 443 for every Ingress.
+        // The column is left out because the server prints 80 and 443 for every Ingress.
         if *resource == INGRESSES && column["name"] == "Ports" {
             continue;
         }

@@ -123,11 +123,15 @@ impl<'a> Context<'a> {
     }
 
     fn list_in(&self, resource: &Resource, namespace: &str, fields: &str) -> Snapshot<Collection> {
-        self.track(
-            self.cache
-                .cluster
-                .collection(&resource.collection(namespace), fields, JSON),
-        )
+        self.watch(&resource.collection(namespace), fields, JSON)
+    }
+
+    fn watch(&self, path: &str, fields: &str, accept: &'static str) -> Snapshot<Collection> {
+        self.track(self.cache.cluster.collection(path, fields, accept))
+    }
+
+    fn nodes(&self) -> Snapshot<Collection> {
+        self.track(self.cache.cluster.nodes())
     }
 
     fn document(&self, path: &str, interval: Duration) -> Snapshot<Value> {

@@ -9,7 +9,7 @@ use super::{
     Context,
     kinds::label_text,
     table::{Table, by_amount},
-    widgets::{self, badge},
+    widgets,
 };
 use crate::{
     api::{NODE_METRICS, NODES, PODS},
@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub fn page(cx: &Context) -> Markup {
-    let nodes = cx.list_in(&NODES, "", "");
+    let nodes = cx.nodes();
     let rows = nodes
         .data
         .iter()
@@ -49,20 +49,16 @@ pub fn table(cx: &Context, rows: Vec<&Value>) -> Markup {
     }
     let cell = |node: &Value, resource: &str, used: Option<f64>, format: fn(f64) -> String| {
         let capacity = node.at("status.allocatable").quantity(resource);
-        used.map_or_else(
-            || html! { span.muted { "– of " (format(capacity)) } },
-            |used| widgets::gauge(used, capacity, format),
-        )
+        match used {
+            Some(used) => widgets::gauge(used, capacity, format),
+            None => html! { span.muted { "– of " (format(capacity)) } },
+        }
     };
     let cores = |node: &Value| usage.data.current(node).map(|sample| sample.cores);
     let bytes = |node: &Value| usage.data.current(node).map(|sample| sample.bytes);
     Table::new(cx, |node| node)
         .name(|node| cx.link_to(&NODES, node))
-        .column(
-            "Status",
-            |node| (state(node).0 as i64, String::new()),
-            |node| badge(state(node)),
-        )
+        .state("Status", |node| state(node))
         .column(
             "CPU",
             |node| by_amount(cores(node)),

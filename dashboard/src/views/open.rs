@@ -15,18 +15,14 @@ use crate::{
 
 const MAX_LINKS: usize = 8;
 
-/// The only constructor of these URLs. Tenants write their parts, so no part can spill into another.
-fn build(is_tls: bool, host: &str, port: i64, path: &str) -> Option<Url> {
+/// Builds every link of this module. Tenants write the parts, so no part may spill into another.
+fn build(scheme: &str, host: &str, port: i64, path: &str) -> Option<Url> {
     let host = match host.parse() {
         Ok(ip) => Host::Ipv6(ip),
         Err(_) => Host::parse(host).ok().filter(|_| !host.contains('*'))?,
     };
-    let mut url = Url::parse(&format!(
-        "{}://{host}:{port}",
-        if is_tls { "https" } else { "http" }
-    ))
-    .ok()?;
-    // Of a regular expression, the literal start.
+    let mut url = Url::parse(&format!("{scheme}://{host}:{port}")).ok()?;
+    // If the path is a regular expression, only its literal prefix is used.
     url.set_path(path.split(['(', '[', '*', '$']).next()?.trim_end_matches('.'));
     Some(url).filter(|_| port > 0)
 }
@@ -70,11 +66,12 @@ pub fn of_service(cx: &Context, service: &Value) -> Vec<Url> {
             .iter()
             .any(|name| name.contains("https"))
             || port.int("port") % 1000 == 443;
+        let scheme = if is_tls { "https" } else { "http" };
         if let Some(host) = balancer_host(service).filter(|_| cx.cache.forwarded.is_none()) {
-            return build(is_tls, host, port.int("port"), "");
+            return build(scheme, host, port.int("port"), "");
         }
         let number = port["nodePort"].as_i64()?;
-        build(is_tls, &node_port_host(cx)?, number, "")
+        build(scheme, &node_port_host(cx)?, number, "")
     };
     let ports = service
         .items("spec.ports")
@@ -87,11 +84,8 @@ fn node_port_host(cx: &Context) -> Option<String> {
     if let Some(forwarded) = cx.cache.forwarded {
         return Some(forwarded.node_ports.to_string());
     }
-    let nodes = cx.track(cx.cache.cluster.nodes());
-    let node = nodes
-        .data
-        .iter()
-        .find(|node| node.condition("Ready", "True").is_some())?;
+    let nodes = cx.nodes();
+    let node = nodes.data.iter().find(|node| node.is_ready())?;
     let settings = cx.document(
         &format!("{}/proxy/configz", NODES.object("", node.name())),
         SLOW_POLL,
@@ -128,7 +122,7 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
             .iter()
             .map(|port| port.int("port")),
     );
-    // The status does not say which port has TLS. The nodes do, and without them it is taken to be the higher one.
+    // The status does not say which port has TLS. The nodes' annotations do; without them, the higher port is assumed.
     let (scheme, guess) = match is_tls {
         true => ("https", ports.iter().max().unwrap_or(&443)),
         false => ("http", ports.iter().min().unwrap_or(&80)),
@@ -142,17 +136,13 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
             .filter(|port| ports.contains(port))
     };
     let port = cx
-        .track(cx.cache.cluster.nodes())
+        .nodes()
         .data
         .iter()
         .take_while(|_| !ports.is_empty())
         .find_map(of_node);
-    build(
-        is_tls,
-        &host(cx, rule.host, address),
-        port.unwrap_or(*guess),
-        rule.path,
-    )
+    let host = host(cx, rule.host, address);
+    build(scheme, &host, port.unwrap_or(*guess), rule.path)
 }
 
 /// Returns the URL of an HTTPRoute's rule on the first Gateway that accepted it. HTTPS is preferred.
@@ -186,12 +176,8 @@ pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
             })?,
         };
         let host = host(cx, name, gateway.at("status.addresses")[0].text("value"));
-        build(
-            protocol == "HTTPS",
-            &host,
-            listener.int("port"),
-            rule["matches"][0].text("path.value"),
-        )
+        let path = rule["matches"][0].text("path.value");
+        build(&protocol.to_lowercase(), &host, listener.int("port"), path)
     };
     gateway
         .items("spec.listeners")
@@ -221,7 +207,10 @@ mod tests {
             ("", 80, "", None),
             ("a.test", 70_000, "", None),
         ] {
-            assert_eq!(build(false, host, port, path).as_ref().map(Url::as_str), expected);
+            assert_eq!(
+                build("http", host, port, path).as_ref().map(Url::as_str),
+                expected
+            );
         }
     }
 }

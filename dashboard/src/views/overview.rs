@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub fn page(cx: &Context) -> Markup {
-    let nodes = cx.list_in(&NODES, "", "");
+    let nodes = cx.nodes();
     let (pods, deployments) = (&cx.list(&PODS), &cx.list(&api::DEPLOYMENTS));
     let report = cx.track_report(skiff_diagnosis::of_namespace(&cx.cache.cluster, cx.namespace));
     let problems = &report.problems;
@@ -33,12 +33,12 @@ pub fn page(cx: &Context) -> Markup {
     html! {
         (widgets::heading("Overview", &scope))
         div.tiles {
-            (tile(cx, "Nodes ready", &list_path(&NODES), &nodes, |node| Some(node.condition("Ready", "True").is_some())))
+            (tile(cx, "Nodes ready", &list_path(&NODES), &nodes, |node| Some(node.is_ready())))
             (tile(cx, "Deployments available", "/workloads", deployments, |deployment| Some(is_available(deployment))))
             (tile(cx, "Pods ready", &list_path(&PODS), pods, |pod| Some(pod_state(pod).0).filter(|tone| *tone != Tone::Idle).map(|tone| tone == Tone::Good)))
             a.card.tile href="#problems" {
                 span.muted { "Problems" }
-                strong class=[problems.first().map(|worst| super::widgets::tone_class(worst.tone))] { @if pods.loaded { (problems.len()) } @else { "–" } }
+                strong class=[problems.first().map(|worst| widgets::tone_class(worst.tone))] { @if pods.loaded { (problems.len()) } @else { "–" } }
             }
         }
         section.card #problems {

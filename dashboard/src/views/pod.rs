@@ -61,11 +61,7 @@ pub fn table(
     Table::new(cx, |pod| pod)
         .name(|pod| cx.link_to(&PODS, pod))
         .when(namespace.is_empty(), Table::namespace)
-        .column(
-            "Status",
-            |pod| (pod_state(pod).0 as i64, pod_state(pod).1.to_owned()),
-            |pod| badge(pod_state(pod)),
-        )
+        .state("Status", pod_state)
         .text("Ready", |pod| {
             let ready = pod
                 .items("status.containerStatuses")

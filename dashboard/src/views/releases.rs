@@ -28,11 +28,7 @@ const COLUMNS: [&str; 7] = [
 ];
 
 fn records(cx: &Context, namespace: &str) -> Snapshot<Collection> {
-    cx.track(
-        cx.cache
-            .cluster
-            .collection(&SECRETS.collection(namespace), helm::RECORDS, TABLE),
-    )
+    cx.watch(&SECRETS.collection(namespace), helm::RECORDS, TABLE)
 }
 
 /// Returns the records of each release by namespace and name, newest first.
@@ -66,7 +62,7 @@ fn state(record: &Value) -> (Tone, &str) {
     }
 }
 
-/// Returns the cells from "Status" on.
+/// Renders the cells of a record, from the column "Status" on.
 fn cells(cx: &Context, record: &Value) -> Markup {
     let chart = cx.track(cx.cache.release(record, "chart", Release::chart));
     html! {
@@ -123,10 +119,8 @@ pub fn detail(cx: &Context, namespace: &str, name: &str) -> Markup {
 }
 
 fn objects(cx: &Context, record: &Value) -> Markup {
-    let (manifest, kinds) = (
-        cx.track(cx.cache.release(record, "objects", Release::objects)),
-        cx.track(cx.cache.cluster.kinds()),
-    );
+    let manifest = cx.track(cx.cache.release(record, "objects", Release::objects));
+    let kinds = cx.track(cx.cache.cluster.kinds());
     let objects = manifest.data.as_array().map_or(&[][..], Vec::as_slice);
     let row = |object: &Value| {
         let (group, _) = object.text("apiVersion").split_once('/').unwrap_or_default();

@@ -1,15 +1,23 @@
 //! Sortable, paged tables. Only the rows of the current page are rendered.
 
+use jiff::Timestamp;
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{Context, widgets};
-use crate::{format, object::Object as _};
+use crate::{
+    format,
+    object::{Object as _, Tone},
+};
 
 pub const PAGE_ROWS: usize = 50;
 
 /// Rows sort by the number, then by the text.
 pub type SortKey = (i64, String);
+
+pub fn newest_first(time: Option<Timestamp>) -> SortKey {
+    (time.map_or(0, |time| -time.as_second()), String::new())
+}
 
 struct Column<'a, T> {
     title: &'a str,
@@ -60,6 +68,12 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
         self.column(title, key, move |row| html! { (text(row)) })
     }
 
+    /// Adds a column of badges, which sorts the worst state first.
+    pub fn state(self, title: &'a str, state: impl Fn(T) -> (Tone, &'a str) + Copy + 'a) -> Self {
+        let key = move |row| (state(row).0 as i64, state(row).1.to_owned());
+        self.column(title, key, move |row| widgets::badge(state(row)))
+    }
+
     pub fn name(self, link: impl Fn(T) -> Markup + 'a) -> Self {
         let object = self.object;
         self.column("Name", move |row| (0, object(row).name().to_owned()), link)
@@ -73,7 +87,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
     pub fn age(self) -> Self {
         let object = self.object;
         let created = move |row| object(row).time("metadata.creationTimestamp");
-        let key = move |row| (created(row).map_or(0, |time| -time.as_second()), String::new());
+        let key = move |row| newest_first(created(row));
         self.column("Age", key, move |row| html! { (format::age(created(row))) })
     }
 

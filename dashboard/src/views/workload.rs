@@ -64,6 +64,15 @@ struct Replicas {
 }
 
 impl<'a> Workload<'a> {
+    pub fn of(resource: &'a Resource, object: &'a Value) -> Option<Self> {
+        let kind = kind(resource)?;
+        Some(Self {
+            kind,
+            resource,
+            object,
+        })
+    }
+
     fn replicas(self) -> Replicas {
         let fields = match self.kind {
             Kind::DaemonSet => [
@@ -212,10 +221,8 @@ impl<'a> Workload<'a> {
 
     pub fn sections(self, cx: &Context) -> Markup {
         let (namespace, is_ours) = (self.object.namespace(), self.pod_filter(cx));
-        let (pods, usage) = (
-            cx.list_in(&PODS, namespace, ""),
-            cx.usage(&POD_METRICS, namespace),
-        );
+        let pods = cx.list_in(&PODS, namespace, "");
+        let usage = cx.usage(&POD_METRICS, namespace);
         // A metrics server need not repeat the labels of a pod.
         let is_our_series = |key: &str, labels: &Value| {
             let pod = key
@@ -301,11 +308,7 @@ pub fn page(cx: &Context) -> Markup {
         .name(|row| cx.link_to(row.resource, row.object))
         .when(cx.namespace.is_empty(), Table::namespace)
         .text("Kind", |row| format!("{:?}", row.kind))
-        .column(
-            "Status",
-            |row| (row.state().0 as i64, row.state().1.to_owned()),
-            |row| badge(row.state()),
-        )
+        .state("Status", Workload::state)
         .column(
             "Ready",
             |row| (row.replicas().ready, String::new()),

@@ -1,4 +1,4 @@
-//! The left column of the map: the ways into a Service.
+//! The left column of the map: the routes that lead to a Service.
 
 use std::collections::HashMap;
 
@@ -14,14 +14,14 @@ use crate::{
     views::{Context, open, widgets::rates},
 };
 
-/// Finds the URL that leads to a Service. It reads more feeds, so it runs only for the lanes on the page.
+/// Finds the URL that leads to a Service. The search reads more feeds, so it runs only for the lanes on the page.
 type FindUrl<'a> = Box<dyn Fn(&str) -> Option<Url> + 'a>;
 
 /// A rule of an Ingress, or all rules of a Gateway API route that lead to one Service.
 pub struct Entrance<'a> {
     /// `namespace/name`.
     pub service: String,
-    /// Hosts and paths.
+    /// The hosts and paths of the rules.
     pub address: String,
     pub href: String,
     pub caption: Markup,

@@ -14,16 +14,16 @@ use crate::{
 };
 
 const MAX_GATEWAYS: usize = 12;
-/// Per route. This and the length of an address are bounded because each Service of the route gets a copy.
+/// The most parents shown for a route. Parents and addresses are bounded because each Service of the route gets a copy of them.
 const MAX_PARENTS: usize = 2;
 const MAX_ADDRESS_CHARS: usize = 120;
 
-/// The installed kinds with their objects; empty without the CRDs.
+/// The installed Gateway API kinds with their objects. Empty if the CRDs are not installed.
 pub struct Gateways(BTreeMap<&'static str, (Resource, Snapshot<Collection>)>);
 
 impl Gateways {
     pub fn read(cx: &Context) -> Self {
-        // A list of a missing kind would be Forbidden for most users, not NotFound.
+        // Discovery decides what is installed, because most users would get Forbidden, not NotFound, for a list of a missing kind.
         let kinds = cx.track(cx.cache.cluster.kinds());
         let installed = ROUTE_KINDS.into_iter().chain(["Gateway"]).filter_map(|kind| {
             let resource = &kinds.data.get(GATEWAY_GROUP, kind)?.resource;

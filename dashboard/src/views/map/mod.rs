@@ -73,7 +73,7 @@ fn lanes<'a>(
         }
     }
     let mut lanes: Vec<_> = lanes.into_iter().collect();
-    // Services without pods, such as the API server's, come last. One that falls asleep keeps its place.
+    // Services without pods, such as the API server's, come last. A Service that falls asleep keeps its place.
     lanes.sort_by_key(|(_, lane)| {
         (
             lane.routes.is_empty(),
@@ -181,17 +181,14 @@ impl Map<'_> {
             .service
             .map(|service| open::of_service(self.cx, service))
             .unwrap_or_default();
+        let mut pods = lane.nodes.values().flat_map(BTreeMap::values);
         let fault = match lane.service {
             // A route can lead out of the namespace that was listed.
             None if !["", namespace].contains(&self.cx.namespace) => None,
             None => Some("Service does not exist"),
             _ if is_asleep || external.is_some() || !self.knows_endpoints => None,
-            _ => (!lane
-                .nodes
-                .values()
-                .flat_map(BTreeMap::values)
-                .any(|pod| is_ready(pod)))
-            .then_some("No ready endpoints"),
+            _ if pods.any(|pod| is_ready(pod)) => None,
+            _ => Some("No ready endpoints"),
         };
         let measure = self.flows.get(&Flow::Service(key.to_owned()));
         let pod = lane
@@ -202,7 +199,7 @@ impl Map<'_> {
         let autoscaler = pod.and_then(|pod| autoscaler::of_pod(self.autoscalers, pod));
         html! { div.lane data-key=(key) {
             div { @for (route, _) in &routes { (route) } }
-            (edges(&routes, true))
+            (edges(&routes, Side::Routes))
             div { div.box.service.broken[fault.is_some()].asleep[is_asleep] {
                 div.spread {
                     strong { (self.cx.link(&SERVICES, namespace, name)) }
@@ -227,7 +224,7 @@ impl Map<'_> {
                     }
                 }
             } }
-            (edges(&nodes, false))
+            (edges(&nodes, Side::Nodes))
             div { @for (node, _) in &nodes { (node) } }
             @if let Some(autoscaler) = autoscaler { p.scaling { span.muted { "Autoscaler " } (autoscaler::summary(self.cx, autoscaler)) } }
         } }
@@ -281,7 +278,7 @@ impl Map<'_> {
                 .filter(|suffix| suffix.len() >= 5)
                 .unwrap_or(name);
             let label = format!("{name}: {state}");
-            html! { a class={ "badge " (super::widgets::tone_class(tone)) } href=[href] title=(label) aria-label=(label) data-key=(name) {
+            html! { a class={ "badge " (widgets::tone_class(tone)) } href=[href] title=(label) aria-label=(label) data-key=(name) {
                 @if pods.len() <= MAX_NAMED_PODS { (short) }
             } }
         };
@@ -315,13 +312,19 @@ fn edge_class(is_busy: bool, has_errors: bool) -> &'static str {
     }
 }
 
+/// The columns to the left and right of a lane's Service.
+enum Side {
+    Routes,
+    Nodes,
+}
+
 /// Draws the curves between a column of boxes and the Service at its middle.
-fn edges(boxes: &[(Markup, &str)], towards_service: bool) -> Markup {
+fn edges(boxes: &[(Markup, &str)], side: Side) -> Markup {
     let height = boxes.len().max(1) * PITCH;
     html! { svg.edges height=(height) viewBox={ "0 0 100 " (height) } preserveAspectRatio="none" aria-hidden="true" {
         @for (index, (_, class)) in boxes.iter().enumerate() {
             @let (outer, middle) = (index * PITCH + PITCH / 2, height / 2);
-            @let (from, to) = if towards_service { (outer, middle) } else { (middle, outer) };
+            @let (from, to) = match side { Side::Routes => (outer, middle), Side::Nodes => (middle, outer) };
             path class=(class) d=(format!("M0 {from}C50 {from} 50 {to} 100 {to}")) {}
         }
     } }
