@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Node, Pod},
+    api::core::v1::{Node, Pod, Toleration},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::{
@@ -14,6 +14,7 @@ use kube::{
     runtime::wait::await_condition,
 };
 use serde_json::json;
+use skiff_protocol::placement;
 
 use super::NodeId;
 use crate::{commands::server, kubeconfig, paths::Paths};
@@ -80,15 +81,26 @@ fn is_unreachable(node: &Node) -> bool {
     taints.any(|taint| taint.key == UNREACHABLE)
 }
 
-/// Whether a pod leaves an unreachable node at some time. A DaemonSet's does not.
+/// Whether a pod is evicted from an unreachable node sooner or later. A DaemonSet's pod is not.
 fn is_evictable(pod: &Pod) -> bool {
     let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
-    let covers = |field: &Option<String>, value| ["", value].contains(&field.as_deref().unwrap_or_default());
-    let limits: Vec<_> = tolerations
-        .filter(|it| covers(&it.key, UNREACHABLE) && covers(&it.effect, "NoExecute") && covers(&it.value, ""))
-        .map(|it| it.toleration_seconds)
-        .collect();
+    let matching = tolerations.filter(|it| tolerates_unreachable(it));
+    let limits: Vec<_> = matching.map(|it| it.toleration_seconds).collect();
     pod.metadata.deletion_timestamp.is_some() || limits.is_empty() || limits.iter().any(Option::is_some)
+}
+
+fn tolerates_unreachable(toleration: &Toleration) -> bool {
+    let toleration = placement::Toleration {
+        key: toleration.key.as_deref().unwrap_or_default(),
+        operator: toleration.operator.as_deref().unwrap_or_default(),
+        value: toleration.value.as_deref().unwrap_or_default(),
+        effect: toleration.effect.as_deref().unwrap_or_default(),
+    };
+    toleration.tolerates(placement::Taint {
+        key: UNREACHABLE,
+        value: "",
+        effect: "NoExecute",
+    })
 }
 
 async fn delete_pods(client: &Client, id: NodeId, is_due: fn(&Pod) -> bool) -> Result<()> {
