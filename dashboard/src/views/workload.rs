@@ -308,7 +308,7 @@ pub fn page(cx: &Context) -> Markup {
         .name(|row| cx.link_to(row.resource, row.object))
         .when(cx.namespace.is_empty(), Table::namespace)
         .text("Kind", |row| format!("{:?}", row.kind))
-        .state("Status", Workload::state)
+        .state("Status", |row| row.state())
         .column(
             "Ready",
             |row| (row.replicas().ready, String::new()),
