@@ -43,7 +43,7 @@ impl Collection {
     }
 
     /// Adds or replaces an object, without its `managedFields`.
-    pub fn insert(&mut self, mut object: Value) {
+    fn insert(&mut self, mut object: Value) {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
