@@ -21,8 +21,8 @@ fn main() {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
     if is("CARGO_CFG_TARGET_FEATURE", "crt-static") {
-        // Every process reads the whole relocation table at its start, and packing shrinks it by 5 MB. A C library before 2.36
-        // links such a program but cannot start it.
+        // Every process reads the whole relocation table at its start, and packing shrinks the table by 5 MB. A C library before 2.36 links
+        // a packed program but cannot start it.
         const PACK: &str = "-Wl,-z,pack-relative-relocs";
         let probe = Path::new(&std::env::var("OUT_DIR").unwrap_or_default()).join("probe");
         if linker_accepts(PACK) && Command::new(probe).output().is_ok_and(|ran| ran.status.success()) {
@@ -85,8 +85,7 @@ fn folder_of(archive: &str) -> Option<String> {
         .output()
         .ok()?;
     let path = String::from_utf8(asked.stdout).ok()?;
-    let path = std::fs::canonicalize(Path::new(path.trim())).ok()?;
-    // The compiler prints an unknown name unchanged.
-    path.is_absolute()
-        .then(|| path.parent().map(|folder| folder.display().to_string()))?
+    // The compiler prints an unknown name unchanged, and such a path does not resolve.
+    let path = std::fs::canonicalize(path.trim()).ok()?;
+    Some(path.parent()?.display().to_string())
 }

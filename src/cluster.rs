@@ -22,11 +22,8 @@ use crate::{
 /// Settings that stored objects depend on: a later start with different ones would invalidate those objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FixedSettings {
-    /// Pod CIDR.
     pub cluster_cidr: DualRange,
-    /// Service CIDR.
     pub service_cidr: DualRange,
-    /// DNS domain.
     pub cluster_domain: String,
 }
 
@@ -146,7 +143,7 @@ impl FixedSettings {
                  range (a /24 per node); make it a /{}",
                 64 - nodes
             );
-            // As in Kubernetes: up to 2^20 addresses.
+            // As in Kubernetes, the range may have up to 2^20 addresses.
             ensure!(
                 (108..=124).contains(&services.prefix_len()),
                 "--service-cidr {service_cidr}: the IPv6 range must be between a /108 and a /124"
@@ -162,7 +159,7 @@ impl FixedSettings {
         Ok(())
     }
 
-    /// Reads the settings of the first start, or those that the server sent when this node joined. `None` before either.
+    /// Reads the settings of the first start, or those that the server sent when this node joined. Returns `None` if there are neither.
     pub fn read(data: &Path) -> Result<Option<Self>, FormatError> {
         FORMAT.read(&data.join(FILE))
     }
@@ -245,7 +242,6 @@ pub fn default_address() -> IpAddr {
     address_towards(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))).unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
-/// Returns the host name.
 pub fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname().context("read the host name")?;
     Ok(name.to_string_lossy().into_owned())

@@ -35,7 +35,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of a SHA-256 hash in hexadecimal.
 const PIN_DIGITS: usize = 64;
 
-/// Prefix of the user names of nodes.
 const NODE_USER_PREFIX: &str = "system:node:";
 
 /// The credentials that a node gets by joining.
@@ -43,7 +42,6 @@ pub struct NodeCredentials {
     key_pem: String,
     /// The name by which the server identifies our key.
     pub key: String,
-    /// The node name.
     pub node: String,
     certificate_pem: String,
     /// The CAs that the node trusts.
@@ -55,24 +53,16 @@ pub struct NodeCredentials {
 impl NodeCredentials {
     /// Loads the kubeconfig that joining or `skiff up` wrote; `None` if there is none yet.
     pub fn load(paths: &Paths) -> Result<Option<Self>> {
+        const NO_USER: &str = "the node's kubeconfig has no valid user";
+        const NO_KEY: &str = "the node's kubeconfig has no valid client key";
         let path = paths.node_kubeconfig();
         if !path.exists() {
             return Ok(None);
         }
         let kubeconfig = Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"))?;
-        let user = kubeconfig
-            .auth_infos
-            .into_iter()
-            .next()
-            .context("the node's kubeconfig has no valid user")?;
-        let node = user
-            .name
-            .strip_prefix(NODE_USER_PREFIX)
-            .context("the node's kubeconfig has no valid user")?
-            .to_owned();
-        let keys = user
-            .auth_info
-            .context("the node's kubeconfig has no valid client key")?;
+        let user = kubeconfig.auth_infos.into_iter().next().context(NO_USER)?;
+        let node = user.name.strip_prefix(NODE_USER_PREFIX).context(NO_USER)?;
+        let keys = user.auth_info.context(NO_KEY)?;
         let cluster = kubeconfig
             .clusters
             .into_iter()
@@ -80,19 +70,14 @@ impl NodeCredentials {
             .and_then(|named| named.cluster)
             .unwrap_or_default();
         let decode = |data: Option<String>| String::from_utf8(BASE64_STANDARD.decode(data?).ok()?).ok();
-        let data = keys
-            .client_key_data
-            .context("the node's kubeconfig has no valid client key")?;
-        let pem = BASE64_STANDARD
-            .decode(data.expose_secret())
-            .context("the node's kubeconfig has no valid client key")?;
-        let key_pem = String::from_utf8(pem).context("the node's kubeconfig has no valid client key")?;
-        let key =
-            rcgen::KeyPair::from_pem(&key_pem).context("the node's kubeconfig has no valid client key")?;
+        let data = keys.client_key_data.context(NO_KEY)?;
+        let pem = BASE64_STANDARD.decode(data.expose_secret()).context(NO_KEY)?;
+        let key_pem = String::from_utf8(pem).context(NO_KEY)?;
+        let key = rcgen::KeyPair::from_pem(&key_pem).context(NO_KEY)?;
         Ok(Some(Self {
             key: pki::key_name(&key),
             key_pem,
-            node,
+            node: node.to_owned(),
             certificate_pem: decode(keys.client_certificate_data).unwrap_or_default(),
             ca_pem: decode(cluster.certificate_authority_data).unwrap_or_default(),
             server: cluster.server.unwrap_or_default(),
@@ -119,7 +104,7 @@ impl NodeCredentials {
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
     let pin = pin(token, 'K').context("a node token is required (run `skiff token` on a server)")?;
     let authority = authority(url)?;
-    // A server of an earlier release, or one restored from a backup, would give the name back.
+    // A displaced node must not rejoin: a server of an earlier release, or one restored from a backup, would give it the name back.
     if let Some(displaced) = displacement(paths)?.filter(|displaced| displaced.node == node) {
         return Err(displaced.into());
     }
@@ -195,7 +180,7 @@ pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
     }
 }
 
-/// Handles `skiff agent --join URL` without a token. A node that has joined needs none; for others it is a usage error.
+/// Handles `skiff agent --join URL` without a token. A node that has joined needs none; for other nodes this is a usage error.
 pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
     let Some(joined) = NodeCredentials::load(paths)? else {
         let message = "--join needs --token-file or --token, because this node has not joined yet\n";
@@ -210,7 +195,8 @@ pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the key to join as `node` with, and a certificate signing request for it. The key stays, unless it was displaced and the name is new.
+/// Returns the key with which to join as `node`, and a certificate signing request for it. The existing key is kept, unless it was
+/// displaced and the name is new.
 fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
     let key = match NodeCredentials::load(paths)

@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
-    // Now, because in a user namespace the defaults would be root's.
+    // The command is computed here, because later, in a user namespace, the defaults would be root's.
     let named_command = cli.cluster.as_ref().map(|_| paths.command());
     let has_data_dir = cli.data_dir.is_some() || cli.cluster.is_some();
     let result = match &cli.command {
@@ -67,11 +67,9 @@ fn main() -> ExitCode {
         Command::Clusters(args) => clusters::run(&paths, args),
         Command::Node(action) => local_nodes::command::run(&paths, action),
         Command::Switch => local_nodes::switch::run(&paths),
-        Command::With(args) => {
-            return with::run(&paths, args, &invocation).map_or_else(|e| failed(&e), exit_code);
-        }
+        Command::With(args) => return conclude(with::run(&paths, args, &invocation)),
         Command::Keep { options } => with::keep(&paths, options),
-        Command::Exec(args) => return exec::run(&paths, args).map_or_else(|e| failed(&e), exit_code),
+        Command::Exec(args) => return conclude(exec::run(&paths, args)),
         Command::Manifests(ManifestsAction::Prune { yes }) => {
             server::runtime().and_then(|runtime| runtime.block_on(manifests::prune::run(&paths, *yes)))
         }
@@ -79,7 +77,7 @@ fn main() -> ExitCode {
         Command::Status(args) => status::run(&paths, args),
         Command::Services(args) => services::run(&paths, args),
         Command::Dashboard(args) => commands::dashboard::run(&paths, args),
-        Command::Why(args) => return commands::why::run(&paths, args).map_or_else(|e| failed(&e), exit_code),
+        Command::Why(args) => return conclude(commands::why::run(&paths, args)),
         Command::Check(args) => check::run(&paths, args),
         Command::SupportBundle { file } => commands::support_bundle::run(&paths, file),
         Command::Server(command) => match &command.action {
@@ -88,13 +86,12 @@ fn main() -> ExitCode {
             Some(ServerAction::Remove { id }) => members::remove(&paths, *id),
             Some(ServerAction::Reset { yes }) => commands::reset::run(&paths, *yes),
             Some(ServerAction::RotateSecretsKey) => members::rotate_secrets_key(&paths),
-            Some(ServerAction::RotateKeys { finish, force }) => members::rotate_keys(&paths, *finish, *force),
+            Some(ServerAction::RotateKeys { finish: false, .. }) => members::rotate_keys(&paths),
+            Some(ServerAction::RotateKeys { force, .. }) => members::finish_key_rotation(&paths, *force),
             Some(ServerAction::RevokeNode { node }) => members::revoke_node(&paths, node),
         },
         // From here on single-threaded until the agent is in its namespaces.
-        Command::Agent(args) => {
-            return agent::run(&paths, args, invocation.server_port).map_or_else(|e| failed(&e), exit_code);
-        }
+        Command::Agent(args) => return conclude(agent::run(&paths, args, invocation.server_port)),
         Command::Kubeconfig(args) => kubeconfig::run(&paths, args, cli.cluster.as_deref()),
         Command::Install(command) => install::install(&paths, command, &invocation),
         Command::Uninstall(args) => install::uninstall(&paths, args),
@@ -144,7 +141,7 @@ fn select_paths(invocation: &Invocation) -> Result<Paths> {
         !matches!(cli.command, Command::Install(_)),
         "a named cluster cannot be installed as a service"
     );
-    // SKIFF_RUN_DIR is the unnamed cluster's.
+    // SKIFF_RUN_DIR is ignored here, because it belongs to the unnamed cluster.
     let paths = base.named(name, cli.run_dir.clone().filter(|_| invocation.sets("run-dir")))?;
     let may_be_absent = matches!(
         cli.command,
@@ -222,7 +219,7 @@ fn exit_with_usage(error: &clap::Error) -> ! {
         Some("version") => Some("--version"),
         Some("stop") => Some("down"),
         Some("join") => Some("agent --join"),
-        // With further arguments, these are the OCI runtime's.
+        // With further arguments, `start` and `list` are commands of the OCI runtime.
         Some("start") if args.len() == 1 => Some("up"),
         Some("list" | "ls") if args.len() == 1 => Some("clusters"),
         _ => None,
@@ -244,8 +241,8 @@ fn exit_with_usage(error: &clap::Error) -> ! {
     std::process::exit(error.exit_code())
 }
 
-/// Adds a cluster's name to the commands that an error advises. Without it they would stop or reset the unnamed cluster.
-/// It works on the text, because most such errors come from crates and processes that know no cluster names.
+/// Adds a cluster's name to the commands that an error advises, which would otherwise stop or reset the unnamed cluster. Works on the text,
+/// because most such errors come from crates and processes that know no cluster names.
 fn address_remedies(error: &anyhow::Error, skiff: &str) -> anyhow::Error {
     let address = |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{skiff} {verb}"));
     anyhow::Error::msg(
@@ -259,6 +256,14 @@ fn address_remedies(error: &anyhow::Error, skiff: &str) -> anyhow::Error {
 fn failed(error: &anyhow::Error) -> ExitCode {
     eprintln!("skiff: {}", output::error_chain(error));
     ExitCode::FAILURE
+}
+
+/// Ends a command that chooses its own exit code.
+fn conclude(result: Result<i32>) -> ExitCode {
+    match result {
+        Ok(code) => exit_code(code),
+        Err(error) => failed(&error),
+    }
 }
 
 fn exit_code(code: i32) -> ExitCode {

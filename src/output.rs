@@ -120,6 +120,12 @@ pub fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
+/// Asks for confirmation before a change, and fails unless the user agrees.
+pub fn confirm_change(question: &str) -> Result<()> {
+    anyhow::ensure!(confirm(question)?, "nothing was changed");
+    Ok(())
+}
+
 /// Resolves the symlinks in the path of a regular file, which need not exist yet. `hint` ends the error for any other file type.
 pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
     match file.metadata() {

@@ -24,7 +24,7 @@ pub fn record(paths: &Paths, args: &ServerArgs, listening: SocketAddr, advertise
     }
 }
 
-/// Returns the check for a new address, which also records it. It looks up routes, and sends nothing.
+/// Returns a function that checks for a new address and records it. The function looks up routes, and sends nothing.
 pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewAddress {
     if args.advertise.is_some() || !args.listen.is_unspecified() {
         return Box::new(|_, _| None);
@@ -41,8 +41,8 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     })
 }
 
-/// Chooses the address that replaces `old`, and keeps `former` current. One that still works stays, because a VPN that takes over the
-/// route must not move the server. But a former one that returns wins, because its link was only down.
+/// Chooses the address that replaces `old`, and updates `former`. An address that still works stays, because a VPN that takes over the
+/// route must not move the server. A former address that returns wins, because its link was only down.
 fn successor(
     former: &mut VecDeque<IpAddr>,
     old: IpAddr,

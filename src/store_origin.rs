@@ -16,10 +16,10 @@ const FORMAT: Format = Format {
     remedy: "delete it",
 };
 
-/// Tells a store from its copies.
+/// Distinguishes a store from its copies.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub struct Origin {
-    /// Seconds and nanoseconds.
+    /// The change time of the `FORMAT` file, in seconds and nanoseconds.
     changed: (i64, i64),
 }
 
@@ -34,7 +34,7 @@ pub fn created(paths: &Paths) -> Option<jiff::Timestamp> {
     jiff::Timestamp::from_second(current(paths)?.changed.0).ok()
 }
 
-/// Whether the store is another one than at the last [`record`].
+/// Whether the store has been replaced since the last [`record`].
 pub fn has_changed(paths: &Paths) -> bool {
     match (FORMAT.read::<Origin>(&paths.data.join(FILE)), current(paths)) {
         (Ok(Some(recorded)), Some(current)) => recorded != current,

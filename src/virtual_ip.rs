@@ -7,7 +7,7 @@ use skiff_control::Pool;
 
 use crate::cli::ServerArgs;
 
-/// Refuses a virtual IP that this server could not hold. It changes nothing.
+/// Refuses a virtual IP that this server could not hold. Changes nothing.
 pub fn check(args: &ServerArgs, node_ip: Option<IpAddr>) -> Result<()> {
     let Some(address) = args.virtual_ip else {
         return Ok(());

@@ -1,11 +1,11 @@
 //! The options of a server for automatic certificates.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
 use skiff_control::acme::{Config, ExternalAccount};
 
-use super::absolute;
+use super::{absolute, flags};
 
 #[derive(Args, Clone)]
 pub struct AcmeArgs {
@@ -49,45 +49,40 @@ impl AcmeArgs {
         })
     }
 
-    /// Returns the flags again, for a server's command line.
+    /// Returns the flags that reproduce these settings, for a server's command line.
     pub fn arguments(&self) -> Vec<String> {
         let Some(config) = self.config() else {
             return Vec::new();
         };
-        let mut options = vec![
-            ("directory", config.directory),
-            ("weekly-limit", config.weekly_limit.to_string()),
-        ];
-        options.extend(config.email.map(|email| ("email", email)));
-        options.extend(config.domains.into_iter().map(|domain| ("domain", domain)));
-        options.extend(config.ca_file.map(|path| ("ca-file", path.display().to_string())));
-        if let Some(ExternalAccount { key_id, key_file }) = config.external_account {
-            options.extend([
-                ("eab-key-id", key_id),
-                ("eab-key-file", key_file.display().to_string()),
-            ]);
-        }
-        options
-            .iter()
-            .map(|(name, value)| format!("--acme-{name}={value}"))
-            .collect()
+        let account = config.external_account.as_ref();
+        [
+            flags("acme-directory", [config.directory]),
+            flags("acme-weekly-limit", [config.weekly_limit]),
+            flags("acme-email", config.email),
+            flags("acme-domain", config.domains),
+            flags("acme-ca-file", config.ca_file.as_deref().map(Path::display)),
+            flags("acme-eab-key-id", account.map(|it| &it.key_id)),
+            flags("acme-eab-key-file", account.map(|it| it.key_file.display())),
+        ]
+        .concat()
     }
 }
 
 fn https_url(text: &str) -> Result<String, &'static str> {
-    let is_valid = text
-        .parse::<http::Uri>()
-        .is_ok_and(|url| url.scheme_str() == Some("https"));
-    is_valid.then(|| text.to_owned()).ok_or("expected an https URL")
+    match text.parse::<http::Uri>() {
+        Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_owned()),
+        _ => Err("expected an https URL"),
+    }
 }
 
 fn email(text: &str) -> Result<String, &'static str> {
     let is_valid = text
         .split_once('@')
         .is_some_and(|(user, host)| !user.is_empty() && !user.contains([':', ' ']) && domain(host).is_ok());
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or("expected one address, such as admin@example.com")
+    if !is_valid {
+        return Err("expected one address, such as admin@example.com");
+    }
+    Ok(text.to_owned())
 }
 
 fn domain(text: &str) -> Result<String, &'static str> {
@@ -95,9 +90,10 @@ fn domain(text: &str) -> Result<String, &'static str> {
     let is_valid = name
         .split('.')
         .all(|label| skiff_control::dns1123_label(label).is_empty());
-    is_valid
-        .then_some(name)
-        .ok_or("expected a domain without a wildcard, such as example.com")
+    if !is_valid {
+        return Err("expected a domain without a wildcard, such as example.com");
+    }
+    Ok(name)
 }
 
 #[cfg(test)]

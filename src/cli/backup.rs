@@ -1,8 +1,13 @@
 //! The options of `skiff backup`, `skiff restore` and scheduled backups.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
+
+use super::{flags, millis};
 
 #[derive(Args, Clone)]
 pub struct BackupArgs {
@@ -67,27 +72,16 @@ pub struct ScheduleArgs {
 impl ScheduleArgs {
     /// Returns the flags that were given. Defaults are left out, so that an earlier release can take over the command line.
     pub fn arguments(&self) -> Vec<String> {
-        let path = |path: &PathBuf| path.display().to_string();
-        let options = [
-            (
-                "interval",
-                self.backup_interval.map(|time| format!("{}ms", time.as_millis())),
-            ),
-            ("keep", self.backup_keep.map(|count| count.to_string())),
-            ("dir", self.backup_dir.as_ref().map(path)),
-            ("s3-url", self.backup_s3_url.clone()),
-            ("s3-region", self.backup_s3_region.clone()),
-            (
-                "s3-credentials-file",
-                self.backup_s3_credentials_file.as_ref().map(path),
-            ),
-        ];
-        let recipients = self
-            .backup_recipient
-            .iter()
-            .map(|key| ("recipient", Some(key.clone())));
-        let all = options.into_iter().chain(recipients);
-        all.filter_map(|(name, value)| Some(format!("--backup-{name}={}", value?)))
-            .collect()
+        let credentials = self.backup_s3_credentials_file.as_deref();
+        [
+            flags("backup-interval", self.backup_interval.map(millis)),
+            flags("backup-keep", self.backup_keep),
+            flags("backup-dir", self.backup_dir.as_deref().map(Path::display)),
+            flags("backup-s3-url", &self.backup_s3_url),
+            flags("backup-s3-region", &self.backup_s3_region),
+            flags("backup-s3-credentials-file", credentials.map(Path::display)),
+            flags("backup-recipient", &self.backup_recipient),
+        ]
+        .concat()
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use skiff_node_agent::{DeviceConfig, is_resource_name};
 
-use super::values::absolute;
+use super::{absolute, flags};
 
 const MAX_SHARES: u16 = 1000;
 
@@ -40,14 +40,8 @@ impl DeviceArgs {
 
     /// Returns the flags again, for a child process.
     pub fn arguments(&self) -> Vec<String> {
-        let dirs = self
-            .cdi_dir
-            .iter()
-            .map(|dir| format!("--cdi-dir={}", dir.display()));
-        let shares = self
-            .device_share
-            .iter()
-            .map(|(kind, count)| format!("--device-share={kind}={count}"));
-        dirs.chain(shares).collect()
+        let dirs = self.cdi_dir.iter().map(|dir| dir.display());
+        let shares = self.device_share.iter().map(|(kind, n)| format!("{kind}={n}"));
+        [flags("cdi-dir", dirs), flags("device-share", shares)].concat()
     }
 }

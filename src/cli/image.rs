@@ -50,7 +50,7 @@ pub enum ImageCommand {
         #[arg(long, value_name = "ENGINE")]
         from: Option<Engine>,
         /// The named cluster, because --name names the image here
-        // With the ID of the global flag, it takes that flag's place.
+        // This argument has the ID of the global flag, so it takes that flag's place.
         #[arg(id = "cluster", long = "cluster", global = true, value_name = "NAME", value_parser = dns_label)]
         _cluster: Option<String>,
         /// Name to use instead of the names in the archive

@@ -4,6 +4,8 @@ use std::{net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
 
+use super::{flags, millis};
+
 #[derive(clap::Args, Clone, Default)]
 pub struct IngressArgs {
     /// Host address that the built-in Ingress listens on [default: all]
@@ -30,9 +32,10 @@ fn timeout(text: &str) -> Result<Duration, String> {
     let timeout = super::values::duration(text)?;
     let is_valid =
         timeout.is_zero() || (Duration::from_millis(1)..=Duration::from_hours(24)).contains(&timeout);
-    is_valid
-        .then_some(timeout)
-        .ok_or_else(|| "must be 0s, or between 1ms and 24h".to_owned())
+    if !is_valid {
+        return Err("must be 0s, or between 1ms and 24h".to_owned());
+    }
+    Ok(timeout)
 }
 
 fn network(text: &str) -> Result<IpNet, &'static str> {
@@ -63,29 +66,15 @@ impl IngressArgs {
 
     /// Returns the flags again, for a child process.
     pub fn arguments(&self) -> Vec<String> {
-        let mut out = Vec::new();
-        out.extend(
-            self.ingress_address
-                .map(|address| format!("--ingress-address={address}")),
-        );
-        out.extend(
-            self.ingress_http_port
-                .map(|port| format!("--ingress-http-port={port}")),
-        );
-        out.extend(
-            self.ingress_https_port
-                .map(|port| format!("--ingress-https-port={port}")),
-        );
-        out.extend(
-            self.ingress_trusted_proxy
-                .iter()
-                .map(|network| format!("--ingress-trusted-proxy={network}")),
-        );
-        out.extend(
-            self.ingress_response_timeout
-                .map(|timeout| format!("--ingress-response-timeout={}ms", timeout.as_millis())),
-        );
-        out.extend(self.ingress_access_log.then(|| "--ingress-access-log".to_owned()));
+        let timeout = self.ingress_response_timeout.map(millis);
+        let mut out = flags("ingress-address", self.ingress_address);
+        out.extend(flags("ingress-http-port", self.ingress_http_port));
+        out.extend(flags("ingress-https-port", self.ingress_https_port));
+        out.extend(flags("ingress-trusted-proxy", &self.ingress_trusted_proxy));
+        out.extend(flags("ingress-response-timeout", timeout));
+        if self.ingress_access_log {
+            out.push("--ingress-access-log".to_owned());
+        }
         out
     }
 }

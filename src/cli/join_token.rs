@@ -35,7 +35,7 @@ impl JoinTokenArgs {
         }
     }
 
-    /// Returns whether a token or its file is named.
+    /// Whether a token or a token file is given.
     pub fn is_given(&self) -> bool {
         self.token.is_some() || self.token_file.is_some()
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use anyhow::Context as _;
 use skiff_node_agent::{KubeletConfig, KubeletPort};
 
+use super::flags;
 use crate::commands::up::require_free_port;
 
 #[derive(clap::Args, Clone, Default)]
@@ -43,10 +44,7 @@ impl KubeletArgs {
 
     /// Returns the flags again, for a child process.
     pub fn arguments(&self) -> Vec<String> {
-        let port = self.kubelet_port.map(|port| format!("--kubelet-port={port}"));
-        let address = self
-            .kubelet_address
-            .map(|address| format!("--kubelet-address={address}"));
-        port.into_iter().chain(address).collect()
+        let port = flags("kubelet-port", self.kubelet_port);
+        [port, flags("kubelet-address", self.kubelet_address)].concat()
     }
 }

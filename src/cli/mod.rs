@@ -41,7 +41,7 @@ pub use self::{
     node::{NodeAction, SizeArgs},
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
-    values::expand_home,
+    values::{expand_home, flags, millis},
     volume::{AccessArgs, ClaimArgs, ClaimCommand, CopyArgs, LocalVolumeCommand, VolumeArgs, VolumeCommand},
     volume_backup::{
         AddRepositoryArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RepositoryCommand,
@@ -363,16 +363,6 @@ pub enum Egress {
 }
 
 impl Egress {
-    /// Returns the value as spelled on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Sockets => "sockets",
-            Self::Masquerade => "masquerade",
-            Self::Pasta => "pasta",
-        }
-    }
-
     /// Returns the selected egress mode; `None` for `auto`.
     pub fn mode(self) -> Option<EgressMode> {
         match self {
@@ -394,14 +384,9 @@ pub enum ProxyMode {
     Userspace,
 }
 
-impl TlsVersion {
-    /// Returns the value as spelled on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::V1_2 => "1.2",
-            Self::V1_3 => "1.3",
-        }
-    }
+/// Returns a variant as it is spelled on the command line.
+pub fn value_name(value: impl clap::ValueEnum) -> Option<String> {
+    Some(value.to_possible_value()?.get_name().to_owned())
 }
 
 #[derive(Args, Clone)]

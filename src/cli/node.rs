@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::FormatArgs;
+use super::{FormatArgs, flags};
 use crate::local_nodes::{MAX_NODES, NodeId};
 
 #[derive(Args, Clone, Copy)]
@@ -17,11 +17,8 @@ pub struct SizeArgs {
 
 impl SizeArgs {
     /// Returns the flags again, for a child process.
-    pub fn arguments(self) -> impl Iterator<Item = String> {
-        let nodes = self.nodes.map(|count| format!("--nodes={count}"));
-        nodes
-            .into_iter()
-            .chain(self.servers.map(|count| format!("--servers={count}")))
+    pub fn arguments(self) -> Vec<String> {
+        [flags("nodes", self.nodes), flags("servers", self.servers)].concat()
     }
 }
 

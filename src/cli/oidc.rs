@@ -60,7 +60,7 @@ impl OidcArgs {
         })
     }
 
-    /// Returns the flags again, for a server's command line.
+    /// Returns the flags that reproduce these settings, for a server's command line.
     pub fn arguments(&self) -> Vec<String> {
         let Some(Config { rules, ca_file }) = self.config() else {
             return Vec::new();

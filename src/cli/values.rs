@@ -1,6 +1,7 @@
 //! Parsers of flag values.
 
 use std::{
+    fmt::Display,
     io,
     path::{Path, PathBuf},
 };
@@ -16,6 +17,17 @@ pub fn expand_home(base: &Path, path: &Path) -> PathBuf {
         (Ok(rest), Some(home)) if !literal.exists() => home.join(rest),
         _ => literal,
     }
+}
+
+/// Returns `--NAME=VALUE` for each value, for the command line of a child process.
+pub fn flags(name: &str, values: impl IntoIterator<Item = impl Display>) -> Vec<String> {
+    let flag = |value| format!("--{name}={value}");
+    values.into_iter().map(flag).collect()
+}
+
+/// Formats a duration as the value of a flag.
+pub fn millis(duration: std::time::Duration) -> String {
+    format!("{}ms", duration.as_millis())
 }
 
 pub(super) fn path() -> impl TypedValueParser<Value = PathBuf> {
@@ -51,7 +63,10 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
     let mut faults = skiff_control::qualified_name(&key)
         .into_iter()
         .chain(skiff_control::label_value(&value));
-    faults.next().map_or(Ok((key, value)), Err)
+    match faults.next() {
+        Some(fault) => Err(fault),
+        None => Ok((key, value)),
+    }
 }
 
 pub(super) fn component(name: &str) -> Result<Component, String> {
@@ -68,10 +83,10 @@ pub(super) fn component(name: &str) -> Result<Component, String> {
 
 pub(super) fn seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
-    (0.0..=3600.0)
-        .contains(&seconds)
-        .then_some(seconds)
-        .ok_or_else(|| "must be between 0 and 3600".to_owned())
+    if !(0.0..=3600.0).contains(&seconds) {
+        return Err("must be between 0 and 3600".to_owned());
+    }
+    Ok(seconds)
 }
 
 pub(super) fn duration(text: &str) -> Result<std::time::Duration, String> {
@@ -91,7 +106,8 @@ pub(super) fn sysctls(pattern: &str) -> Result<String, String> {
 }
 
 pub(super) fn registry(text: &str) -> anyhow::Result<String> {
-    skiff_image::check_registry(text.trim()).map(|()| text.trim().to_owned())
+    skiff_image::check_registry(text.trim())?;
+    Ok(text.trim().to_owned())
 }
 
 pub(super) fn mirror(text: &str) -> Result<(String, String), String> {

@@ -12,7 +12,7 @@ use crate::{
     paths::Paths,
 };
 
-/// Time for the previous agent to exit, when a script restarts it.
+/// How long to wait for the previous agent to exit, as when a script restarts it.
 const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Joins if necessary, then runs the agent and returns its exit code.
@@ -101,10 +101,10 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     }))
 }
 
-/// Fails if another agent keeps running with these directories. This precedes joining, which would replace its credentials.
+/// Fails if another agent keeps running with these directories. Call this before joining, which would replace that agent's credentials.
 fn refuse_second_agent(paths: &Paths) -> Result<()> {
     let is_free = || {
-        process::running(&paths.run, "monitor").next().is_none()
+        !process::is_running(&paths.run, "monitor")
             && process::running(&paths.run, "agent").all(|agent| agent.wait(PREDECESSOR_TIMEOUT))
     };
     anyhow::ensure!(

@@ -26,7 +26,7 @@ impl Cluster {
     fn of(name: Option<String>, paths: &Paths) -> Self {
         let running = process::ROLES
             .iter()
-            .any(|role| process::running(&paths.run, role).next().is_some())
+            .any(|role| process::is_running(&paths.run, role))
             || crate::local_nodes::is_running(paths);
         Self {
             name,
@@ -48,7 +48,7 @@ impl Cluster {
     }
 }
 
-/// Lists the clusters without asking any of them. `base` has the directories of the unnamed one.
+/// Lists the clusters without contacting any of them. `base` has the directories of the unnamed cluster.
 pub fn run(base: &Paths, args: &FormatArgs) -> Result<()> {
     let mut clusters = Vec::from_iter(is_marked(&base.data).then(|| Cluster::of(None, base)));
     for name in named::names(&base.data) {
@@ -59,11 +59,8 @@ pub fn run(base: &Paths, args: &FormatArgs) -> Result<()> {
         say!("{}", serde_json::to_string_pretty(&clusters)?);
         return Ok(());
     }
-    let heading = ["NAME", "STATE", "SERVER", "DATA"].map(str::to_owned);
-    let rows: Vec<_> = [heading]
-        .into_iter()
-        .chain(clusters.into_iter().map(Cluster::row))
-        .collect();
+    let mut rows = vec![["NAME", "STATE", "SERVER", "DATA"].map(str::to_owned)];
+    rows.extend(clusters.into_iter().map(Cluster::row));
     say!("{}", aligned(&rows).join("\n"));
     Ok(())
 }

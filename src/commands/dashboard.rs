@@ -54,7 +54,7 @@ pub(super) async fn client_config(paths: &Paths, args: &ClientArgs) -> Result<(S
     Ok((context, config))
 }
 
-/// Returns the switch's addresses, if the context is that of several nodes on this machine.
+/// Returns the switch's addresses, if the context belongs to a cluster of several nodes on this machine.
 fn forwarded(paths: &Paths, config: &Config) -> Option<Forwarded> {
     let others = named::names(&paths.data)
         .into_iter()

@@ -23,11 +23,21 @@ use crate::{
 /// Stops the processes, then removes their pods, mounts, namespaces, cgroups and files.
 pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
     // Services without their data would start a new cluster at the next boot.
-    stop(paths, args, args.purge)
+    match args.purge {
+        true => stop(paths, args, Services::Remove),
+        false => stop(paths, args, Services::Keep),
+    }
 }
 
-/// As [`run`], and with `uninstall` removes the services too.
-pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
+/// Whether the systemd units of `skiff install` stay installed.
+#[derive(PartialEq)]
+pub enum Services {
+    Keep,
+    Remove,
+}
+
+/// Stops everything as [`run`] does, and keeps or removes the services.
+pub fn stop(paths: &Paths, args: &DownArgs, services: Services) -> Result<()> {
     check_own(&paths.run, IN_RUN)?;
     check_own(&paths.data, IN_DATA)?;
     let volumes = paths.data.join("agent/volumes");
@@ -35,21 +45,19 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         !paths.is_data_in_run_dir() || !volumes.exists(),
         "{volumes:?} would be deleted with the run directory: move it away, and back after `down`. Then use a separate --run-dir"
     );
-    let nodes_lock = local_nodes::Layout::exists(&paths.data)
-        .then(|| local_nodes::lock(paths))
-        .transpose()?;
+    let nodes_lock = match local_nodes::Layout::exists(&paths.data) {
+        true => Some(local_nodes::lock(paths)?),
+        false => None,
+    };
     let policies = Policies::ask(paths);
-    let consent = args
-        .purge
-        .then(|| Consent::obtain(paths, args.yes, &policies))
-        .transpose()?;
+    let consent = Consent::obtain(paths, args, &policies)?;
     let other_nodes = local_nodes::Purge::prepare(paths, args, &policies)?;
     paths.secure_run_dir()?;
     if nodes_lock.is_some() {
         local_nodes::stop::down(paths)?;
     }
     install::stop(paths)?;
-    // The monitor first, or it would restart the others. Each in turn gets time to drain.
+    // The monitor stops first, or it would restart the others. Each process in turn gets time to drain.
     for role in ["monitor", "agent", "server"] {
         for process in process::running(&paths.run, role) {
             process.end(monitor::STOP_TIMEOUT);
@@ -58,7 +66,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     monitor::retired::end_all(&paths.run, "agent");
     let _locks = lock_stopped(paths)?;
     // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
-    if uninstall {
+    if services == Services::Remove {
         install::remove(paths)?;
     }
     let (skiff, start) = (paths.command(), install::start_command(paths));
@@ -68,7 +76,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         .flatten()
         .unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
-    // Still single-threaded: this enters the agent's namespaces, where files of other UIDs can be removed.
+    // The process must still be single-threaded: `clean` enters the agent's namespaces, where files of other UIDs can be removed.
     skiff_node_agent::clean(&config).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
     record_policies(paths, &policies);
@@ -93,10 +101,12 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     Ok(())
 }
 
-/// Locks the data directory of a node whose recorded processes have exited. Fails if others, or pods, use it from another run directory.
+/// Locks the data directory of a node whose recorded processes have exited. Fails if other processes or pods use it from another run
+/// directory.
 pub fn lock_stopped(paths: &Paths) -> Result<Vec<File>> {
     let locks = lock_data_dir(paths, Duration::from_secs(1))?;
-    check_no_stray_pod(paths).map(|()| locks)
+    check_no_stray_pod(paths)?;
+    Ok(locks)
 }
 
 /// Records the reclaim policies with a node's volumes, and only warns of a failure.
@@ -119,8 +129,7 @@ pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
 /// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods mounted.
 fn check_no_stray_pod(paths: &Paths) -> Result<()> {
     let names = |dir: &std::path::Path| -> Vec<String> {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries
+        crate::paths::entries(dir)
             .filter_map(|entry| entry.file_name().into_string().ok())
             .collect()
     };

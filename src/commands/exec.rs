@@ -11,14 +11,14 @@ use crate::{
     paths::Paths,
 };
 
-/// Set for the command. skiff commands that need the host's namespaces refuse to run with it.
+/// The environment variable that marks the command. skiff commands that need the host's namespaces refuse to run while it is set.
 pub const MARKER: &str = "SKIFF_IN_EXEC";
 
 /// Replaces this process with the command. Returns an exit code only if that cannot be executed.
 pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
     let node = &paths_of(paths, args.node.or(serving_node(paths)?))?;
     ensure!(
-        process::running(&node.run, "agent").next().is_some(),
+        process::is_running(&node.run, "agent"),
         "no node runs here (start one with `{} up`)",
         paths.command()
     );

@@ -10,13 +10,13 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const BURST: Duration = Duration::from_millis(250);
 /// The CPU time within one interval from which a server trades memory for a faster allocator.
 const BUSY: Duration = Duration::from_secs(1);
-/// The least history whose compression is followed by a trim.
+/// The least memory that compressing the history must free for a trim to follow.
 const TRIM_BYTES: usize = 4 << 20;
 
 /// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A server passes its
 /// `registry`, whose history is compressed while it is quiet, and switches to mimalloc once it has been busy.
 ///
-/// It also unmaps the binary once, because most code that ran at the start never runs again. The rest faults back in from the page cache.
+/// Unmaps the binary once as well, because most code that ran at the start never runs again. The rest faults back in from the page cache.
 pub async fn trim_after_bursts(registry: Option<Registry>) {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
     let (mut before, mut bursts) = (cpu_time(), BurstDetector::default());

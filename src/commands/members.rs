@@ -160,23 +160,23 @@ pub fn rotate_secrets_key(paths: &Paths) -> Result<()> {
 }
 
 /// `skiff server rotate-keys`.
-pub fn rotate_keys(paths: &Paths, finish: bool, force: bool) -> Result<()> {
-    let (path, body) = if finish {
-        ("rotate-keys/finish", json!({ "force": force }))
-    } else {
-        ("rotate-keys", Value::Null)
-    };
-    let body = serde_json::to_vec(&body)?;
-    send(paths, Request::post(format!("{PATH}/{path}")).body(body)?)?;
-    if finish {
-        crate::output::say!("key rotation finished; the previous keys are no longer valid");
-    } else {
-        crate::output::say!(
-            "the cluster has new keys; the previous ones stay valid until `skiff server rotate-keys \
+pub fn rotate_keys(paths: &Paths) -> Result<()> {
+    let body = serde_json::to_vec(&Value::Null)?;
+    send(paths, Request::post(format!("{PATH}/rotate-keys")).body(body)?)?;
+    crate::output::say!(
+        "the cluster has new keys; the previous ones stay valid until `skiff server rotate-keys \
              --finish`.\nBefore that, replace every copy of the kubeconfig (`skiff kubeconfig`) and of the \
              join tokens (`skiff token`)"
-        );
-    }
+    );
+    Ok(())
+}
+
+/// `skiff server rotate-keys --finish`.
+pub fn finish_key_rotation(paths: &Paths, force: bool) -> Result<()> {
+    let body = serde_json::to_vec(&json!({ "force": force }))?;
+    let request = Request::post(format!("{PATH}/rotate-keys/finish"));
+    send(paths, request.body(body)?)?;
+    crate::output::say!("key rotation finished; the previous keys are no longer valid");
     Ok(())
 }
 

@@ -22,7 +22,7 @@ use crate::{
     paths::Paths,
 };
 
-/// The container runtime version reported by agents of the only release without added ranges.
+/// The container runtime version of the agents of 0.1.0, the only release that cannot route added ranges.
 const OLD_AGENT: &str = "skiff://0.1.0";
 
 pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Chooses the persistent volumes that `skiff down --purge` deletes.
 //!
-//! Only this node's own are deleted. Without `--yes` or a confirmation, only those that would be deleted with their claims, and only if
-//! the cluster ends with this machine.
+//! Only this node's own volumes are deleted. Without `--yes` or a confirmation, a volume is deleted only if it would be deleted with its
+//! claim, and only if the cluster ends with this machine.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, api::ListParams};
 use skiff_control::members::identity::Identity;
@@ -17,6 +17,7 @@ use skiff_node_agent::volumes::{Owner, Store, Volume};
 
 use super::volume;
 use crate::{
+    cli::DownArgs,
     kubeconfig, local_nodes,
     monitor::process,
     output::{self, say},
@@ -30,18 +31,18 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Policies {
     /// The cluster has other servers, or this machine is not known to be its only one.
     Elsewhere,
-    /// The server is stopped, so the records are all there is.
+    /// The server is stopped, so only the policies that the agent recorded are known.
     Recorded,
     /// The server runs, but has not answered.
     Unanswered,
-    /// By volume.
+    /// The server's answer: the policy of each volume, by name.
     Live(BTreeMap<String, String>),
 }
 
 impl Policies {
-    /// Asks the server, which must not have been stopped yet. No thread remains.
+    /// Asks the server, so call this before stopping it. Leaves no thread behind.
     pub fn ask(paths: &Paths) -> Self {
-        // All its servers end with this machine, and any of them answers.
+        // All servers of a cluster with several local nodes end with this machine, and any of them can answer.
         if local_nodes::Layout::exists(&paths.data) {
             let nodes = local_nodes::Node::all(paths);
             let has_volumes = nodes
@@ -56,8 +57,7 @@ impl Policies {
         if !paths.ca_key().exists() || !Identity::load(&paths.data).ok().flatten().is_some_and(is_alone) {
             return Self::Elsewhere;
         }
-        if !volume::store(paths).may_have_volumes() || process::running(&paths.run, "server").next().is_none()
-        {
+        if !volume::store(paths).may_have_volumes() || !process::is_running(&paths.run, "server") {
             return Self::Recorded;
         }
         list(paths).map_or(Self::Unanswered, Self::Live)
@@ -82,41 +82,40 @@ impl Policies {
 
 /// The extent to which the user has agreed to the deletion of volumes.
 pub enum Consent {
-    /// `--yes`.
+    /// The user passed `--yes`.
     All,
-    /// The volumes that were listed at the prompt.
+    /// The user confirmed these volumes at the prompt.
     Listed(Vec<String>),
-    /// No prompt was possible.
+    /// No prompt was possible, so the reclaim policies decide.
     ByPolicy(Policies),
 }
 
 impl Consent {
-    /// Asks the user if possible, and otherwise goes by the policies.
-    pub fn obtain(paths: &Paths, yes: bool, policies: &Policies) -> Result<Self> {
+    /// Asks the user if possible, and otherwise goes by the policies. Returns `None` without `--purge`.
+    pub fn obtain(paths: &Paths, args: &DownArgs, policies: &Policies) -> Result<Option<Self>> {
+        if !args.purge {
+            return Ok(None);
+        }
         let store = volume::store(paths);
         let mut volumes = volume::visible(&store)?;
         volumes.retain(|volume| matches!(store.owner(volume), Ok(Owner::ThisNode)));
-        if yes {
-            return Ok(Self::All);
+        if args.yes {
+            return Ok(Some(Self::All));
         }
         // The question goes to standard error: a script that hides it must not wait for an answer.
         if !volumes.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {
             say!("--purge deletes these persistent volumes:");
-            volumes
-                .iter()
-                .for_each(|found| say!("  {}", volume::describe(found)));
-            ensure!(
-                output::confirm("Delete them and all other data?")?,
-                "nothing was changed"
-            );
-            return Ok(Self::Listed(
-                volumes.into_iter().map(|volume| volume.name).collect(),
-            ));
+            for found in &volumes {
+                say!("  {}", volume::describe(found));
+            }
+            output::confirm_change("Delete them and all other data?")?;
+            let names = volumes.into_iter().map(|volume| volume.name);
+            return Ok(Some(Self::Listed(names.collect())));
         }
-        Ok(Self::ByPolicy(policies.clone()))
+        Ok(Some(Self::ByPolicy(policies.clone())))
     }
 
-    /// Returns the reason for which a volume stays, if it does.
+    /// Returns the reason to keep a volume, if there is one.
     fn objection(&self, store: &Store, volume: &Volume) -> Option<&'static str> {
         match store.owner(volume) {
             Ok(Owner::ThisNode) => {}

@@ -42,8 +42,8 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
         say!("  writes that they acknowledged and that never reached this server");
         say!("Run `skiff server reset` on the dropped members before they start again.");
     }
-    if !yes && !crate::output::confirm("Continue?")? {
-        bail!("nothing was changed");
+    if !yes {
+        crate::output::confirm_change("Continue?")?;
     }
     offline.force_single_member()?;
     say!("Member {member} is the only member now.");

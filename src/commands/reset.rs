@@ -1,7 +1,7 @@
 //! `skiff server reset`: sets this machine's server state aside, so that it can join a cluster again. The node is not touched.
 //!
-//! The state moves into `server.resetting`, which becomes `server.old/TIME` at the end. No server starts while the former exists.
-//! A `member.json` that says "joined" is left behind, so that a service which restarts creates no new cluster for the node to join.
+//! The state moves into `server.resetting`, which becomes `server.old/TIME` at the end. No server starts while `server.resetting` exists. A
+//! `member.json` that says "joined" is left behind, so that a service which restarts creates no new cluster for the node to join.
 
 use std::{
     fs::{self, File},
@@ -26,7 +26,7 @@ use crate::{
 
 pub const UNFINISHED: &str = "server.resetting";
 pub const FINISHED: &str = "server.old";
-/// The keys go first: without them no release starts the server.
+/// The entries that are set aside. The keys go first, because no release starts the server without them.
 const STATE: [&str; 8] = [
     "pki",
     "pki.joining",
@@ -54,7 +54,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         "{data:?} holds no server"
     );
     ensure!(
-        process::running(&paths.run, "monitor").next().is_none(),
+        !process::is_running(&paths.run, "monitor"),
         "`skiff up` is running the server: run `{skiff} down` first, which keeps the data"
     );
     if let Some(mounted) = STATE
@@ -70,7 +70,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     if !unfinished.exists() {
         if !yes && !has_other_members(paths) {
             say!("This server knows no other member, so it may have the only copy of its cluster.");
-            ensure!(output::confirm("Reset it?")?, "nothing was changed");
+            output::confirm_change("Reset it?")?;
         }
         create_dir(&unfinished)?;
     }
@@ -125,7 +125,7 @@ fn has_other_members(paths: &Paths) -> bool {
     matches!(Identity::load(&paths.data), Ok(Some(known)) if known.members.iter().any(|member| member.id != known.id))
 }
 
-/// Keeps a server from starting, or fails if one runs.
+/// Takes the server's lock, which keeps a server from starting. Fails if a server runs.
 fn lock(paths: &Paths) -> Result<File> {
     let path = paths.server_lock();
     let file = File::options().create(true).append(true).open(&path);

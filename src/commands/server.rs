@@ -78,7 +78,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         _ if paths.data.join("store").exists() => Identity::first().alone(),
         _ => Identity::first(),
     };
-    // One of several members catches up with the others instead.
+    // Only a sole member counts as restored. A member of a larger cluster catches up with the others instead.
     if store_origin::has_changed(paths) && identity.members.iter().all(|member| member.id == identity.id) {
         tracing::warn!("the store was copied or replaced since the last start; treating it as restored");
         identity.recovered = true;
@@ -131,7 +131,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     };
     runtime()?.block_on(async {
         let id = config.identity.id;
-        // One listener throughout, because a signal that arrives between two is lost.
+        // The same signal listener is used throughout, because a signal that arrives between two listeners is lost.
         let mut shutdown = std::pin::pin!(shutdown_signal());
         let member = tokio::select! {
             member = member::start(config) => member?,
@@ -163,7 +163,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         {
             tracing::warn!("connections were still open after 10 s");
         }
-        // Last, because the server needs the address to tell its clients that their connections are closed.
+        // The virtual IP is withdrawn last, because the server needs it to tell its clients that their connections are closed.
         if let Some(Err(error)) = args.virtual_ip.map(virtual_ip::withdraw) {
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
@@ -231,7 +231,7 @@ pub fn start_logging() {
     start_logging_to(std::io::stderr);
 }
 
-/// Like [`start_logging`], through another writer.
+/// Starts logging as [`start_logging`] does, but to another writer.
 pub fn start_logging_to<W: std::io::Write + 'static>(writer: fn() -> W) {
     use tracing_subscriber::EnvFilter;
     // The log engine warns of a damaged file when it truncates the record that a killed server was writing. The store detects and

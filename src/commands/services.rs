@@ -99,7 +99,7 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
             let key = (port.service.clone(), port.port, port.protocol.clone());
             match sums.get_mut(&key) {
                 Some(sum) => sum.add(port),
-                None => drop(sums.insert(key, port)),
+                None => _ = sums.insert(key, port),
             }
         }
     }
@@ -138,7 +138,7 @@ impl Port {
 
 type Row = [String; 11];
 
-/// The last column exists only if a Service may sleep.
+/// Returns the table's heading. The last column exists only if a Service may sleep.
 fn header(has_sleep: bool) -> Row {
     [
         "SERVICE",

@@ -94,7 +94,6 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     )?;
     crate::output::save(&target, |unfinished| {
         write(unfinished.as_file_mut())?;
-        // Verify that the snapshot can be read back.
         snapshot::inspect(unfinished.path()).context("the snapshot is incomplete")
     })
 }

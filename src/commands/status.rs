@@ -48,13 +48,12 @@ pub(super) struct Service {
     state: String,
 }
 
-/// The cluster's state, as the API reports it.
 #[derive(Serialize)]
 struct Cluster {
     version: String,
     kubeconfig: PathBuf,
     members: Value,
-    /// Each with its `address`, and the ID of the `member` that holds it.
+    /// The virtual IPs, each with its `address` and the ID of the `member` that holds it.
     #[serde(rename = "virtualIPs", skip_serializing_if = "Vec::is_empty")]
     virtual_ips: Vec<Value>,
     nodes: Vec<NodeState>,
@@ -133,7 +132,10 @@ struct PodCount {
 /// Prints processes, nodes and pods. Fails if the cluster is down or a node is not ready.
 pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let reported = report(paths, args);
-    crate::join::displacement(paths)?.map_or(reported, |displaced| Err(displaced.into()))
+    match crate::join::displacement(paths)? {
+        Some(displaced) => Err(displaced.into()),
+        None => reported,
+    }
 }
 
 fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
@@ -254,7 +256,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         Vec::new()
     });
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
-    let is_ready = |pod: &&Pod| is_true(pod.status.as_ref().and_then(|s| s.conditions.as_deref()), "Ready");
+
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
     if virtual_ips.is_empty() {
         let configured = LocalServer::load(paths).and_then(|server| server.virtual_address);
@@ -270,7 +272,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
-            ready: pods.iter().filter(is_ready).count(),
+            ready: pods.iter().filter(|pod| pod_is_ready(pod)).count(),
         },
     })
 }
@@ -395,11 +397,9 @@ pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
     })
 }
 
-fn is_true(conditions: Option<&[k8s_openapi::api::core::v1::PodCondition]>, kind: &str) -> bool {
-    conditions
-        .unwrap_or_default()
-        .iter()
-        .any(|c| c.type_ == kind && c.status == "True")
+fn pod_is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// Proportional set size of a process, in bytes. Source: proc(5), smaps_rollup.

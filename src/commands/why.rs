@@ -10,11 +10,11 @@ use crate::{
     paths::Paths,
 };
 
-/// 1 and 2 are those of every command: an error, and wrong usage.
+/// The exit code if problems were found. Codes 1 and 2 mean an error and wrong usage, as for every command.
 const EXIT_PROBLEMS: i32 = 3;
 const EXIT_INCOMPLETE: i32 = 4;
 
-/// Returns the exit code.
+/// Prints the diagnosis, and returns the exit code.
 pub fn run(paths: &Paths, args: &WhyArgs) -> Result<i32> {
     let diagnosis = server::runtime()?.block_on(async {
         let (_, config) = client_config(paths, &args.client).await?;

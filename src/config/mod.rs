@@ -36,7 +36,8 @@ const NOT_KEYS: [&str; 7] = [
     "yes",
     "local-server",
 ];
-/// The keys that a named cluster takes from the unnamed cluster's file. With its ports or directories, the two would collide.
+/// The keys that a named cluster takes from the unnamed cluster's file. If they shared ports or directories, the two clusters would
+/// collide.
 const SHARED_KEYS: [&str; 3] = ["data-dir", "insecure-registry", "registry-mirror"];
 /// Either flag overrides both keys.
 const TOKEN_FLAGS: [&str; 2] = ["token", "token-file"];
@@ -293,7 +294,10 @@ mod tests {
             panic!()
         };
         assert_eq!((args.server.port, args.node.max_pods), (7443, 9));
-        assert_eq!(args.server.tls_min_version.name(), "1.2");
+        assert_eq!(
+            crate::cli::value_name(args.server.tls_min_version).unwrap(),
+            "1.2"
+        );
         assert_eq!(args.server.tls_san, ["c"]);
         assert_eq!(args.node.node_label[0], ("zone".into(), "1".into()));
         assert_eq!(args.node.volume_dir, Some(dir.path().join("disk")));

@@ -63,7 +63,7 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs, cluster: Option<&str>) -> Resul
     Ok(())
 }
 
-/// Merges again where the user's kubeconfig still has an earlier cluster of this data directory, or an earlier port.
+/// Merges again into each context of the user's kubeconfig that still has an earlier cluster of this data directory, or an earlier port.
 pub fn refresh_merged(paths: &Paths) -> Result<()> {
     let own = read(paths)?;
     merge::stale_contexts(paths, &own)
@@ -162,7 +162,6 @@ pub async fn config(kubeconfig: &Kubeconfig, context: &str) -> Result<Config> {
     Ok(config)
 }
 
-/// The parsed administrator's kubeconfig.
 struct AdminKubeconfig {
     ca_pem: String,
     user: String,
@@ -258,8 +257,7 @@ impl AdminKubeconfig {
 
 async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
     let asked = async {
-        let mut config = config(kubeconfig, context).await?;
-        config.default_retry = false;
+        let config = config(kubeconfig, context).await?;
         let request = http::Request::get("/readyz").body(Vec::new())?;
         Ok::<_, anyhow::Error>(Client::try_from(config)?.request_text(request).await?)
     };
@@ -268,7 +266,7 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
-    // That of one of several nodes on this machine is in another network namespace; the switch does its job.
+    // The forwarder of one of several local nodes is in another network namespace, so the switch takes its place.
     if local_nodes::attachment(paths).is_some() {
         return local_nodes::machine_port(paths);
     }
@@ -297,10 +295,11 @@ pub fn local_url(address: SocketAddr) -> String {
 pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
-    /// Subscribed from the start, because a server that missed a key rotation may adopt it before [`Self::run`].
+    /// Changes of the CA. The subscription begins at the start, because a server that missed a key rotation may adopt it before
+    /// [`Self::run`].
     ca: watch::Receiver<String>,
     local: ServerEndpoint,
-    /// With several nodes on this machine, the port of its loopback that is the only way to their servers.
+    /// The loopback port of the switch, if the cluster has several local nodes. Their servers are reachable only there.
     switch_port: Option<u16>,
     me: u64,
     issued: (SystemTime, pki::Identity),
@@ -311,7 +310,7 @@ impl Updater {
     /// Writes the kubeconfig from what this machine's server knows before it runs.
     ///
     /// # Errors
-    /// If no certificate can be issued, or the file cannot be written.
+    /// Fails if no certificate can be issued, or the file cannot be written.
     pub fn start(paths: &Paths, pki: Arc<Pki>, address: SocketAddr, identity: &Identity) -> Result<Self> {
         let mut keeper = Self {
             paths: paths.clone(),
@@ -374,13 +373,13 @@ impl Updater {
 /// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The cluster must start
 /// then: only through it can the pod or volume that filled the disk be deleted.
 pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
-    renewed.or_else(|error| {
-        if path.exists() && skiff_support::error_chain::is_disk_full(&*error) {
+    match renewed {
+        Err(error) if path.exists() && skiff_support::error_chain::is_disk_full(&*error) => {
             tracing::warn!(?path, "the disk is full; keeping the previous kubeconfig");
-            return Ok(());
+            Ok(())
         }
-        Err(error)
-    })
+        other => other,
+    }
 }
 
 fn issue(pki: &Pki) -> Result<(SystemTime, pki::Identity)> {

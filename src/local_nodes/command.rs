@@ -35,7 +35,9 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         }),
         NodeAction::Stop { list, timeout } => change(cluster, |layout, mut state| {
             let nodes = layout.select(cluster, &list.nodes)?;
-            stop::shut_down(cluster, &mut state, &nodes, seconds(timeout)).map(|()| report(&nodes, "stopped"))
+            stop::shut_down(cluster, &mut state, &nodes, seconds(timeout))?;
+            report(&nodes, "stopped");
+            Ok(())
         }),
         NodeAction::Kill { list, evict } => change(cluster, |layout, state| {
             kill(cluster, &layout, state, &list.nodes, *evict)
@@ -44,14 +46,10 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
             partition(cluster, state, &layout.select(cluster, &list.nodes)?)
         }),
         NodeAction::Heal => change(cluster, |_, mut state| {
-            state
-                .topology
-                .hosts
-                .values_mut()
-                .for_each(|host| host.partition = 0);
-            state
-                .apply(cluster)
-                .map(|()| say!("all running nodes reach each other"))
+            state.end_partitions();
+            state.apply(cluster)?;
+            say!("all running nodes reach each other");
+            Ok(())
         }),
         NodeAction::Remove { node, yes } => change(cluster, |layout, state| {
             require_quorum(cluster, &layout, &state)?;
@@ -62,7 +60,7 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
     }
 }
 
-/// Refuses the commands that would start or remove a part of one of several nodes without the others knowing.
+/// Refuses the commands that would start or remove part of a local node without updating the cluster's layout.
 pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
     let restores = match command {
         Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),
@@ -93,7 +91,7 @@ pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
 
 /// Runs `work` on a running cluster, while no other command changes it.
 fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
-    // Before the lock, which creates a directory.
+    // The layout is checked before taking the lock, which creates a directory.
     Layout::load(cluster)?;
     let _lock = super::lock(cluster)?;
     let state = State::load(cluster)?
@@ -172,7 +170,7 @@ struct NodeStatus {
     server: bool,
     address: Ipv4Addr,
     state: &'static str,
-    /// `None` unless it was cut off.
+    /// The node's partition; `None` unless the node is cut off.
     partition: Option<u32>,
     data_dir: PathBuf,
 }
@@ -248,11 +246,10 @@ pub fn print_status(cluster: &Paths) -> Result<()> {
                 at(https)
             );
         }
-        let report = lan::sync(&cluster.run.join(switch::SOCKET));
-        let warnings = report.map_or_else(
-            |error| vec![skiff_support::chain(&error)],
-            |report| report.warnings,
-        );
+        let warnings = match lan::sync(&cluster.run.join(switch::SOCKET)) {
+            Ok(report) => report.warnings,
+            Err(error) => vec![skiff_support::chain(&error)],
+        };
         warnings.iter().for_each(|warning| say!("         {warning}"));
     }
     list(cluster, &FormatArgs { output: None })

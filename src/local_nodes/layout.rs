@@ -27,7 +27,7 @@ const fn slash_24(first: u8, second: u8, third: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(first, second, third, 0), 24)
 }
 
-/// Ranges for the nodes, the default first. The machine has no route to them, so clusters can have the same.
+/// The address ranges for the nodes, the default first. The machine has no route to them, so several clusters can use the same range.
 const RANGES: [Ipv4Net; 4] = [
     slash_24(10, 243, 0),
     slash_24(172, 27, 243),
@@ -38,14 +38,23 @@ const RANGES: [Ipv4Net; 4] = [
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Member {
     pub is_server: bool,
-    /// Its removal has begun, so it must not start again.
+    /// Whether the node's removal has begun. Such a node must not start again.
     pub is_leaving: bool,
+}
+
+impl Member {
+    fn new(is_server: bool) -> Self {
+        Self {
+            is_server,
+            is_leaving: false,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Layout {
     pub(super) range: Ipv4Net,
-    /// The servers' port. It stays when the machine's changes, because members cannot all move at once.
+    /// The servers' port. It stays when the machine's API port changes, because the members cannot all move at once.
     pub(super) api_port: u16,
     pub(super) members: BTreeMap<NodeId, Member>,
     /// The node that was added last.
@@ -103,22 +112,14 @@ impl Layout {
             "only a new cluster can have several nodes on this machine: give it a new --name, or run `{} down --purge` first",
             cluster.command()
         );
-        // With a layout, commands take the directories there for this cluster's nodes.
+        // Once a layout exists, commands take every directory in `nodes` for a node of this cluster.
         ensure!(
             Node::others(cluster).iter().all(|node| node.is_purged()),
             "{:?} holds the data of other nodes: give another --data-dir",
             cluster.data.join(DIR)
         );
         Node::new(cluster, NodeId::LAST).paths.check_run_dir_length()?;
-        let member = |number| {
-            (
-                NodeId(number),
-                Member {
-                    is_server: number <= servers,
-                    is_leaving: false,
-                },
-            )
-        };
+        let member = |number| (NodeId(number), Member::new(number <= servers));
         Ok(Some(Self {
             range: RANGES[0],
             api_port: API_PORT,
@@ -146,13 +147,7 @@ impl Layout {
         let free = free.filter(|_| self.members.len() < MAX_NODES.into());
         self.newest =
             free.with_context(|| format!("a cluster has at most {MAX_NODES} nodes on one machine"))?;
-        self.members.insert(
-            self.newest,
-            Member {
-                is_server,
-                is_leaving: false,
-            },
-        );
+        self.members.insert(self.newest, Member::new(is_server));
         Ok(self.newest)
     }
 

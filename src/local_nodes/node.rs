@@ -1,6 +1,6 @@
 //! A node's name and directories.
 
-use std::{fmt, fs, path::Path, str::FromStr};
+use std::{fmt, path::Path, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::lan::Attachment;
@@ -8,10 +8,10 @@ use skiff_node_agent::lan::Attachment;
 use super::{Layout, switch};
 use crate::{
     monitor::process::{self, Process},
-    paths::{Paths, is_marked},
+    paths::{Paths, entries, is_marked},
 };
 
-/// In the cluster's data directory, the parent of the data directories of all nodes but the first.
+/// The directory, within the cluster's data directory, that holds the data directories of all nodes but the first.
 pub const DIR: &str = "nodes";
 
 /// The number of a node, from 1 to 99. It prints as the node's name.
@@ -65,13 +65,9 @@ impl Node {
         Self { id, paths }
     }
 
-    /// Finds the nodes but the first by their directories, so also if the layout is corrupt or a purge has kept their volumes.
+    /// Finds all nodes but the first by their directories. This also works if the layout is corrupt or a purge has kept their volumes.
     pub fn others(cluster: &Paths) -> Vec<Self> {
-        let entries = fs::read_dir(cluster.data.join(DIR))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let dirs = entries
+        let dirs = entries(&cluster.data.join(DIR))
             .map(|entry| entry.path())
             .filter(|dir| !dir.is_symlink() && is_marked(dir));
         let mut ids: Vec<_> = dirs.filter_map(|dir| NodeId::of_dir(&dir)).collect();
@@ -91,7 +87,7 @@ impl Node {
         Process::load(&process::file(&self.paths.run, role))
     }
 
-    /// Whether at most volumes are left of it.
+    /// Whether nothing but volumes is left of the node.
     pub(super) fn is_purged(&self) -> bool {
         !self.paths.node_kubeconfig().exists() && !self.paths.ca_key().exists()
     }
@@ -101,7 +97,7 @@ impl Node {
     }
 }
 
-/// Returns the place at the switch of the node with these directories, if it is one of several.
+/// Returns how the node with these directories attaches to the switch, if it is one of several local nodes.
 pub fn attachment(node: &Paths) -> Option<Attachment> {
     let (id, run) = if Layout::exists(&node.data) {
         (NodeId::FIRST, &*node.run)

@@ -44,15 +44,15 @@ pub(super) fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Res
     })
 }
 
-/// Deletes the Node, and its pods, which the control plane would keep for a while in case they still run.
+/// Deletes a Node and its pods. The control plane would keep the pods for a while, in case they still run.
 pub(super) async fn delete(client: &Client, id: NodeId) -> Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     unless_gone(nodes.delete(&id.to_string(), &DeleteParams::default()).await)?;
     delete_pods(client, id, |_| true).await
 }
 
-/// Marks the Nodes unreachable, and deletes the pods that would be evicted from them in time. An agent's next report makes its Node
-/// ready again. The out-of-service taint would have to be removed, which a node that starts without a quorum cannot do.
+/// Marks the Nodes unreachable, and deletes the pods that would eventually be evicted from them. An agent's next report makes its Node
+/// ready again. The out-of-service taint is not used, because a node that starts without a quorum could not remove it.
 pub(super) async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     let unknown = Patch::Strategic(json!({"status": {"conditions": [{
@@ -62,7 +62,7 @@ pub(super) async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
         "message": "Killed by `skiff node kill --evict`.",
         "lastTransitionTime": Time(Timestamp::now()),
     }]}}));
-    // All are tainted first, or a replacement could be scheduled to one of them.
+    // All nodes are tainted first, or a replacement pod could be scheduled to one of them.
     for name in ids.iter().map(NodeId::to_string) {
         unless_gone(nodes.patch_status(&name, &PatchParams::default(), &unknown).await)?;
         let tainted = await_condition(nodes.clone(), &name, |node: Option<&Node>| {
@@ -108,10 +108,10 @@ async fn delete_pods(client: &Client, id: NodeId, is_due: fn(&Pod) -> bool) -> R
     let found = Api::<Pod>::all(client.clone()).list(&bound).await?;
     for pod in found.into_iter().filter(is_due) {
         let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
-        // A replacement on another node may have the same name.
+        // The UID guards against deleting a replacement of the same name on another node.
         let (name, uid) = (pod.name_any(), pod.uid());
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        // A Job keeps its finalizer on a pod until that has ended, which no agent will report.
+        // A Job keeps its finalizer on a pod until the pod has ended, which no agent will report.
         if !pod.finalizers().is_empty() && !matches!(phase, Some("Succeeded" | "Failed")) {
             let disrupted =
                 json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"});

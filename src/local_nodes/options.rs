@@ -18,7 +18,7 @@ pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
         ("--node-ip", node.node_ip.is_some()),
         ("--kubelet-address", node.kubelet.config().address.is_some()),
         ("--egress masquerade", node.egress == Egress::Masquerade),
-        // All clients have the router's address, so it would trust none of them, or all.
+        // All clients have the router's address, so the Ingress would trust either none or all of them.
         (
             "--ingress-trusted-proxy",
             !node.ingress.config().trusted_proxies.is_empty(),
@@ -54,7 +54,7 @@ pub(super) fn api_addresses(UpArgs { server, node, .. }: &UpArgs) -> Vec<SocketA
     loopback.chain([(server.listen, server.port).into()]).collect()
 }
 
-/// Returns the Ingress settings with the machine's default ports. Nodes use the same, so that redirects lead there.
+/// Returns the Ingress settings with the machine's default ports. The nodes use the same ports, so that redirects lead to the right one.
 pub(super) fn ingress(args: &UpArgs) -> IngressConfig {
     let lowest = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
     let lowest = lowest
@@ -77,9 +77,9 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
     let UpArgs { server, node, .. } = &mut args;
     let address = Some(layout.address(id).into());
     let listen = std::mem::replace(&mut server.listen, Ipv4Addr::UNSPECIFIED.into());
-    server
-        .tls_san
-        .extend((!listen.is_unspecified()).then(|| listen.to_string()));
+    if !listen.is_unspecified() {
+        server.tls_san.push(listen.to_string());
+    }
     (server.advertise, node.node_ip) = (address, address);
     node.node_name = Some(id.to_string());
     node.node_port_address.clear();
@@ -90,7 +90,7 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
     }
     let machine_port = std::mem::replace(&mut server.port, layout.api_port);
     if !layout.members[&id].is_server || machine_port != server.port {
-        // So the kubeconfig also works under `skiff exec` on this node.
+        // With the machine's port on the forwarder, the kubeconfig also works under `skiff exec` on this node.
         node.forwarder_port = Some(machine_port);
     }
     if id != NodeId::FIRST {
@@ -104,7 +104,7 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
         }
     }
     let mut options = monitor::arguments(&args);
-    // The usual port is free in a node, and a random one could hide one of the machine's loopback.
+    // The usual kubelet port is free within a node, and a random port could hide a port of the machine's loopback.
     options.retain(|option| option != "--kubelet-port=0");
     options
 }

@@ -38,17 +38,17 @@ pub(super) fn run(
         "{id} holds the cluster's kubeconfig and images, so it can be stopped but not removed"
     );
     let consent = ask(node, yes)?;
-    let mut mark = |is_leaving| {
+    let mut set_leaving = |is_leaving| {
         layout.members.entry(id).or_default().is_leaving = is_leaving;
         layout.save(cluster)
     };
     let member = find_member(cluster, id)?;
-    mark(true)?;
-    // Before it stops, because one of two servers is needed for the vote on its own removal.
+    set_leaving(true)?;
+    // The member is removed before it stops, because one of two servers is needed for the vote on its own removal.
     if let Some(member) = member
         && let Err(error) = members::remove(cluster, member)
     {
-        mark(false)?;
+        set_leaving(false)?;
         return Err(error);
     }
     stop::shut_down(cluster, &mut state, &nodes, SHUTDOWN_TIMEOUT)?;
@@ -63,7 +63,7 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Unlike a purge, this never goes by reclaim policies: the claims live on.
+/// Asks for consent to delete a node's volumes. Unlike a purge, this never goes by reclaim policies, because the claims live on.
 fn ask(node: &Node, yes: bool) -> Result<Consent> {
     if yes {
         return Ok(Consent::All);
@@ -71,13 +71,10 @@ fn ask(node: &Node, yes: bool) -> Result<Consent> {
     let volumes = volume::visible(&volume::store(&node.paths))?;
     if !volumes.is_empty() {
         eprintln!("{} holds these persistent volumes:", node.id);
-        volumes
-            .iter()
-            .for_each(|found| eprintln!("  {}", volume::describe(found)));
-        ensure!(
-            output::confirm("Delete them with the node?")?,
-            "nothing was changed"
-        );
+        for found in &volumes {
+            eprintln!("  {}", volume::describe(found));
+        }
+        output::confirm_change("Delete them with the node?")?;
     }
     Ok(Consent::Listed(
         volumes.into_iter().map(|found| found.name).collect(),
@@ -93,9 +90,9 @@ fn find_member(cluster: &Paths, id: NodeId) -> Result<Option<u64>> {
         .and_then(|member| member["id"].as_u64()))
 }
 
-/// The share of `skiff down` in the data of all nodes but the first.
+/// The part of `skiff down` that handles the data of all nodes but the first.
 pub struct Purge {
-    /// Each with the consent to purge it, and its `skiff` command.
+    /// The nodes, each with the consent to purge it and its `skiff` command.
     nodes: Vec<(Node, Option<Consent>, String)>,
 }
 
@@ -103,10 +100,7 @@ impl Purge {
     /// Obtains the consent to a purge for each node. Changes nothing.
     pub fn prepare(cluster: &Paths, args: &DownArgs, policies: &Policies) -> Result<Self> {
         let prepare = |node: Node| {
-            let consent = args
-                .purge
-                .then(|| Consent::obtain(&node.paths, args.yes, policies))
-                .transpose()?;
+            let consent = Consent::obtain(&node.paths, args, policies)?;
             let skiff = node.paths.command();
             Ok((node, consent, skiff))
         };

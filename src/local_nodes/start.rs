@@ -23,14 +23,14 @@ use crate::{
     paths::Paths,
 };
 
-/// The members' roles cannot be watched.
+/// The members' roles are polled, because they cannot be watched.
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. `args` apply unless the cluster runs.
-/// The caller holds the [`super::lock`].
+/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number of nodes. `args` apply unless
+/// the cluster runs. The caller holds the [`super::lock`].
 pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpArgs) -> Result<usize> {
     if Layout::exists(&cluster.data) {
-        // It may have changed before the lock.
+        // The layout may have changed before the lock was taken.
         layout = Layout::load(cluster)?;
     } else {
         layout.choose_range(fixed);
@@ -43,9 +43,7 @@ pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpA
         options: monitor::arguments(args),
         ..State::default()
     });
-    for host in state.topology.hosts.values_mut() {
-        host.partition = 0;
-    }
+    state.end_partitions();
     let mut nodes = Vec::new();
     for (id, member) in &layout.members {
         match member.is_leaving {
@@ -113,7 +111,7 @@ fn create_dirs(cluster: &Paths, node: &Node) -> Result<()> {
     }
     let link = agent.join("images");
     if !link.exists() {
-        // Relative, so that the data directory can be moved.
+        // The link is relative, so that the data directory can be moved.
         std::os::unix::fs::symlink("../../../agent/images", &link)
             .with_context(|| format!("create {link:?}"))?;
     }
@@ -143,7 +141,7 @@ impl Starter<'_> {
         let (members, newcomers): (Vec<_>, Vec<_>) =
             servers.into_iter().partition(|node| self.has_joined(node));
         let has_quorum = has_quorum(self.cluster, self.layout, &self.state);
-        // All before any is awaited, because each needs a quorum.
+        // All servers are launched before any is awaited, because each needs a quorum.
         let launches: Vec<_> = members
             .iter()
             .map(|node| self.launch(node))
@@ -218,14 +216,15 @@ impl Starter<'_> {
             if self.is_server(node.id) {
                 monitor::prepare(&node.paths, &args, &node.id.to_string())?;
             } else if let Ok(server) = self.live_server() {
-                // The server that it joined may be gone.
+                // The server that the node joined may be gone.
                 join::set_server(&node.paths, &format!("https://{}", self.server_address(server)))?;
             }
         }
         Launch::node(&node.paths, &options)?.recorded().map(Some)
     }
 
-    /// Returns a new node's part of the `--volume-dir` of an earlier start, which only the nodes of that time have recorded.
+    /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that existed then have recorded that
+    /// flag.
     fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
         let first = volume::store(self.cluster).current_dir().ok()?;
         if !first.ends_with(NodeId::FIRST.to_string()) || volume::store(&node.paths).may_have_volumes() {
@@ -242,7 +241,8 @@ impl Starter<'_> {
     }
 
     fn wait_for_server(&self, node: &Node, launch: Option<Launch>) -> Result<()> {
-        let waited = launch.map_or(Ok(()), |launch| launch.wait(Some(self.remaining())));
+        let Some(launch) = launch else { return Ok(()) };
+        let waited = launch.wait(Some(self.remaining()));
         waited.with_context(|| format!("start {}", node.id))
     }
 
@@ -277,7 +277,7 @@ impl Starter<'_> {
         }
     }
 
-    /// Until new servers vote, the cluster does not survive the loss of the first.
+    /// Waits until the new servers are voters. Before that, the cluster does not survive the loss of the first server.
     fn wait_for_voters(&self, nodes: &[&Node]) -> Result<()> {
         let voting = async {
             let client = kubeconfig::client(self.cluster).await?;

@@ -23,13 +23,13 @@ const FORMAT: Format = Format {
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct State {
-    /// Those of `skiff up`, as [`crate::monitor::arguments`] writes them.
+    /// The options of `skiff up`, as [`crate::monitor::arguments`] writes them.
     pub options: Vec<String>,
     pub topology: Topology,
 }
 
 impl State {
-    /// Returns `None` unless the cluster runs: the file may have outlived a reboot.
+    /// Reads the state. Returns `None` unless the cluster runs, because the file may have outlived a reboot.
     pub fn load(cluster: &Paths) -> Result<Option<Self>> {
         match is_running(cluster) {
             true => Self::read(&cluster.run),
@@ -39,6 +39,12 @@ impl State {
 
     pub fn read(run: &Path) -> Result<Option<Self>> {
         Ok(FORMAT.read(&run.join(FILE))?)
+    }
+
+    pub fn end_partitions(&mut self) {
+        for host in self.topology.hosts.values_mut() {
+            host.partition = 0;
+        }
     }
 
     pub fn save(&self, cluster: &Paths) -> Result<()> {
@@ -62,7 +68,7 @@ impl State {
 
 /// Whether this is a cluster of several nodes of which any process runs.
 pub fn is_running(cluster: &Paths) -> bool {
-    let runs = |role: &&str| process::running(&cluster.run, role).next().is_some();
+    let runs = |role: &&str| process::is_running(&cluster.run, role);
     Layout::exists(&cluster.data)
         && (process::SWITCH_ROLES.iter().any(runs) || Node::all(cluster).iter().any(Node::is_running))
 }

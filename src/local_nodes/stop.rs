@@ -18,7 +18,7 @@ use crate::{
 
 /// Shuts nodes down as a host would: pods first, then the server, then the link.
 pub(super) fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], timeout: Duration) -> Result<()> {
-    // Asked to stop, a monitor would end its agent before the pods.
+    // The monitor is killed, because on SIGTERM it would end its agent before the pods.
     end(nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
     end(nodes, "agent", Signal::SIGPWR, timeout);
     end(nodes, "server", Signal::SIGTERM, monitor::STOP_TIMEOUT);
@@ -39,7 +39,7 @@ pub fn down(cluster: &Paths) -> Result<()> {
     let nodes = Node::all(cluster);
     end(&nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
     for agent in nodes.iter().filter_map(|node| node.process("agent")) {
-        // So that SIGTERM begins no drain.
+        // SIGINT comes first, so that SIGTERM begins no drain.
         agent.signal(Signal::SIGINT);
     }
     for role in ["agent", "server"] {
@@ -58,7 +58,7 @@ pub(super) fn halt(nodes: &[Node]) -> Result<()> {
         monitor::retired::end_all(&node.paths.run, "agent");
         down::lock_stopped(&node.paths)?;
     }
-    // In children, because each enters the mount namespace of its node's pods.
+    // Each node is cleaned by a child process, because cleaning enters the mount namespace of the node's pods.
     let used = nodes.iter().filter(|node| {
         node.paths.run.join("agent/lock").exists() || node.paths.data.join("agent/pods").exists()
     });
@@ -82,10 +82,10 @@ pub(super) fn halt(nodes: &[Node]) -> Result<()> {
     Ok(())
 }
 
-/// The child of [`halt`].
+/// Cleans up after the pods of a stopped node. [`halt`] runs this in a child process.
 pub(super) fn clean(node: &Paths) -> Result<()> {
     ensure!(
-        super::attachment(node).is_some() && process::running(&node.run, "agent").next().is_none(),
+        super::attachment(node).is_some() && !process::is_running(&node.run, "agent"),
         "{:?} is not a stopped node",
         node.data
     );

@@ -45,12 +45,12 @@ pub(super) fn stop(cluster: &Paths) {
     retired::end_all(&cluster.run, SWITCH);
 }
 
-/// The switch's process.
+/// Runs the switch in this process.
 pub fn run(cluster: &Paths) -> Result<()> {
     server::start_logging();
     let state = || State::read(&cluster.run)?.context("the cluster is down");
     let args = UpArgs::of(&state()?.options)?;
-    // Its monitor may have been killed before recording it.
+    // The switch records itself, because its monitor may have been killed before doing so.
     Process::record_current(&cluster.run, SWITCH)?;
     let fixed = FixedSettings::read(&cluster.data)?.unwrap_or_default();
     let layout = Layout::load(cluster)?;

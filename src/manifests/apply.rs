@@ -25,17 +25,17 @@ use crate::{kubeconfig, output::error_chain, paths::Paths};
 const FIELD_MANAGER: &str = "skiff-manifests";
 /// The folder is polled, because a host's changes to a guest's shared folder cause no inotify event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long files must stay unchanged. Applying one that is half written would remove fields.
+/// How long files must stay unchanged before they are applied. Applying a half-written file would remove fields.
 const SETTLE_TIME: Duration = Duration::from_millis(300);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(15);
-/// Longer than a webhook may take.
+/// The time limit for applying one object, which is longer than a webhook may take.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 struct Applier {
     paths: Paths,
     dir: PathBuf,
-    /// The digest of each object as last applied. An unchanged one is not applied again, so edits in the cluster stay until a restart.
+    /// The digest of each object as last applied. An unchanged object is not applied again, so edits in the cluster stay until a restart.
     applied: BTreeMap<Key, [u8; 32]>,
 }
 
@@ -53,10 +53,10 @@ pub async fn run(paths: Paths, dir: PathBuf) {
             .apply_folder(listing.as_ref())
             .await
             .unwrap_or_else(|error| Some(vec![error_chain(&error)]));
-        let retry = errors
-            .as_ref()
-            .is_none_or(|errors| !errors.is_empty())
-            .then(|| Instant::now() + backoff.next_delay());
+        let retry = match &errors {
+            Some(errors) if errors.is_empty() => None,
+            _ => Some(Instant::now() + backoff.next_delay()),
+        };
         if let Some(errors) = errors {
             Report::new(&applier.dir, applier.applied.len(), errors).save(&applier.paths);
         }
@@ -67,7 +67,7 @@ pub async fn run(paths: Paths, dir: PathBuf) {
 }
 
 impl Applier {
-    /// `None` if the folder is refused or unreadable.
+    /// Lists the folder. Returns `None` if it is refused or unreadable.
     async fn list(&self) -> Option<Listing> {
         let dir = self.dir.clone();
         spawn_blocking(move || Listing::of(&dir)).await.ok()?.ok()
@@ -91,7 +91,7 @@ impl Applier {
         }
     }
 
-    /// Applies the new and changed objects, and returns the errors; `None` if the files are no longer the `settled` ones.
+    /// Applies the new and changed objects, and returns the errors. Returns `None` if the files differ from the `settled` ones.
     async fn apply_folder(&mut self, settled: Option<&Listing>) -> Result<Option<Vec<String>>> {
         let dir = self.dir.clone();
         let (mut manifests, mut errors) =
@@ -106,14 +106,14 @@ impl Applier {
             !["Namespace", "CustomResourceDefinition"].contains(&&*manifest.key.kind)
         });
 
-        // A new client each time, because the administrator's certificate is renewed.
+        // Each pass has a new client, because the administrator's certificate is renewed.
         let mut kinds = Kinds::new(kubeconfig::client(&self.paths).await?);
         let mut inventory = Inventory::load(&self.paths)?;
         for manifest in manifests {
             self.applied.remove(&manifest.key);
             let applied = timeout(OBJECT_TIMEOUT, apply(&manifest, &mut kinds, &mut inventory)).await;
             match applied.context("no answer").and_then(|applied| applied) {
-                Ok(()) => drop(self.applied.insert(manifest.key.clone(), manifest.digest)),
+                Ok(()) => _ = self.applied.insert(manifest.key.clone(), manifest.digest),
                 Err(error) => errors.push(format!("{manifest}: {}", error_chain(&error))),
             }
         }

@@ -1,4 +1,4 @@
-//! The objects that were created from the folder. Only they can be pruned; one that a killed server failed to record stays.
+//! The objects that were created from the folder. Only these can be pruned; an object that a killed server failed to record stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const FORMAT: Format = Format {
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// By UID.
+    /// The objects, keyed by UID.
     objects: BTreeMap<String, Entry>,
 }
 
@@ -85,7 +85,7 @@ impl Entry {
             && (!self.is_namespaced || own.namespace == key.namespace)
     }
 
-    /// Returns its API, if the object with this UID still exists.
+    /// Returns the object's API, if the object with this UID still exists.
     pub async fn find(&self, uid: &str, kinds: &mut Kinds) -> kube::Result<Option<Api<DynamicObject>>> {
         let Some(api) = kinds.api(&self.key, &self.version).await? else {
             return Ok(None);

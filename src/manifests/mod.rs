@@ -60,7 +60,9 @@ impl Report {
                 .collect()
         };
         let mut errors: Vec<_> = all.iter().take(MAX_ERRORS).map(line).collect();
-        errors.extend((all.len() > MAX_ERRORS).then(|| format!("and {} more", all.len() - MAX_ERRORS)));
+        if all.len() > MAX_ERRORS {
+            errors.push(format!("and {} more", all.len() - MAX_ERRORS));
+        }
         Self {
             dir: dir.to_owned(),
             applied,
@@ -72,7 +74,7 @@ impl Report {
         if Self::load(paths).as_ref() == Some(self) {
             return;
         }
-        // Without the errors, which may quote a Secret.
+        // Only the number of errors is logged, because they may quote a Secret.
         tracing::info!(
             applied = self.applied,
             errors = self.errors.len(),

@@ -16,7 +16,7 @@ use crate::{
     paths::Paths,
 };
 
-/// Deleting one of these deletes data or objects that the folder never had.
+/// The kinds that are never pruned. Deleting such an object deletes data or objects that the folder never had.
 const KEPT_KINDS: [&str; 4] = [
     "Namespace",
     "CustomResourceDefinition",
@@ -27,7 +27,7 @@ const KEPT_KINDS: [&str; 4] = [
 /// Deletes the objects that were created from the folder and are no longer in it.
 pub async fn run(paths: &Paths, yes: bool) -> Result<()> {
     let report = Report::load(paths).context("no server with --manifests runs here")?;
-    // First, so that an object that is added meanwhile is not in it.
+    // The inventory is read before the folder, so that an object that is added meanwhile is not pruned.
     let inventory = Inventory::load(paths)?;
     let keys = read_keys(&report.dir)?;
     let client = kubeconfig::client(paths).await?;
@@ -58,8 +58,9 @@ pub async fn run(paths: &Paths, yes: bool) -> Result<()> {
     if due.is_empty() {
         say!("nothing to prune");
     } else if !yes {
-        due.iter()
-            .for_each(|(_, entry, _)| say!("no longer in the folder: {entry}"));
+        for (_, entry, _) in &due {
+            say!("no longer in the folder: {entry}");
+        }
         ensure!(output::confirm("Delete them?")?, "nothing was pruned");
     }
     ensure!(
@@ -73,7 +74,8 @@ pub async fn run(paths: &Paths, yes: bool) -> Result<()> {
         });
         match api.delete(&entry.key.name, &options).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            deleted => drop(deleted.with_context(|| format!("delete {entry}"))?),
+            Err(error) => return Err(error).with_context(|| format!("delete {entry}")),
+            Ok(_) => {}
         }
         say!("deleted {entry}");
     }

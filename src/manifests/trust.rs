@@ -1,4 +1,4 @@
-//! Decides whose files a manifests folder may hold. They are applied as cluster-admin, so no stranger may be able to write one.
+//! Decides whose files a manifests folder may hold. Manifests are applied as cluster-admin, so no untrusted user may be able to write one.
 //!
 //! The trusted users are root, skiff's user, and those to whom root has given the folder or a directory above it. Every file,
 //! directory and symbolic link on the way to a manifest must belong to one of them.
@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Linux follows as many symbolic links in one path.
+/// The most symbolic links that Linux follows in one path.
 const MAX_LINKS: usize = 40;
 const GROUP_WRITE: u32 = 0o020;
 const OTHER_WRITE: u32 = 0o002;
@@ -20,14 +20,14 @@ const OTHER_WRITE: u32 = 0o002;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Trust {
     users: Vec<u32>,
-    /// The owner of `/`. In a user namespace that is the overflow ID, which all strangers have too, so it is not among `users`.
+    /// The owner of `/`. In a user namespace that is the overflow ID, which all unmapped users have too, so it is not among `users`.
     system: u32,
     /// Whether the kernel lets users make hard links only to files that they may write.
     protects_hard_links: bool,
 }
 
 impl Trust {
-    /// Finds the trusted users of a folder. Fails if a stranger has put the folder, or a directory above it, in its place.
+    /// Finds the trusted users of a folder. Fails if an untrusted user has put the folder, or a directory above it, in its place.
     pub fn of(folder: &Path) -> Result<Self> {
         let setting = fs::read_to_string("/proc/sys/fs/protected_hardlinks");
         let mut trust = Self {
@@ -85,7 +85,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Whether a directory belongs to the host's root, and closed to other users.
+    /// Whether a directory belongs to the host's root and is not writable by all users.
     fn is_roots(&self, directory: &Metadata) -> bool {
         directory.uid() == self.system && directory.mode() & OTHER_WRITE == 0
     }
@@ -207,7 +207,7 @@ mod tests {
                 );
                 give(entry, OWNER);
             }
-            // Root has not given away what lies in a directory like /tmp.
+            // An entry of a world-writable directory, such as /tmp, does not count as given by root.
             chmod(dir.path(), 0o1777);
             assert!(read_whole(&folder).is_err(), "seed {seed}");
         }

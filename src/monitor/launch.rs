@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::{
-    READY, last_line, log_file,
+    READY, last_line, open_log,
     process::{self, Process, SWITCH, SWITCH_MONITOR},
 };
 use crate::paths::Paths;
@@ -29,11 +29,11 @@ pub fn own_command(paths: &Paths) -> Command {
     command
 }
 
-/// A monitor that has not reported yet. It keeps running if this is dropped.
+/// A monitor that has not reported yet. The monitor keeps running if this is dropped.
 pub struct Launch {
     paths: Paths,
     role: &'static str,
-    /// The role of the child whose readiness it reports.
+    /// The role of the child whose readiness the monitor reports.
     child: &'static str,
     process: Option<Process>,
     output: OwnedFd,
@@ -61,12 +61,7 @@ impl Launch {
     }
 
     fn spawn(paths: &Paths, role: &'static str, child: &'static str, command: &mut Command) -> Result<Self> {
-        let log_path = log_file(paths, role);
-        let log = std::fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&log_path)
-            .with_context(|| format!("open {log_path:?}"))?;
+        let log = open_log(paths, role)?;
         let monitor = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -93,19 +88,13 @@ impl Launch {
 
     /// Waits until the child is ready.
     pub fn wait(self, timeout: Option<Duration>) -> Result<()> {
-        let Self {
-            paths,
-            role,
-            child,
-            output,
-            ..
-        } = self;
+        let (paths, child) = (self.paths, self.child);
         ensure!(
-            timeout.is_none_or(|timeout| process::wait_readable(&output, timeout)),
+            timeout.is_none_or(|timeout| process::wait_readable(&self.output, timeout)),
             "the {child} is not ready in time; its log ends with: {}",
             last_line(&paths, child)
         );
-        for line in BufReader::new(std::fs::File::from(output)).lines() {
+        for line in BufReader::new(std::fs::File::from(self.output)).lines() {
             let line = line?;
             if line == READY {
                 return Ok(());
@@ -114,6 +103,6 @@ impl Launch {
                 bail!("the {child} did not start: {reason}");
             }
         }
-        bail!("the monitor exited: {}", last_line(&paths, role))
+        bail!("the monitor exited: {}", last_line(&paths, self.role))
     }
 }

@@ -1,10 +1,13 @@
 //! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit or retire. [`supervise`] is the main loop.
 //!
-//! It has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed monitor
-//! and adopts the processes that still run. It reports to the waiting `skiff up` on standard output, one line each: `server ready`,
-//! `failed <text>`.
+//! The monitor has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed
+//! monitor and adopts the processes that still run. The monitor reports to the waiting `skiff up` on standard output, one line each:
+//! `server ready`, `failed <text>`.
 //!
-//! It stores the agent's listening sockets for the next agent, as systemd does (`FileDescriptorStoreMax`).
+//! The monitor stores the agent's listening sockets for the next agent, as systemd does (`FileDescriptorStoreMax`).
+//!
+//! A *role* names a process, such as `server`, `agent` or `switch`. A process *retires* when it gives up its role to a successor but keeps
+//! draining its connections.
 
 pub mod launch;
 pub mod notify;
@@ -36,15 +39,16 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use skiff_support::Backoff;
 
 use crate::{
-    cli::{NodeArgs, ServerArgs, UpArgs},
+    cli::{NodeArgs, ServerArgs, UpArgs, flags, millis, value_name},
     kubeconfig,
+    output::say,
     paths::Paths,
 };
 use process::Process;
 
 /// The report that the server or the switch serves.
 const READY: &str = "server ready";
-/// The switch's monitor shares its run directory with the first node's.
+/// The notification socket of the switch's monitor, which shares its run directory with the first node's monitor.
 pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 /// Time for a child to exit before it is killed.
 const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,7 +62,7 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
 const FIRST_RESTART_DELAY: Duration = Duration::from_millis(100);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
-/// The names of half this many file descriptors fit into one environment variable.
+/// Caps the descriptor limit, so that the names of half this many file descriptors fit into one environment variable.
 const MAX_FD_LIMIT: u64 = 16384;
 
 /// A supervised child: its command line and its current process.
@@ -74,10 +78,13 @@ struct Child {
 /// Supervises a node until SIGTERM.
 pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     supervise(paths, "monitor", process::notify_socket(&paths.run), || {
-        // The agent first: if it must exit, it still needs its server.
+        // The agent is adopted first: if it must exit, it still needs its server.
         let agent = Child::adopt(paths, "agent", agent_arguments(&args.node, &args.server));
-        let server = || Child::adopt(paths, "server", server_arguments(&args.server));
-        [Some(agent), (!paths.is_node_only()).then(server)]
+        if paths.is_node_only() {
+            return [Some(agent), None];
+        }
+        let server = Child::adopt(paths, "server", server_arguments(&args.server));
+        [Some(agent), Some(server)]
     })
 }
 
@@ -93,7 +100,7 @@ pub fn run_for_switch(paths: &Paths) -> Result<()> {
 
 /// Ends a monitor of an earlier version, and makes its child with this role give way to that of the next one.
 pub fn make_way(run: &Path, monitor: Process, role: &str) {
-    // Asked to stop, it would end its children with their connections.
+    // The monitor is killed, because on SIGTERM it would end its children with their connections.
     monitor.signal(Signal::SIGKILL);
     monitor.wait(STOP_TIMEOUT);
     if let Some(child) = Process::load(&process::file(run, role)) {
@@ -101,7 +108,7 @@ pub fn make_way(run: &Path, monitor: Process, role: &str) {
     }
 }
 
-/// `adopt` returns the agent, and the child that must serve before the agent starts.
+/// Runs the monitor's main loop. `adopt` returns the agent, and the child that must serve before the agent starts.
 fn supervise(
     paths: &Paths,
     role: &str,
@@ -113,10 +120,7 @@ fn supervise(
     let _ = nix::unistd::setsid();
     Process::record_current(&paths.run, role)?;
 
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
-        signals.add(signal);
-    }
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD]);
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     let _ = std::fs::remove_file(&notify_path);
@@ -127,12 +131,12 @@ fn supervise(
     if let Some(server) = &mut server {
         server.replace_if_outdated(paths);
     }
-    // An earlier agent works on until the server serves, which may take long or fail.
+    // An outdated agent keeps working until the server serves, which may take long or fail.
     let report_ready = |agent: Option<&mut Child>| {
         if let Some(agent) = agent {
             agent.replace_if_outdated(paths);
         }
-        say(READY);
+        say!("{READY}");
     };
     let mut kept = FdStore::new();
     let _ = skiff_sys::process::forget_unused_pages();
@@ -142,7 +146,7 @@ fn supervise(
     }
     loop {
         for role in server.iter().chain(&agent).map(|child| child.role).chain([role]) {
-            // It is retried soon, and there is no better place to report the error.
+            // The error is ignored: the rotation is retried soon, and there is no better place to report it.
             let _ = rotate_log(&log_file(paths, role), MAX_LOG_BYTES);
         }
         if let Some(server) = &mut server {
@@ -166,15 +170,15 @@ fn supervise(
             }
             WakeReason::Other => {}
         }
-        if let Some(server) = &mut server
-            && server.has_ended(paths)
-            && !is_serving
-        {
-            say(&format!("failed {}", last_line(paths, server.role)));
-            bail!("the {} exited before it was ready", server.role);
+        if let Some(server) = &mut server {
+            let has_ended = server.restart_if_ended(paths);
+            if has_ended && !is_serving {
+                say!("failed {}", last_line(paths, server.role));
+                bail!("the {} exited before it was ready", server.role);
+            }
         }
         if let Some(agent) = &mut agent {
-            agent.has_ended(paths);
+            agent.restart_if_ended(paths);
         }
     }
     for child in agent.iter_mut().chain(&mut server) {
@@ -217,12 +221,7 @@ impl Child {
         if self.running.is_some() || self.start_at.is_none_or(|at| at > Instant::now()) {
             return Ok(());
         }
-        let log_path = log_file(paths, self.role);
-        let log = std::fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&log_path)
-            .with_context(|| format!("open {log_path:?}"))?;
+        let log = open_log(paths, self.role)?;
         let program = process::own_program();
         let mut command = if self.role == "agent" {
             scope::command(&program)
@@ -270,8 +269,8 @@ impl Child {
         Ok(())
     }
 
-    /// Detects the child's exit or retirement, and schedules its restart.
-    fn has_ended(&mut self, paths: &Paths) -> bool {
+    /// Schedules the child's restart if it has exited or retired, and returns whether it has.
+    fn restart_if_ended(&mut self, paths: &Paths) -> bool {
         let left = self
             .running
             .take_if(|(process, _)| retired::has_left(&paths.run, self.role, *process));
@@ -319,14 +318,13 @@ fn with_listen_fds(command: &Command, kept: &FdStore) -> Command {
 
 /// Returns how many file descriptors to store at most: the receiver needs as many again before it can raise its limit.
 fn max_stored_fds() -> usize {
-    // They cannot be passed on without a shell.
+    // File descriptors cannot be passed on without a shell.
     if !Path::new("/bin/sh").exists() {
         return 0;
     }
     getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft.min(MAX_FD_LIMIT) as usize / 2)
 }
 
-/// The reason why [`wait`] returned.
 enum WakeReason {
     Terminate,
     Ready,
@@ -360,10 +358,7 @@ fn wait(
     let left = due.map_or(LOG_CHECK_INTERVAL, |at| {
         at.saturating_duration_since(Instant::now()) + Duration::from_millis(1)
     });
-    let timeout = Timespec {
-        tv_sec: left.min(LOG_CHECK_INTERVAL).as_secs() as i64,
-        tv_nsec: left.min(LOG_CHECK_INTERVAL).subsec_nanos().into(),
-    };
+    let timeout = Timespec::try_from(left.min(LOG_CHECK_INTERVAL))?;
     match poll(&mut fds, Some(&timeout)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => {}
         Err(error) => return Err(error).context("poll"),
@@ -400,19 +395,19 @@ fn reap() {
     }
 }
 
-/// Reports to the waiting `skiff up`, which may have exited.
-fn say(line: &str) {
-    crate::output::say!("{line}");
-}
-
 /// Writes to the monitor's log, and ignores errors: its disk may be the full one. A support bundle selects lines by the prefix.
 fn log_error(line: &str) {
     let _ = writeln!(std::io::stderr(), "skiff: {line}");
 }
 
-/// Returns the path of a child's log.
 pub fn log_file(paths: &Paths, role: &str) -> PathBuf {
     paths.logs().join(format!("{role}.log"))
+}
+
+fn open_log(paths: &Paths, role: &str) -> Result<File> {
+    let path = log_file(paths, role);
+    let opened = File::options().create(true).append(true).open(&path);
+    opened.with_context(|| format!("open {path:?}"))
 }
 
 /// Rotates a log that has reached the given size, by copying and truncating it. The writer holds an appending file descriptor, so the
@@ -447,8 +442,8 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
     let mut out = vec![
         format!("--listen={}", args.listen),
         format!("--port={}", args.port),
-        format!("--tls-min-version={}", args.tls_min_version.name()),
     ];
+    out.extend(flags("tls-min-version", value_name(args.tls_min_version)));
     out.extend(fixed_arguments(args));
     if let (Some(policy), Some(log)) = (&args.audit_policy_file, &args.audit_log_path) {
         // The monitor's working directory differs from the user's.
@@ -464,114 +459,57 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
         format!("--audit-log-maxbackup={}", args.audit_log_maxbackup),
         format!("--audit-log-maxage={}", args.audit_log_maxage),
     ]);
-    out.extend(
-        args.load_balancer_pool
-            .iter()
-            .map(|pool| format!("--load-balancer-pool={pool}")),
-    );
-    out.extend(args.disable.iter().map(|off| format!("--disable={}", off.name())));
-    out.extend(args.expose_registry.then(|| "--expose-registry".to_owned()));
-    out.extend(
-        args.node_cidr_mask_size
-            .map(|mask| format!("--node-cidr-mask-size={mask}")),
-    );
-    out.extend(
-        args.manifests
-            .iter()
-            .map(|dir| format!("--manifests={}", dir.display())),
-    );
+    out.extend(flags("load-balancer-pool", &args.load_balancer_pool));
+    out.extend(flags("disable", args.disable.iter().map(|off| off.name())));
+    if args.expose_registry {
+        out.push("--expose-registry".to_owned());
+    }
+    out.extend(flags("node-cidr-mask-size", args.node_cidr_mask_size));
+    out.extend(flags("manifests", args.manifests.as_deref().map(Path::display)));
     out.extend(args.oidc.arguments());
     out.extend(args.acme.arguments());
     out.extend(args.backups.arguments());
-    out.extend(args.advertise.map(|a| format!("--advertise={a}")));
-    out.extend(args.virtual_ip.map(|a| format!("--virtual-ip={a}")));
-    out.extend(args.tls_san.iter().map(|n| format!("--tls-san={n}")));
+    out.extend(flags("advertise", args.advertise));
+    out.extend(flags("virtual-ip", args.virtual_ip));
+    out.extend(flags("tls-san", &args.tls_san));
     out
 }
 
 /// Returns the flags that server and agent must share.
 fn fixed_arguments(server: &ServerArgs) -> Vec<String> {
-    let mut out = Vec::new();
-    out.extend(server.cluster_cidr.map(|cidr| format!("--cluster-cidr={cidr}")));
-    out.extend(server.service_cidr.map(|cidr| format!("--service-cidr={cidr}")));
-    out.extend(
-        server
-            .cluster_domain
-            .iter()
-            .map(|domain| format!("--cluster-domain={domain}")),
-    );
+    let mut out = flags("cluster-cidr", server.cluster_cidr);
+    out.extend(flags("service-cidr", server.service_cidr));
+    out.extend(flags("cluster-domain", &server.cluster_domain));
     out
 }
 
 fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     let mut out = fixed_arguments(server);
     out.push(format!("--max-pods={}", node.max_pods));
-    out.extend(
-        node.eviction_hard
-            .iter()
-            .map(|hard| format!("--eviction-hard={hard}")),
-    );
-    let transition = node
-        .eviction_pressure_transition_period
-        .map(|period| period.as_millis());
-    out.extend(transition.map(|millis| format!("--eviction-pressure-transition-period={millis}ms")));
-    out.extend(
-        node.drain_timeout
-            .map(|timeout| format!("--drain-timeout={}ms", timeout.as_millis())),
-    );
-    out.push(format!("--egress={}", node.egress.name()));
+    out.extend(flags("eviction-hard", &node.eviction_hard));
+    let transition = node.eviction_pressure_transition_period.map(millis);
+    out.extend(flags("eviction-pressure-transition-period", transition));
+    out.extend(flags("drain-timeout", node.drain_timeout.map(millis)));
+    out.extend(flags("egress", value_name(node.egress)));
     if node.proxy_mode == crate::cli::ProxyMode::Userspace {
         out.push("--proxy-mode=userspace".to_owned());
     }
-    out.extend(
-        node.on_demand_endpoints
-            .map(|nodes| format!("--on-demand-endpoints={nodes}")),
-    );
+    out.extend(flags("on-demand-endpoints", node.on_demand_endpoints));
     out.extend(node.ingress.arguments());
     out.extend(node.kubelet.arguments());
     out.extend(node.devices.arguments());
-    out.extend(
-        node.seccomp_default
-            .map(|is_on| format!("--seccomp-default={is_on}")),
-    );
-    out.extend(node.node_name.iter().map(|n| format!("--node-name={n}")));
-    out.extend(
-        node.volume_dir
-            .iter()
-            .map(|dir| format!("--volume-dir={}", dir.display())),
-    );
-    out.extend(
-        node.node_taint
-            .iter()
-            .map(|taint| format!("--node-taint={taint}")),
-    );
-    out.extend(node.node_ip.map(|a| format!("--node-ip={a}")));
-    out.extend(node.forwarder_port.map(|port| format!("--forwarder-port={port}")));
-    out.extend(
-        node.node_port_address
-            .iter()
-            .map(|a| format!("--node-port-address={a}")),
-    );
-    out.extend(
-        node.node_label
-            .iter()
-            .map(|(k, v)| format!("--node-label={k}={v}")),
-    );
-    out.extend(
-        node.allowed_unsafe_sysctls
-            .iter()
-            .map(|pattern| format!("--allowed-unsafe-sysctls={pattern}")),
-    );
-    out.extend(
-        node.insecure_registry
-            .iter()
-            .map(|r| format!("--insecure-registry={r}")),
-    );
-    out.extend(
-        node.registry_mirror
-            .iter()
-            .map(|(k, v)| format!("--registry-mirror={k}={v}")),
-    );
+    out.extend(flags("seccomp-default", node.seccomp_default));
+    out.extend(flags("node-name", &node.node_name));
+    out.extend(flags("volume-dir", node.volume_dir.as_deref().map(Path::display)));
+    out.extend(flags("node-taint", &node.node_taint));
+    out.extend(flags("node-ip", node.node_ip));
+    out.extend(flags("forwarder-port", node.forwarder_port));
+    out.extend(flags("node-port-address", &node.node_port_address));
+    let pair = |(key, value): &(String, String)| format!("{key}={value}");
+    out.extend(flags("node-label", node.node_label.iter().map(pair)));
+    out.extend(flags("allowed-unsafe-sysctls", &node.allowed_unsafe_sysctls));
+    out.extend(flags("insecure-registry", &node.insecure_registry));
+    out.extend(flags("registry-mirror", node.registry_mirror.iter().map(pair)));
     out
 }
 

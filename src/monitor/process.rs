@@ -24,7 +24,6 @@ const FORMAT: Format = Format {
     remedy: "delete it",
 };
 
-/// A running or exited process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pid: i32,
@@ -39,22 +38,20 @@ impl Process {
         Some(Self { pid, start_time })
     }
 
-    /// Returns the calling process.
     pub fn current() -> Option<Self> {
         Self::of(std::process::id() as i32)
     }
 
-    /// Returns the PID.
     pub fn pid(self) -> i32 {
         self.pid
     }
 
-    /// Returns its start, in clock ticks after boot.
+    /// Returns the process's start time, in clock ticks after boot.
     pub fn start_time(self) -> u64 {
         self.start_time
     }
 
-    /// Whether this is its `NOTIFY_SOCKET`.
+    /// Whether `socket` is the process's `NOTIFY_SOCKET`.
     pub fn notifies(self, socket: &Path) -> bool {
         let environment = std::fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
         let wanted = [b"NOTIFY_SOCKET=", socket.as_os_str().as_encoded_bytes()].concat();
@@ -63,7 +60,7 @@ impl Process {
             .any(|variable| variable == wanted)
     }
 
-    /// Returns its arguments after the word `command`; empty if it has exited.
+    /// Returns the process's arguments after the word `command`; empty if it has exited.
     pub fn options(self, command: &str) -> Vec<String> {
         let bytes = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         if !self.is_alive() {
@@ -80,29 +77,29 @@ impl Process {
             .collect()
     }
 
-    /// Returns the path of its binary, or of the replacement if the binary was replaced.
+    /// Returns the path of the process's binary, or of the replacement if the binary was replaced.
     pub fn program(self) -> Option<PathBuf> {
         existing_binary(std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?)
     }
 
-    /// Whether it runs the same binary as this process; also true if that cannot be determined.
+    /// Whether the process runs the same binary as the caller; also true if that cannot be determined.
     pub fn has_our_program(self) -> bool {
         let theirs = inode(format!("/proc/{}/exe", self.pid));
         theirs.is_none_or(|theirs| inode("/proc/self/exe") == Some(theirs))
     }
 
-    /// Whether our binary has replaced its binary, usually as a new version. A copy at another path might just as well be older.
+    /// Whether the caller's binary has replaced the process's binary, usually as a new version. A copy at another path does not count,
+    /// because it might be older.
     pub fn is_outdated(self) -> bool {
         let is_ours = |path| inode(path) == inode("/proc/self/exe");
         !self.has_our_program() && self.program().is_some_and(is_ours)
     }
 
-    /// Whether this process still runs.
     pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Whether it has been killed but has not exited yet, which takes a while on a busy machine.
+    /// Whether the process has been killed but has not exited yet, which takes a while on a busy machine.
     pub fn is_dying(self) -> bool {
         let read =
             |what: &str| std::fs::read_to_string(format!("/proc/{}/{what}", self.pid)).unwrap_or_default();
@@ -132,9 +129,9 @@ impl Process {
         wait_readable(&fd, timeout)
     }
 
-    /// Asks it to exit, and sends SIGKILL after `timeout`.
+    /// Asks the process to exit, and sends SIGKILL after `timeout`.
     pub fn end(self, timeout: Duration) {
-        // SIGTERM alone would begin a drain, and SIGINT is ignored by a background job that has no handler for it.
+        // Both signals are sent: SIGTERM alone would begin a drain, and a background job without a handler ignores SIGINT.
         self.signal(Signal::SIGINT);
         self.signal(Signal::SIGTERM);
         if !self.wait(timeout) {
@@ -153,7 +150,7 @@ impl Process {
             .with_context(|| format!("write {path:?}"))
     }
 
-    /// Records the calling process as that of a role of `skiff up`, unless another has it.
+    /// Records the calling process under a role of `skiff up`. Fails if another process has that role.
     pub fn record_current(run: &Path, role: &str) -> Result<()> {
         let (path, current) = (file(run, role), Self::current().context("inspect this process")?);
         if let Some(other) = Self::load(&path).filter(|other| *other != current) {
@@ -229,7 +226,7 @@ fn inode(path: impl AsRef<Path>) -> Option<(u64, u64)> {
 /// Returns the path for starting this program again, which is its replacement if it was replaced.
 pub fn own_program() -> PathBuf {
     let shown = std::env::current_exe().ok();
-    // Not /proc/self: another process may execute the path.
+    // The fallback avoids /proc/self, because another process may execute the path.
     shown
         .and_then(existing_binary)
         .unwrap_or_else(|| format!("/proc/{}/exe", std::process::id()).into())
@@ -283,20 +280,24 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     files.into_iter().filter_map(|file| Process::load(&file))
 }
 
-/// Makes the record of a process name none. The file stays, so that a successor can be recorded on a full disk.
+pub fn is_running(run: &Path, role: &str) -> bool {
+    running(run, role).next().is_some()
+}
+
+/// Invalidates the record of a process. The file stays, so that a successor can be recorded on a full disk.
 pub fn unregister(run: &Path, role: &str, process: Process) -> Result<()> {
     let none = Process {
         start_time: 0,
         ..process
     };
-    let files = [file(run, role), foreground_file(run, role)];
-    files
-        .iter()
-        .filter(|file| Process::load(file) == Some(process))
-        .try_for_each(|file| none.save(file))
+    for file in [file(run, role), foreground_file(run, role)] {
+        if Process::load(&file) == Some(process) {
+            none.save(&file)?;
+        }
+    }
+    Ok(())
 }
 
-/// The roles of skiff's processes.
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
 pub const SWITCH: &str = "switch";
 /// The files of the switch's router, in the run directory.
@@ -306,10 +307,15 @@ pub const SWITCH_MONITOR: &str = "switch-monitor";
 pub const SWITCH_ROLES: [&str; 2] = [SWITCH_MONITOR, SWITCH];
 pub const ALL_ROLES: [&str; 5] = ["monitor", "server", "agent", SWITCH_MONITOR, SWITCH];
 
-/// Returns a process of `skiff up`. One that was just killed does not count, but it must have exited before its replacement can start.
+/// Returns the process of `skiff up` that has this role. If that process was just killed, waits for its exit, so that a replacement can
+/// start, and returns `None`.
 pub fn surviving(run: &Path, role: &str) -> Option<Process> {
-    Process::load(&file(run, role))
-        .filter(|process| !process.is_dying() || !process.wait(Duration::from_secs(30)))
+    let process = Process::load(&file(run, role))?;
+    if !process.is_dying() {
+        return Some(process);
+    }
+    let has_exited = process.wait(Duration::from_secs(30));
+    (!has_exited).then_some(process)
 }
 
 /// Refuses a run directory with records of a newer release, whose processes would otherwise look stopped.
@@ -388,7 +394,7 @@ mod tests {
         let piped = || std::process::Stdio::piped();
         let mut cat = std::process::Command::new("cat");
         let mut child = cat.arg("-").stdin(piped()).stdout(piped()).spawn().unwrap();
-        // Its arguments become readable a moment after the start, at the latest when it responds.
+        // The child's arguments become readable a moment after its start, at the latest when it responds.
         child.stdin.as_mut().unwrap().write_all(b"!").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let process = Process::of(child.id() as i32).unwrap();

@@ -15,15 +15,16 @@ use super::{
     process::{self, Process},
 };
 
-/// Set by a parent that starts a successor when its child retires. The monitor of 0.2.0 would wait for the child's exit.
+/// The environment variable by which a parent promises to start a successor when its child retires. The monitor of 0.2.0 would wait for the
+/// child's exit.
 pub const VARIABLE: &str = "SKIFF_HANDOVER";
 const PREFIX: &str = "draining-";
 const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// Bounds the memory and descriptors of a series of restarts.
+/// The most retired processes of one role. This bounds the memory and descriptors of a series of restarts.
 const MAX_PROCESSES: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns a directory that earlier releases know and remove.
+/// Returns the directory for a role's records, which earlier releases also know and remove.
 fn dir(run: &Path, role: &str) -> PathBuf {
     run.join(if role == process::SWITCH {
         process::SWITCH_DIR
@@ -33,8 +34,7 @@ fn dir(run: &Path, role: &str) -> PathBuf {
 }
 
 fn records(run: &Path, role: &str) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(dir(run, role)).into_iter().flatten().flatten();
-    entries
+    crate::paths::entries(&dir(run, role))
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .map(|entry| entry.path())
 }
@@ -48,7 +48,7 @@ pub fn all(run: &Path, role: &str) -> Vec<Process> {
     all
 }
 
-/// Returns the settings of the calling process, whose `--drain-timeout` is given.
+/// Returns the restart settings of the calling process, given its `--drain-timeout`.
 pub fn config(run: &Path, role: &str, drain_timeout: Option<Duration>) -> RestartConfig {
     RestartConfig {
         drain_timeout: match std::env::var_os(VARIABLE) {
@@ -74,7 +74,7 @@ pub fn record_current(run: &Path, role: &str) -> Result<()> {
     let current = Process::current().context("inspect this process")?;
     current.save(&dir(run, role).join(format!("{PREFIX}{}.json", current.pid())))?;
     process::unregister(run, role, current)?;
-    // During an upgrade no monitor listens.
+    // The error is ignored, because no monitor listens during an upgrade.
     let _ = notify::send("STOPPING=1");
     Ok(())
 }
@@ -91,7 +91,8 @@ pub fn retire(run: &Path, role: &str, process: Process) {
     let deadline = Instant::now() + CHILD_STOP_TIMEOUT;
     while !has_left(run, role, process) {
         if Instant::now() > deadline {
-            return process.end(Duration::ZERO);
+            process.end(Duration::ZERO);
+            return;
         }
         process.wait(POLL_INTERVAL);
     }

@@ -77,7 +77,7 @@ pub fn enter() {
     }
 }
 
-/// Whether an agent does as well with its parent in this cgroup: it needs no cgroup of its own, or can get a scope.
+/// Whether an agent keeps its limits if its parent is in the same cgroup: the agent needs no cgroup of its own, or can get a scope.
 pub fn allows_parent() -> bool {
     getuid().is_root()
         || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
@@ -99,7 +99,7 @@ fn has_usable_cgroup() -> bool {
 
 fn systemd_run(more: &[&str]) -> Command {
     let mut command = Command::new("systemd-run");
-    // systemd-run finds the user's bus there.
+    // systemd-run finds the user's bus in the runtime directory.
     if let Some(dir) = paths::runtime_dir() {
         command.env("XDG_RUNTIME_DIR", dir);
     }

@@ -1,7 +1,7 @@
 //! The main process of `skiff-agent.service`, and the agent's parent.
 //!
-//! systemd starts the next agent only when the main process has exited, and a draining agent goes on. So this process exits in its
-//! place. It passes notifications on, because systemd accepts only those of the main process.
+//! systemd starts the next agent only when the main process has exited, but a draining agent keeps running. This process therefore exits in
+//! the agent's place. It passes notifications on, because systemd accepts only those of the main process.
 
 use std::{
     os::{
@@ -53,7 +53,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     paths.create()?;
     std::fs::create_dir_all(run.join(ROLE)).with_context(|| format!("create a directory in {run:?}"))?;
     let socket_path = run.join(ROLE).join("notify.sock");
-    // The agent of a main process that was killed.
+    // If an earlier main process was killed, its agent still runs and must retire.
     for orphan in process::running(run, ROLE).filter(|agent| agent.notifies(&socket_path)) {
         retired::retire(run, ROLE, orphan);
     }
@@ -85,7 +85,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
                 Signal::SIGCHLD => {}
                 Signal::SIGPWR => agent.signal(Signal::SIGPWR),
                 signal => {
-                    // The agent must not wait for room in it.
+                    // The socket is closed so that the agent cannot block on sending to it.
                     drop(socket);
                     if signal == Signal::SIGTERM && will_restart() {
                         retired::retire(run, ROLE, agent);

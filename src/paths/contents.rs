@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use skiff_control::members::identity::Identity;
 
-use super::run_dir;
+use super::{entries, run_dir};
 use crate::{
     cluster::FixedSettings,
     commands::{backup, reset, up},
@@ -18,7 +18,7 @@ use crate::{
     monitor::process,
 };
 
-/// Everything skiff makes in the data directory. `agent` is the volume store's to remove.
+/// The entries that skiff makes in the data directory. Only the volume store removes `agent`.
 pub const IN_DATA: &[&str] = &[
     "agent",
     "cluster.json",
@@ -42,7 +42,7 @@ pub const IN_DATA: &[&str] = &[
     crate::manifests::inventory::FILE,
     up::FLAGS_FILE,
 ];
-/// Everything skiff makes in the run directory.
+/// The entries that skiff makes in the run directory.
 pub const IN_RUN: &[&str] = &[
     "agent",
     "agent.foreground.json",
@@ -114,7 +114,7 @@ fn has_content(path: &Path) -> bool {
     }
 }
 
-/// Whether a directory has an entry that counts, or cannot be read.
+/// Whether a directory has an entry that `counts` accepts, or cannot be read.
 fn has_entry(dir: &Path, counts: impl Fn(&Path) -> bool) -> bool {
     let counts = |entry: io::Result<fs::DirEntry>| entry.map_or(true, |entry| counts(&entry.path()));
     fs::read_dir(dir).map_or(true, |mut entries| entries.any(counts))
@@ -143,7 +143,7 @@ pub fn check_roles(data: &Path, run: &Path) -> Result<()> {
     Ok(())
 }
 
-/// As [`check_own`] for a directory that skiff is about to use. A store, keys and volumes may have been copied into it.
+/// Applies [`check_own`] to a directory that skiff is about to use. A store, keys and volumes may have been copied into it.
 pub fn check_usable(dir: &Path, names: &[&str]) -> Result<()> {
     let mut names = names.to_vec();
     names.retain(|name| match *name {
@@ -166,7 +166,7 @@ fn markers(name: &str) -> &'static [&'static str] {
     }
 }
 
-/// Whether skiff made all of the directory with one of its names.
+/// Whether skiff made everything in the directory at `path`, whose name is `name`.
 fn is_made(name: &str, path: &Path) -> bool {
     ["agent", process::SWITCH_DIR].contains(&name)
         || markers(name).iter().any(|marker| path.join(marker).exists())
@@ -196,9 +196,8 @@ fn is_made_in(parent: &str, name: &str) -> bool {
 
 /// Removes skiff's files from a directory, and the directory itself if it is then empty.
 pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
-    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries(dir).map(|entry| entry.path()).collect();
-    // Files last: they identify the directory as ours if another removal fails.
+    // Files are removed last, because they identify the directory as skiff's if another removal fails.
     found.sort_by_key(|path| !path.is_dir());
     for path in &found {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -22,7 +22,7 @@ pub struct Paths {
     pub data: PathBuf,
     /// Runtime state: sockets, PIDs, pods.
     pub run: PathBuf,
-    /// Set if the cluster was selected by name.
+    /// The cluster's name, if it was selected by name.
     name: Option<String>,
 }
 
@@ -50,7 +50,6 @@ impl Paths {
         Ok(paths)
     }
 
-    /// Takes both directories as they are.
     pub fn new(data: PathBuf, run: PathBuf) -> Self {
         Self {
             data,
@@ -68,7 +67,7 @@ impl Paths {
         Ok(())
     }
 
-    /// Returns the directories of a named cluster, where these are the unnamed one's.
+    /// Returns the directories of a named cluster. `self` has those of the unnamed cluster.
     pub fn named(&self, name: &str, run: Option<PathBuf>) -> Result<Self> {
         Ok(Self {
             name: Some(name.to_owned()),
@@ -76,7 +75,7 @@ impl Paths {
         })
     }
 
-    /// Fails if either directory is in use with another partner or in the other role, or if another user created the run directory.
+    /// Fails if either directory is paired with another directory or used in the other role, or if another user created the run directory.
     pub fn check_pair(&self) -> Result<()> {
         self.check_run_dir_owner()?;
         contents::check_roles(&self.data, &self.run)?;
@@ -104,7 +103,7 @@ impl Paths {
 
     /// Keeps other users from taking over the run directory while its entries are removed.
     pub fn secure_run_dir(&self) -> Result<()> {
-        // Where this user cannot create it, it exists or holds nothing.
+        // If this user cannot create the directory, it either exists already or holds nothing.
         let _ = std::fs::DirBuilder::new().mode(0o700).create(&self.run);
         self.check_run_dir_owner()
     }
@@ -119,8 +118,8 @@ impl Paths {
         real(&self.data.join("agent")).starts_with(real(&self.run.join("agent")))
     }
 
-    /// Creates both with mode 0700, and records them as a pair. Refuses another user's directories, and those
-    /// with files that skiff would mistake for its own.
+    /// Creates both directories with mode 0700, and records them as a pair. Refuses another user's directories, and those with files that
+    /// skiff would mistake for its own.
     pub fn create(&self) -> Result<()> {
         contents::check_usable(&self.data, IN_DATA)?;
         contents::check_usable(&self.run, IN_RUN)?;
@@ -191,12 +190,12 @@ impl Paths {
         self.data.join("pki")
     }
 
-    /// The record of scheduled backups, and by default the backups. Unlike snapshots, they contain keys.
+    /// The directory for the ledger of scheduled backups, and by default for the backups. Unlike snapshots, backups contain keys.
     pub fn scheduled_backups(&self) -> PathBuf {
         self.data.join("scheduled-backups")
     }
 
-    /// Automatic snapshots.
+    /// The directory for automatic snapshots.
     pub fn snapshots(&self) -> PathBuf {
         self.data.join("snapshots")
     }
@@ -220,6 +219,11 @@ impl Paths {
     pub fn node_kubeconfig(&self) -> PathBuf {
         self.data.join("node.kubeconfig")
     }
+}
+
+/// Returns the readable entries of a directory; none if the directory cannot be read.
+pub fn entries(dir: &Path) -> impl Iterator<Item = std::fs::DirEntry> + use<> {
+    std::fs::read_dir(dir).into_iter().flatten().flatten()
 }
 
 /// Returns the files of this name in the directories of `PATH`, in its order.

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-/// The variable that names a cluster.
 pub const VARIABLE: &str = "SKIFF_CLUSTER";
 const DIR: &str = "clusters";
 
@@ -10,7 +9,7 @@ pub fn data_dir(base: &Path, name: &str) -> PathBuf {
     base.join(DIR).join(name)
 }
 
-/// The inverse of [`data_dir`].
+/// Returns the base directory of a named cluster's data directory: the inverse of [`data_dir`].
 pub fn base(data: &Path) -> Option<&Path> {
     data.parent().filter(|parent| parent.ends_with(DIR))?.parent()
 }
@@ -22,8 +21,7 @@ pub fn remove_if_empty(base: &Path) {
 
 /// Returns the names of the clusters, sorted.
 pub fn names(base: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(base.join(DIR)).into_iter().flatten().flatten();
-    let clusters = entries.filter(|entry| super::is_marked(&entry.path()));
+    let clusters = super::entries(&base.join(DIR)).filter(|entry| super::is_marked(&entry.path()));
     let mut names: Vec<_> = clusters
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect();

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use skiff_support::versioned::Format;
 
-use super::{MAX_RUN_DIR_BYTES, Paths, is_same, real};
+use super::{MAX_RUN_DIR_BYTES, Paths, entries, is_same, real};
 use crate::monitor::process::{self, Process};
 
 pub(super) const RECORD: &str = "run-dir.json";
@@ -42,13 +42,13 @@ struct Owner {
 /// The state of a run directory, as seen from one data directory.
 #[derive(Debug, PartialEq, Eq)]
 enum Usage {
-    /// Its processes or pods run there.
+    /// The data directory's processes or pods run there.
     Active,
-    /// It was the last to use the directory, and nothing runs.
+    /// The data directory was the last to use the run directory, and nothing runs there.
     Idle,
-    /// Nothing runs there.
+    /// Nothing runs there, and the data directory was not the last to use it.
     Free,
-    /// Another cluster runs there, with this data directory if that can be told.
+    /// Another cluster runs there. Holds that cluster's data directory, if it is known.
     Taken(Option<PathBuf>),
 }
 
@@ -63,7 +63,7 @@ impl RunDirLocator {
     /// Returns the run directory of `data`. `is_default` says whether that is the default data directory.
     pub fn find(&self, data: &Path, is_default: bool, given: Option<PathBuf>) -> PathBuf {
         if let Some(given) = given {
-            // The names of the host's links and firewall tables depend on the spelling.
+            // The recorded spelling of the path is preferred, because the names of the host's links and firewall tables depend on it.
             return recorded(data).filter(|run| is_same(run, &given)).unwrap_or(given);
         }
         let known = self.known(data);
@@ -113,7 +113,7 @@ impl RunDirLocator {
         own.map(|run| (run.clone(), usage(&run, data))).collect()
     }
 
-    /// Fails if either directory is in use with another partner.
+    /// Fails if either directory is in use together with a different one.
     pub fn check(&self, Paths { data, run, .. }: &Paths) -> Result<()> {
         match usage(run, data) {
             Usage::Active => return Ok(()),
@@ -139,15 +139,14 @@ impl RunDirLocator {
     pub fn claim(&self, paths: &Paths) -> Result<()> {
         let Paths { data, run, .. } = paths;
         let is_recorded = recorded(data).as_ref() == Some(run);
-        let _data = (!is_recorded).then(|| lock(data)).transpose()?;
-        let _run = (is_recorded || !is_same(data, run))
-            .then(|| lock(run))
-            .transpose()?;
+        let _data = if is_recorded { None } else { Some(lock(data)?) };
+        let is_run_locked = !is_recorded && is_same(data, run);
+        let _run = if is_run_locked { None } else { Some(lock(run)?) };
         self.check(paths)?;
         let is_claimed = owner(run).is_some_and(|owner| {
             is_same(&owner.data_dir, data) && owner.claimant.is_some_and(Process::is_alive)
         });
-        // JSON cannot hold other paths. Their processes and pods still identify the owner.
+        // JSON cannot hold a path that is not UTF-8. For such a path, processes and pods still identify the owner.
         let data_dir = real(data);
         if !is_claimed && data_dir.to_str().is_some() {
             let claimant = Process::current();
@@ -159,7 +158,7 @@ impl RunDirLocator {
         Ok(())
     }
 
-    /// Fails unless the run directory shows all pods of the node. No other can take its place until the result is dropped.
+    /// Fails unless the run directory shows all pods of the node. No other run directory can take its place until the result is dropped.
     pub fn pin(&self, paths: &Paths) -> Result<File> {
         let Paths { data, run, .. } = paths;
         let pinned = File::open(data).and_then(|dir| dir.lock_shared().map(|()| dir));
@@ -171,7 +170,7 @@ impl RunDirLocator {
         };
         let has_agent = File::open(paths.forwarder()).is_ok_and(|file| file.try_lock_shared().is_err());
         let is_known = match usage(run, data) {
-            _ if has_agent => process::running(run, "agent").next().is_some(),
+            _ if has_agent => process::is_running(run, "agent"),
             Usage::Active | Usage::Idle => !has_pods || run.join("agent/lock").exists(),
             _ => !has_pods,
         };
@@ -181,7 +180,7 @@ impl RunDirLocator {
              was started with. After a reboot, start the node or run `{} down` first",
             paths.command()
         );
-        // Otherwise an agent could start with the recorded directory, for which it takes no lock.
+        // The stale record is removed, or an agent could start with the recorded directory, for which it takes no lock.
         if recorded(data).is_some_and(|recorded| recorded != *run) {
             let path = data.join(RECORD);
             fs::remove_file(&path).with_context(|| format!("remove {path:?}"))?;
@@ -196,7 +195,7 @@ fn lock(dir: &Path) -> Result<File> {
     locked.with_context(|| format!("{dir:?} is locked by another command, such as `skiff volume import`"))
 }
 
-/// Writes a record, unless the disk is full: a cluster must start then too.
+/// Writes a record. A full disk is not an error, because a cluster must start then too.
 fn save(path: &Path, record: &impl Serialize) -> Result<()> {
     match skiff_control::pki::write_private(path, &FORMAT.encode(record)) {
         Err(error) if skiff_support::error_chain::is_disk_full(&error) => Ok(()),
@@ -226,11 +225,7 @@ fn usage(run: &Path, data: &Path) -> Usage {
         Some(found) => return Usage::Taken(Some(found)),
         None => {}
     }
-    let pods = fs::read_dir(run.join("agent/pods"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let pods: Vec<_> = pods.collect();
+    let pods: Vec<_> = entries(&run.join("agent/pods")).collect();
     let has_pods = |data: &Path| {
         pods.iter()
             .any(|pod| data.join("agent/pods").join(pod.file_name()).exists())
@@ -258,11 +253,9 @@ fn usage(run: &Path, data: &Path) -> Usage {
 
 /// Finds the data directory of a process: from the file that a server or an agent locks there, or else from its arguments.
 fn data_dir_of(process: Process) -> Option<PathBuf> {
-    // They are opened early, and a server may have many thousands of connections.
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", process.pid()))
-        .into_iter()
-        .flatten();
-    let locked = descriptors.flatten().take(1024).find_map(|entry| {
+    // Only the first descriptors are read: the lock files are opened early, and a server may have many thousands of connections.
+    let descriptors = entries(format!("/proc/{}/fd", process.pid()).as_ref());
+    let locked = descriptors.take(1024).find_map(|entry| {
         let target = fs::read_link(entry.path()).ok()?;
         let name = target.file_name()?.to_str()?.trim_end_matches(" (deleted)");
         matches!(name, "server.lock" | "forwarder").then(|| target.parent().map(Path::to_owned))?

@@ -18,7 +18,7 @@ pub(super) enum Destination {
     Directory(PathBuf),
     S3 {
         remote: Box<Remote>,
-        /// Holds the backup during its upload, in a file without a name.
+        /// The directory that holds a backup during its upload, in a file without a name.
         staging: PathBuf,
     },
 }
@@ -39,7 +39,7 @@ impl Destination {
                 .with_context(|| format!("write to {dir:?}")),
             Self::S3 { remote, staging } => {
                 let stage = |dir: &Path| require_space(dir, bytes).and_then(|()| tempfile::tempfile_in(dir));
-                // The backup is encrypted, so it may leave a full data disk.
+                // The backup is encrypted, so it may be staged in the temporary directory if the data disk is full.
                 let file = stage(staging)
                     .or_else(|error| stage(&std::env::temp_dir()).map_err(|_| error))
                     .and_then(|mut file| fill(&mut file).map(|()| file))
@@ -68,13 +68,11 @@ impl Destination {
     }
 }
 
-/// Leaves room for a checkpoint and as much log, because the store may share the disk.
+/// Fails unless the disk has room for a backup of `bytes`, a checkpoint and as much log, because the store may share the disk.
 fn require_space(dir: &Path, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
-    let (free, needed) = (
-        disk.f_bavail.saturating_mul(disk.f_frsize),
-        3 * bytes + LOG_ALLOWANCE_BYTES,
-    );
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let needed = 3 * bytes + LOG_ALLOWANCE_BYTES;
     // Some network filesystems report no size.
     if free >= needed || disk.f_blocks == 0 {
         return Ok(());

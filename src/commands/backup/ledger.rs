@@ -1,4 +1,5 @@
-//! The record of the scheduled backups that this server wrote. Only names in it are pruned, in its order and not by the clock.
+//! The ledger: the record of the scheduled backups that this server wrote. Only backups that it names are pruned, in its order and not by
+//! the clock.
 
 use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
@@ -12,18 +13,18 @@ use crate::{
     store_origin::{self, Origin},
 };
 
-/// The record's name in `scheduled-backups`, and in the run directory while the data disk is full.
+/// The ledger's file name in `scheduled-backups`, and in the run directory while the data disk is full.
 pub const FILE: &str = "scheduled-backups.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it",
 };
-/// Bounds the record while writes or deletions keep failing.
+/// Bounds the ledger while writes or deletions keep failing.
 const MAX_OBSOLETE: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// A restored or copied store has another origin, so it inherits no backups to prune.
+    /// The store that the backups are of. A restored or copied store has another origin, so it inherits no backups to prune.
     origin: Option<Origin>,
     /// Complete backups, oldest first.
     pub kept: Vec<String>,
@@ -49,7 +50,7 @@ impl BackupStatus {
 }
 
 impl Ledger {
-    /// Returns an empty record in place of one that is unreadable or another store's.
+    /// Reads the ledger. Returns an empty one if the file is unreadable or belongs to another store.
     fn load(paths: &Paths) -> Self {
         let found = [&paths.run, &paths.scheduled_backups()]
             .map(|dir| FORMAT.read::<Self>(&dir.join(FILE)).ok().flatten());
@@ -64,7 +65,7 @@ impl Ledger {
         found.into_iter().flatten().find(is_valid).unwrap_or_default()
     }
 
-    /// Returns the record of this destination. The backups in an earlier one are forgotten, and so stay.
+    /// Returns the ledger of this destination. Backups in an earlier destination are forgotten, and so are never pruned.
     pub fn open(paths: &Paths, destination: String) -> Self {
         let ledger = Self::load(paths);
         if ledger.status.destination == destination {
@@ -80,7 +81,7 @@ impl Ledger {
         }
     }
 
-    /// Saves the record in the data directory, or else in the run directory: a full disk must not stop backups to another one.
+    /// Saves the ledger in the data directory, or else in the run directory: a full disk must not stop backups to another disk.
     pub fn save(&self, paths: &Paths) -> io::Result<()> {
         let write = |dir: &Path| {
             AtomicFile::new(&dir.join(FILE))
@@ -96,7 +97,8 @@ impl Ledger {
         }
     }
 
-    /// Follows a `chown` or relabelling of the open store, which cannot be a copy. Returns whether there was one.
+    /// Updates the origin after a `chown` or relabelling of the store, which cannot be a copy while it is open. Returns whether the origin
+    /// changed.
     pub fn refresh_origin(&mut self, paths: &Paths) -> bool {
         std::mem::replace(&mut self.origin, store_origin::current(paths)) != self.origin
     }
@@ -108,7 +110,7 @@ impl Ledger {
             now.strftime("%Y%m%dT%H%M%SZ"),
             rand::random::<u32>()
         );
-        // During an outage this forgets failed attempts, and not the expired backups before them.
+        // During an outage, truncating forgets failed attempts and keeps the expired backups that precede them.
         self.obsolete.truncate(MAX_OBSOLETE - 1);
         self.obsolete.push(name.clone());
         name
@@ -131,7 +133,7 @@ fn is_name(name: &str) -> bool {
     middle.is_some_and(|middle| shape(middle) == "00000000T000000Z-00000000")
 }
 
-/// Whether this is the name of a scheduled backup, of their record, or of the temporary file of either.
+/// Whether this is the name of a scheduled backup, of the ledger, or of the temporary file of either.
 pub fn is_scheduled_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
     name == FILE || is_name(name)

@@ -54,7 +54,7 @@ struct Manifest {
 }
 
 impl Manifest {
-    /// Call it after taking the snapshot: a rotation keeps former keys, so later keys still open it.
+    /// Encodes the manifest. Call this after taking the snapshot: a rotation keeps former keys, so later keys still open the snapshot.
     fn encode(cluster: FixedSettings, pki: &Pki) -> Result<String> {
         Ok(FORMAT.encode(&Self {
             release: env!("CARGO_PKG_VERSION").into(),
@@ -76,7 +76,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let scratch = scratch(paths)?;
     let snapshot = scratch.path().join(SNAPSHOT);
     let summary = snapshots::take(paths, &snapshot)?;
-    // The first of several nodes may have missed a rotation.
+    // The keys come from a serving server, because the first of several nodes may have missed a rotation.
     let server = crate::local_nodes::command::serving_server(paths)?;
     let manifest = Manifest::encode(cluster, &Pki::open(&server.as_ref().unwrap_or(paths).pki())?)?;
     let is_encrypted = encryptor.is_some();
@@ -121,7 +121,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let (manifest, pins) =
         verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
     let has_keys = paths.ca_key().exists();
-    // After a reset, or an interrupted restore.
+    // This file remains after a reset or an interrupted restore.
     let was_server = paths.data.join("member.json").exists();
     ensure!(
         (!paths.is_node_only() || was_server) && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),
@@ -156,7 +156,6 @@ fn scratch(paths: &Paths) -> Result<tempfile::TempDir> {
     made.with_context(|| format!("create a directory in {parent:?}"))
 }
 
-/// Runs a future on this thread.
 fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

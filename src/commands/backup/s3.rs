@@ -1,4 +1,4 @@
-//! The bucket of scheduled backups. Credentials come from one file, and from nowhere else.
+//! The S3 bucket of scheduled backups. Credentials are read only from the configured file.
 
 use std::{
     fs::File,
@@ -13,11 +13,11 @@ use skiff_backup_repository::{
     s3::{Client, Credentials, Signer, Upload, Url, is_loopback},
 };
 
-/// How long a request is repeated. The schedule then reports the failure, and starts again with a new backup.
+/// How long a request is retried. The schedule then reports the failure, and starts again with a new backup.
 const RETRY_TIME: Duration = Duration::from_secs(120);
 const MAX_CREDENTIALS_BYTES: u64 = 64 << 10;
 
-/// No variant quotes a URL or the credentials file, which may hold secrets.
+/// A failure to use the bucket. No variant quotes a URL or the credentials file, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum S3Error {
     #[error(
@@ -37,9 +37,9 @@ pub enum S3Error {
 /// A prefix in a bucket. Its methods block.
 #[derive(Clone)]
 pub(super) struct Remote {
-    /// Its URL, with a final slash.
+    /// The bucket's URL, with a final slash.
     bucket: String,
-    /// Empty, or ends with a slash.
+    /// The prefix of the objects' keys. It is empty or ends with a slash.
     prefix: String,
     region: String,
     credentials_file: PathBuf,
@@ -67,12 +67,11 @@ impl Remote {
         format!("{}{}", self.bucket, self.prefix)
     }
 
-    /// Reads the file. Each request does, so that new credentials need no restart.
+    /// Reads the credentials file. Each request calls this, so that new credentials need no restart.
     pub fn credentials(&self) -> Result<Credentials, S3Error> {
         read_credentials(&self.credentials_file)
     }
 
-    /// Uploads a whole file.
     pub fn put(&self, name: &str, file: File) -> Result<(), S3Error> {
         let (client, permits) = self.connect()?;
         Ok(client.write(&permits, name, &Upload::File(file.into()))?)
@@ -89,16 +88,10 @@ impl Remote {
         let mut client = Client::open(&self.bucket, None)?;
         client.retry_for(RETRY_TIME);
         let permits: Permits = Box::new(move |operation, checksum| {
-            let Self {
-                bucket,
-                prefix,
-                region,
-                ..
-            } = &remote;
             Signer {
-                bucket,
-                prefix,
-                region,
+                bucket: &remote.bucket,
+                prefix: &remote.prefix,
+                region: &remote.region,
                 credentials: credentials.clone(),
             }
             .sign(operation, checksum)

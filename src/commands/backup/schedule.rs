@@ -21,7 +21,7 @@ use crate::{cli::ScheduleArgs, cluster::FixedSettings, output::error_chain, path
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 const DEFAULT_KEEP: u16 = 3;
 const DEFAULT_REGION: &str = "us-east-1";
-/// The age of a store at its first backup. A new one has nothing to save.
+/// The age of a store at its first backup. A new store has nothing to save.
 const FIRST_DELAY: Duration = Duration::from_secs(3600);
 /// The time between retries, and between readings of a clock that may have jumped.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Refuses settings that can never work. Reads no file.
+    /// Validates the settings and refuses those that can never work. Reads no file.
     pub fn new(paths: &Paths, args: &ScheduleArgs) -> Result<Self> {
         let interval = args.backup_interval.unwrap_or(DEFAULT_INTERVAL);
         ensure!(
@@ -148,8 +148,9 @@ impl Schedule {
                 ledger.status.last_success,
                 Timestamp::now(),
             );
-            let has_changed = ledger.refresh_origin(&self.paths) || pause.is_zero();
+            let mut has_changed = ledger.refresh_origin(&self.paths);
             if pause.is_zero() {
+                has_changed = true;
                 if let Err(error) = self.take(store, pki, &mut ledger) {
                     let error = error_chain(&error);
                     tracing::warn!(%error, "scheduled backup failed");
@@ -215,7 +216,8 @@ impl Schedule {
     }
 }
 
-/// Counts from stored times, so that restarts neither delay nor add backups. A time in the future makes one due at once.
+/// Returns the time until the next backup. Counts from stored times, so that restarts neither delay nor add backups. A stored time in the
+/// future makes a backup due at once.
 fn time_until_due(
     interval: Duration,
     created: Timestamp,
@@ -253,12 +255,12 @@ mod tests {
     fn parse(dir: &tempfile::TempDir, flags: &str) -> Result<Schedule> {
         let paths = Paths::new(dir.path().into(), dir.path().into());
         let words: Vec<_> = flags.split(' ').map(str::to_owned).collect();
-        // As the monitor passes them on.
+        // The flags take the round trip through the monitor's command line.
         let words = crate::monitor::arguments(&UpArgs::of(&words)?);
         Schedule::new(&paths, &UpArgs::of(&words)?.server.backups)
     }
 
-    /// Takes a backup as a server does that has just started.
+    /// Takes a backup as a freshly started server would.
     fn take(schedule: &Schedule, at: i64, bytes: u64) -> Result<PathBuf> {
         let mut ledger = Ledger::open(&schedule.paths, schedule.destination.name());
         schedule.rotate(&mut ledger, hour(at), bytes, |file| file.write_all(b"backup"))?;

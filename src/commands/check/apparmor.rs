@@ -6,7 +6,7 @@ use skiff_runtime::apparmor::{self, DEFAULT_FILE, DEFAULT_NAME};
 use super::{Distribution, Finding};
 use crate::{monitor::process, output::shell_word};
 
-/// Returns `None` on a host without AppArmor.
+/// Checks the default profile. Returns `None` on a host without AppArmor.
 pub(super) fn check() -> Option<Finding> {
     let what = "AppArmor";
     if !apparmor::is_enabled() {

@@ -21,7 +21,6 @@ use crate::{
 };
 use distribution::Distribution;
 
-/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Ok,
@@ -35,35 +34,36 @@ struct Finding {
     level: Level,
     what: &'static str,
     text: String,
-    /// Command that fixes it, to be run as root.
+    /// The command that fixes the problem, to be run as root.
     remedy: Option<String>,
 }
 
 impl Finding {
-    fn ok(what: &'static str, text: impl Into<String>) -> Self {
+    /// Creates a finding without a remedy.
+    fn new(level: Level, what: &'static str, text: impl Into<String>) -> Self {
         Self {
-            level: Level::Ok,
+            level,
             what,
             text: text.into(),
             remedy: None,
         }
     }
 
+    fn ok(what: &'static str, text: impl Into<String>) -> Self {
+        Self::new(Level::Ok, what, text)
+    }
+
     fn limited(what: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
-            level: Level::Limited,
-            what,
-            text: text.into(),
             remedy: Some(remedy.into()),
+            ..Self::new(Level::Limited, what, text)
         }
     }
 
     fn missing(what: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
-            level: Level::Missing,
-            what,
-            text: text.into(),
             remedy: Some(remedy.into()),
+            ..Self::new(Level::Missing, what, text)
         }
     }
 }
@@ -82,7 +82,9 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     let namespaces = namespaces::check();
     let has_namespaces = namespaces.level == Level::Ok;
     let mut findings = vec![kernel(), namespaces, id_ranges(), overlay(paths)];
-    findings.extend(has_namespaces.then(nftables));
+    if has_namespaces {
+        findings.push(nftables());
+    }
     findings.extend([cgroups(), ca_roots(), tun()]);
     findings.extend(stop_timeout::check());
     findings.extend(apparmor::check());
@@ -299,31 +301,24 @@ fn overlay(paths: &Paths) -> Finding {
         Err(error @ OverlayError::Unsupported) => {
             Finding::missing(what, error.to_string(), load_modules("overlay"))
         }
-        Err(error) => Finding {
-            level: Level::Missing,
-            what,
-            text: error.to_string(),
-            remedy: None,
-        },
+        Err(error) => Finding::new(Level::Missing, what, error.to_string()),
     }
 }
 
 /// Checks the cluster's address ranges, or those that a new cluster would get.
 fn address_ranges(paths: &Paths) -> Result<Finding> {
     let what = "address ranges";
-    let limited = |text| Finding {
-        level: Level::Limited,
-        what,
-        text,
-        remedy: None,
-    };
+    let limited = |text| Finding::new(Level::Limited, what, text);
     let fixed = match FixedSettings::read(&paths.data) {
         Ok(Some(fixed)) => fixed,
         Ok(None) => FixedSettings::proposed(&UpArgs::of(&[])?.server, &paths.data),
         Err(error) => return Ok(limited(error.to_string())),
     };
     let ranges = format!("pods {}, services {}", fixed.cluster_cidr, fixed.service_cidr);
-    Ok(fixed.overlap().map_or_else(|| Finding::ok(what, ranges), limited))
+    Ok(match fixed.overlap() {
+        Some(overlap) => limited(overlap),
+        None => Finding::ok(what, ranges),
+    })
 }
 
 fn cgroups() -> Finding {
@@ -376,7 +371,6 @@ fn cgroups() -> Finding {
     )
 }
 
-/// Returns the user's login name.
 pub fn login() -> String {
     skiff_node_agent::login(getuid()).unwrap_or_else(|| getuid().to_string())
 }
@@ -396,14 +390,13 @@ fn tun() -> Finding {
 fn port(port: u16) -> Finding {
     match TcpListener::bind(("0.0.0.0", port)) {
         Ok(_) => Finding::ok("port", format!("{port} is free")),
-        Err(error) => Finding {
-            level: Level::Limited,
-            what: "port",
-            text: format!(
+        Err(error) => Finding::new(
+            Level::Limited,
+            "port",
+            format!(
                 "{port}: {error} (fine if skiff is already running; otherwise choose another with --port)"
             ),
-            remedy: None,
-        },
+        ),
     }
 }
 

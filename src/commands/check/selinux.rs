@@ -7,7 +7,8 @@ use nix::unistd::getuid;
 use super::Finding;
 use crate::{monitor::process, output::shell_word};
 
-/// Returns `None` unless SELinux is enforcing and this is root. A user's service manager runs whatever the user can.
+/// Checks this binary's label. Returns `None` unless SELinux is enforcing and the user is root: a user's service manager runs whatever the
+/// user can.
 pub(super) fn check() -> Option<Finding> {
     if !getuid().is_root() || std::fs::read_to_string("/sys/fs/selinux/enforce").ok()?.trim() != "1" {
         return None;
@@ -18,7 +19,7 @@ pub(super) fn check() -> Option<Finding> {
     finding(&program, &String::from_utf8_lossy(&label[..length]))
 }
 
-/// Judges by the type's name. A local policy may allow more, so this is never more than a warning.
+/// Judges a label by the name of its type. A local policy may allow more, so the finding is at most a warning.
 fn finding(program: &Path, label: &str) -> Option<Finding> {
     let what = "SELinux";
     let kind = label.trim_end_matches('\0').split(':').nth(2)?;
@@ -27,7 +28,7 @@ fn finding(program: &Path, label: &str) -> Option<Finding> {
         return Some(Finding::ok(what, text));
     }
     let word = shell_word(&program.to_string_lossy());
-    // A file that was moved there has kept its old label.
+    // A file that was moved into one of these directories has kept its old label.
     let remedy = if program.starts_with("/usr/local/bin") || program.starts_with("/usr/bin") {
         format!("restorecon {word}")
     } else {

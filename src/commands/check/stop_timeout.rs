@@ -3,12 +3,12 @@
 use super::Finding;
 use crate::commands::install::{systemd, units::PODS_STOP_SECONDS};
 
-/// Drop-ins apply in the order of their names, and this one must follow Ubuntu's `timeout.conf`. It appends, because the file may
-/// hold other settings.
+/// The command that raises the timeout. Drop-ins apply in the order of their names, and this one must follow Ubuntu's `timeout.conf`. The
+/// command appends, because the file may hold other settings.
 const REMEDY: &str = "mkdir -p /etc/systemd/system/user@.service.d && printf '\\n[Service]\\nTimeoutStopSec=120\\n' \
                       >>/etc/systemd/system/user@.service.d/zz-skiff.conf && systemctl daemon-reload";
 
-/// Returns `None` for root, and where systemd cannot be asked.
+/// Checks the timeout of `user@.service`. Returns `None` for root, and if systemd cannot be queried.
 pub(super) fn check() -> Option<Finding> {
     if !systemd::is_user() || systemd::require().is_err() {
         return None;

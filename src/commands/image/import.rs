@@ -15,20 +15,21 @@ use crate::{
     progress,
 };
 
-/// Unpacks first and names last, so that a bad archive or a refused push changes no tag.
+/// Imports an archive. Unpacks first and sets names last, so that a bad archive or a refused push changes no tag.
 pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
-    let (name, progress) = (
-        name.map(str::to_owned).or(source.name.clone()),
-        Progress::default(),
-    );
+    let name = name.map(str::to_owned).or(source.name.clone());
+    let progress = Progress::default();
     let read = {
         let (store, name, progress) = (target.store.clone(), name.clone(), progress.clone());
         move || -> Result<(Archive, Option<Import>)> {
-            // /tmp is often in memory.
+            // The default is /var/tmp, because /tmp is often in memory.
             let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());
             let spool = store.as_ref().map_or(tmp.as_ref(), |store| store.spool());
             let archive = source.read(name.as_deref(), spool, &progress)?;
-            let import = store.map(|store| store.unpack(&archive, &progress)).transpose()?;
+            let import = match store {
+                Some(store) => Some(store.unpack(&archive, &progress)?),
+                None => None,
+            };
             Ok((archive, import))
         }
     };
@@ -67,9 +68,9 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
             .filter_map(|upload| upload.names.first().cloned())
             .collect(),
     };
-    names
-        .iter()
-        .for_each(|given| say!("imported {}", name.as_ref().unwrap_or(given)));
+    for given in &names {
+        say!("imported {}", name.as_ref().unwrap_or(given));
+    }
     if let Some(store) = &target.store
         && let count @ 1.. = store.count_dangling()?
     {
@@ -105,8 +106,8 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
     Ok(())
 }
 
-/// Whether a failed push leaves the import on this machine, as releases without cluster images did. It does not where the user may
-/// push, and other nodes would go on running the tag's old image.
+/// Whether the import may stay on this machine alone after a failed push. It may not if the user is allowed to push and other nodes would
+/// go on running the tag's old image.
 async fn may_stay(target: &Target, remote: &Remote, upload: &Upload, error: &anyhow::Error) -> bool {
     let is_shared =
         |image: &Listed| image.nodes.len() > 1 && image.names.iter().any(|name| upload.names.contains(name));

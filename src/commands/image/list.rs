@@ -23,10 +23,9 @@ pub fn print(cluster: &[Listed], local: &[Image]) {
             Listed { is_at_risk: true, .. } => " (at risk)",
             _ => "",
         };
-        listed
-            .names
-            .iter()
-            .for_each(|name| row(name, id, size, &format!("{nodes}{note}")));
+        for name in &listed.names {
+            row(name, id, size, &format!("{nodes}{note}"));
+        }
     }
     let unnamed = vec!["<none>".to_owned()];
     for image in local {

@@ -21,6 +21,7 @@ use crate::{
 /// The name of the ServiceAccount in `kube-system`, and of its role and binding.
 const PUSHER: &str = "skiff-image-pusher";
 const ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
+const PUBLIC_CONFIG_MAPS: &str = "/api/v1/namespaces/kube-public/configmaps";
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 const TOKEN_DAYS: u64 = 90;
 /// The programs of each group share their logins.
@@ -60,15 +61,8 @@ pub async fn run(remote: &Remote, prints_token: bool) -> Result<()> {
         "no container engine has logged in; --print-token gives the password for another client"
     );
     let hosting = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"localRegistryHosting.v1": format!("host: {}\n", json!(host))}});
-    // Without force: the user may advertise another registry.
-    if let Err(error) = apply(
-        remote,
-        "/api/v1/namespaces/kube-public/configmaps",
-        "local-registry-hosting",
-        hosting,
-    )
-    .await
-    {
+    // The ConfigMap is applied without force, because the user may advertise another registry.
+    if let Err(error) = apply(remote, PUBLIC_CONFIG_MAPS, "local-registry-hosting", hosting).await {
         eprintln!(
             "skiff: warning: the registry is not advertised to tools: {}",
             error_chain(&error)
@@ -97,20 +91,10 @@ async fn create_token(remote: &Remote) -> Result<String> {
         "subjects": [{"kind": "ServiceAccount", "namespace": "kube-system", "name": PUSHER}],
     });
     apply(remote, &format!("/apis/{RBAC}/clusterroles"), PUSHER, role).await?;
-    apply(
-        remote,
-        &format!("/apis/{RBAC}/clusterrolebindings"),
-        PUSHER,
-        binding,
-    )
-    .await?;
-    apply(
-        remote,
-        ACCOUNTS,
-        PUSHER,
-        json!({"apiVersion": "v1", "kind": "ServiceAccount"}),
-    )
-    .await?;
+    let bindings = format!("/apis/{RBAC}/clusterrolebindings");
+    apply(remote, &bindings, PUSHER, binding).await?;
+    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount"});
+    apply(remote, ACCOUNTS, PUSHER, account).await?;
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_DAYS * 86_400}});
     let request =
         Request::post(format!("{ACCOUNTS}/{PUSHER}/token")).header(header::CONTENT_TYPE, "application/json");
@@ -145,10 +129,9 @@ fn log_in(engine: &str, host: &str, token: &str) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()?;
     // If the engine has exited, its message says more than a broken pipe.
-    let _ = child
-        .stdin
-        .take()
-        .map(|mut input| input.write_all(token.as_bytes()));
+    if let Some(mut input) = child.stdin.take() {
+        let _ = input.write_all(token.as_bytes());
+    }
     let output = child.wait_with_output()?;
     ensure!(
         output.status.success(),

@@ -32,7 +32,7 @@ use crate::{
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a subcommand. `has_data_dir` says that the user has chosen `paths`.
+/// Runs a subcommand. `has_data_dir` is true if the user has chosen `paths`.
 pub fn run(paths: &Paths, args: &ImageArgs, has_data_dir: bool) -> Result<()> {
     ensure!(
         !(args.local && args.kubeconfig.is_some()),
@@ -47,7 +47,7 @@ pub fn run(paths: &Paths, args: &ImageArgs, has_data_dir: bool) -> Result<()> {
         ImageCommand::Import {
             source, name, from, ..
         } => {
-            // An engine needs the user's own namespaces.
+            // The engine is started first, because it needs the user's own namespaces.
             let source = Source::open(source, *from)?;
             scope.with_target(async |target| import::run(target, source, name.as_deref()).await)
         }
@@ -84,7 +84,8 @@ async fn list(target: &Target, paths: &Paths, is_local: bool) -> Result<()> {
         Err(reason) => Err(anyhow!(error_chain(reason))),
     };
     let Some(store) = &target.store else {
-        return cluster.map(|cluster| list::print(&cluster, &[]));
+        list::print(&cluster?, &[]);
+        return Ok(());
     };
     if let Err(error) = &cluster {
         eprintln!("skiff: listing this machine only: {}", error_chain(error));
@@ -94,10 +95,11 @@ async fn list(target: &Target, paths: &Paths, is_local: bool) -> Result<()> {
 }
 
 async fn remove(target: &Target, reference: &str) -> Result<()> {
-    // First here, where a running container refuses it.
+    // The local store comes first, because it refuses to remove the image of a running container.
     let mut was_found = match target.store.as_ref().map(|store| store.remove(reference)) {
         None | Some(Err(skiff_image::Error::NotFound { .. })) => false,
-        Some(removed) => removed.map(|()| true)?,
+        Some(Ok(())) => true,
+        Some(Err(error)) => return Err(error.into()),
     };
     let only_here =
         |reason: &anyhow::Error| eprintln!("skiff: removing from this machine only: {}", error_chain(reason));
@@ -121,7 +123,7 @@ async fn remove(target: &Target, reference: &str) -> Result<()> {
 /// Removes a name, or all names of an ID. Returns whether the cluster had any.
 async fn remove_from_cluster(remote: &Remote, reference: &str) -> Result<bool> {
     let name = skiff_image::name(reference)?;
-    // The registry would remove the tags of this digest too.
+    // Only a listed name with a digest is removed; otherwise the registry would remove the tags of this digest too.
     if name.contains('@')
         && !remote::list(&remote.client)
             .await?
@@ -154,7 +156,7 @@ async fn prune(target: &Target, paths: &Paths, all: bool) -> Result<()> {
             Default::default()
         }
     };
-    // This machine may have no running agent.
+    // The command prunes the local store itself, because this machine may have no running agent.
     if let Some(store) = &target.store {
         let used = images_of_pods(paths).await;
         let own = store.prune(
@@ -164,10 +166,9 @@ async fn prune(target: &Target, paths: &Paths, all: bool) -> Result<()> {
         pruned.images.extend(own.images);
         pruned.bytes += own.bytes;
     }
-    pruned
-        .failures
-        .iter()
-        .for_each(|failure| eprintln!("skiff: warning: {failure}"));
+    for failure in &pruned.failures {
+        eprintln!("skiff: warning: {failure}");
+    }
     say!(
         "removed images: {}, {}",
         pruned.images.len(),

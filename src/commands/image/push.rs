@@ -11,11 +11,10 @@ use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER, REGISTRY, repository}
 
 use super::remote::{Remote, manifest_path};
 
-/// The bytes of one request. The API client takes only bodies that are in memory.
+/// The most bytes in one request. The API client takes only bodies that are in memory.
 const CHUNK_BYTES: u64 = 4 << 20;
 const PARALLEL_BLOBS: usize = 4;
 
-/// The result of a push.
 #[derive(Default)]
 pub struct Pushed {
     /// The bytes of the blobs that the cluster lacked.

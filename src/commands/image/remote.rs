@@ -11,11 +11,11 @@ use tokio::time::timeout;
 
 use crate::{kubeconfig, paths::Paths};
 
-/// The user's current context may be any cluster, and a machine that is off.
+/// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine that is off.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A server's refusal.
+/// An error status from a server.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
@@ -30,14 +30,14 @@ pub fn status(error: &anyhow::Error) -> Option<u16> {
         .map(|refusal| refusal.code.as_u16())
 }
 
-/// A cluster that has images of its own.
+/// A connection to a cluster that has a registry of its own.
 pub struct Remote {
     pub client: Client,
     pub config: Config,
 }
 
 impl Remote {
-    /// Checks that the server answers, and takes these credentials.
+    /// Connects, and checks that the server answers and accepts these credentials.
     pub async fn connect(config: Config) -> Result<Self> {
         let remote = Self::new(config)?;
         let url = &remote.config.cluster_url;
@@ -56,7 +56,7 @@ impl Remote {
     }
 
     fn new(mut config: Config) -> Result<Self> {
-        // An upload is answered only at its end.
+        // The read timeout is off because the server answers an upload only at its end.
         (config.read_timeout, config.default_retry) = (None, false);
         Ok(Self {
             client: config.clone().try_into()?,
@@ -103,7 +103,7 @@ impl Remote {
     }
 }
 
-/// Lists the cluster's images. A node may do that too.
+/// Lists the cluster's images. A node's credentials suffice.
 pub async fn list(client: &Client) -> Result<Vec<Listed>> {
     Ok(timeout(
         API_TIMEOUT,
@@ -121,8 +121,8 @@ pub fn manifest_path(name: &str) -> String {
     )
 }
 
-/// Finds a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context. That context must
-/// be of a node's own cluster. Elsewhere `~/.kube/config` does not count if the user has chosen a data directory.
+/// Finds a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context. On a node, that context
+/// must belong to the node's cluster. On other machines, `~/.kube/config` is ignored if the user has chosen a data directory.
 pub async fn choose(paths: &Paths, file: Option<&Path>, has_data_dir: bool) -> Result<Config> {
     if let Some(file) = file {
         return current_context(Kubeconfig::read_from(file)?).await;
@@ -166,7 +166,7 @@ pub async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {
     kubeconfig::config(&kubeconfig, &context).await
 }
 
-/// Asks without credentials, so that no login plugin of an unrelated cluster runs.
+/// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster runs.
 async fn check_is_skiff(config: &Config) -> Result<()> {
     let (url, mut anonymous) = (&config.cluster_url, config.clone());
     anonymous.auth_info = Default::default();

@@ -14,7 +14,6 @@ use skiff_image::{Archive, Progress};
 
 use crate::cli::Engine;
 
-/// The input of an import.
 #[derive(Default)]
 pub struct Source {
     path: PathBuf,
@@ -60,16 +59,18 @@ impl Source {
         Ok(source)
     }
 
-    /// Reads the archive; blocks.
+    /// Reads the archive. This call blocks.
     pub fn read(self, name: Option<&str>, spool: &Path, progress: &Progress) -> Result<Archive> {
         let archive = Archive::open(&self.path, self.stream, name, spool, progress);
-        // The digests show whether its output was complete.
-        let _ = self.engine.map(|mut engine| engine.wait());
+        // The engine's exit status is ignored, because the digests show whether its output was complete.
+        if let Some(mut engine) = self.engine {
+            let _ = engine.wait();
+        }
         Ok(archive?)
     }
 }
 
-/// Whether a name is an image ID, or enough of its start.
+/// Whether a name is an image ID, or a prefix of one with at least 12 digits.
 pub fn is_id(name: &str) -> bool {
     let hex = name.trim_start_matches("sha256:");
     hex.len() >= 12 && hex.bytes().all(|byte| byte.is_ascii_hexdigit())

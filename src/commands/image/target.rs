@@ -13,7 +13,7 @@ use crate::{
     paths::Paths,
 };
 
-/// The places that a command acts on. It has at least one.
+/// The cluster and the store that a command acts on. At least one of them is present.
 pub struct Target {
     /// The cluster, or the reason to leave it out.
     pub remote: Result<Remote>,
@@ -21,11 +21,11 @@ pub struct Target {
     pub store: Option<ImageStore>,
     /// Whether the cluster is that of this machine's server.
     pub is_server: bool,
-    /// See [`Paths::command`].
+    /// The `skiff` command for these directories: see [`Paths::command`].
     pub command: String,
 }
 
-/// The inputs of that decision.
+/// The inputs from which the [`Target`] is chosen.
 pub struct Scope<'a> {
     pub paths: &'a Paths,
     pub args: &'a ImageArgs,
@@ -39,11 +39,7 @@ impl Scope<'_> {
     }
 
     async fn choose(&self) -> Result<kube::Config> {
-        let Self {
-            paths,
-            args,
-            has_data_dir,
-        } = *self;
+        let Self { paths, args, .. } = *self;
         ensure!(!args.local, "--local was given");
         let deletes = matches!(
             args.command,
@@ -53,7 +49,7 @@ impl Scope<'_> {
             !deletes || self.is_member() || args.kubeconfig.is_some(),
             "it belongs to no cluster, and --kubeconfig names none"
         );
-        remote::choose(paths, args.kubeconfig.as_deref(), has_data_dir).await
+        remote::choose(paths, args.kubeconfig.as_deref(), self.has_data_dir).await
     }
 
     pub async fn connect(&self) -> Result<Remote> {
@@ -62,10 +58,10 @@ impl Scope<'_> {
 
     pub fn with_target(&self, act: impl AsyncFnOnce(&Target) -> Result<()>) -> Result<()> {
         let (is_member, command) = (self.is_member(), self.paths.command());
-        // The store opens only in a process with a single thread, so this has a runtime of its own.
+        // The store opens only in a process with a single thread, so the choice of the cluster has a runtime of its own.
         let config = single_threaded(self.choose())?;
         let is_local = is_member || config.is_err() && self.args.kubeconfig.is_none();
-        let store = is_local.then(|| self.open_store()).transpose()?;
+        let store = if is_local { Some(self.open_store()?) } else { None };
         server::runtime()?.block_on(async {
             let remote = match async { Remote::connect(config?).await }.await {
                 Err(error) if !is_local => {
@@ -102,7 +98,7 @@ impl Scope<'_> {
 /// Runs a future, and returns when the threads that resolved host names for it have left the process.
 fn single_threaded<T>(work: impl Future<Output = T>) -> Result<T> {
     let done = server::local_runtime()?.block_on(work);
-    // A join returns a moment before the kernel has removed the thread.
+    // Joining a thread returns a moment before the kernel has removed it.
     let deadline = std::time::Instant::now() + Duration::from_secs(1);
     while std::fs::read_dir("/proc/self/task")?.count() > 1 && std::time::Instant::now() < deadline {
         std::thread::yield_now();

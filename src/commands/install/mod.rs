@@ -89,13 +89,14 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
     let paths = &Paths::resolve(Some(paths.data.clone()), invocation.cli.run_dir.clone())?;
     paths.create()?;
     let has_joined = match plan.server {
-        Some(args) => prepare_server(paths, args, plan.args).map(|()| false)?,
+        Some(args) => {
+            prepare_server(paths, args, plan.args)?;
+            false
+        }
         None => join_as_node(paths, &plan, node.as_deref().unwrap_or_default())?,
     };
-    let (since, deadline) = (
-        SystemTime::now(),
-        Instant::now() + Duration::from_secs(plan.args.timeout),
-    );
+    let since = SystemTime::now();
+    let deadline = Instant::now() + Duration::from_secs(plan.args.timeout);
     let restarted = apply(paths, &units, has_joined)?;
     for (unit, _) in units.iter().filter(|(unit, _)| *unit != PODS) {
         systemd::wait_until_active(unit, deadline)?;
@@ -158,7 +159,7 @@ pub fn uninstall(paths: &Paths, args: &UninstallArgs) -> Result<()> {
         );
         return Ok(());
     }
-    down::stop(paths, &args.down, true)
+    down::stop(paths, &args.down, down::Services::Remove)
 }
 
 /// Stops the installed services. The agent goes first, so that stopping [`PODS`] is not taken for a host shutdown.
@@ -202,15 +203,15 @@ fn unit_files(
 ) -> Result<Vec<(&'static str, String)>> {
     let cli = &invocation.cli;
     let mut flags = vec![units::flag("data-dir", &paths.data)];
-    flags.extend(cli.run_dir.as_ref().map(|_| units::flag("run-dir", &paths.run)));
+    if cli.run_dir.is_some() {
+        flags.push(units::flag("run-dir", &paths.run));
+    }
     let file = config::path(cli.config.as_deref())
         .map(std::path::absolute)
         .transpose()?;
-    flags.extend(
-        file.as_ref()
-            .filter(|_| cli.config.is_some())
-            .map(|file| units::flag("config", file)),
-    );
+    if let (Some(file), Some(_)) = (&file, &cli.config) {
+        flags.push(units::flag("config", file));
+    }
     let content = file.map(std::fs::read).transpose()?;
     let common = units::UnitSettings {
         is_user: systemd::is_user(),
@@ -227,7 +228,9 @@ fn unit_files(
     }
     if plan.node.is_some() {
         let mut flags = typed::<NodeArgs>(invocation);
-        flags.extend(plan.server.map(|_| "--local-server".into()));
+        if plan.server.is_some() {
+            flags.push("--local-server".into());
+        }
         units.extend([(AGENT, common.agent(&flags)), (PODS, common.pods())]);
     }
     Ok(units)
@@ -264,7 +267,7 @@ fn check_conflicts(paths: &Paths, plan: &Plan<'_>, units: &[(&str, String)]) -> 
             "{unit} is installed: to change this machine's role, run `{skiff} uninstall` first, which keeps the data"
         );
     }
-    let runs = |role| process::running(&paths.run, role).next().is_some();
+    let runs = |role| process::is_running(&paths.run, role);
     ensure!(
         !systemd::installed(paths).is_empty() || !process::ROLES.into_iter().any(runs),
         "skiff is running outside systemd: run `{skiff} down` first, which keeps the data"
@@ -281,7 +284,8 @@ fn check_conflicts(paths: &Paths, plan: &Plan<'_>, units: &[(&str, String)]) -> 
                 "give --join and a token: `skiff token create --print-join-command` on a server prints the command"
             )
         }
-        (_, url) => url.as_deref().map(join::authority).transpose().map(drop),
+        (_, Some(url)) => join::authority(url).map(drop),
+        (_, None) => Ok(()),
     }
 }
 
@@ -305,8 +309,7 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
 /// Checks for errors that would otherwise show only in the server's log, and joins if requested.
 fn prepare_server(paths: &Paths, server: &ServerArgs, args: &InstallArgs) -> Result<()> {
     super::reset::check_finished(paths)?;
-    if process::running(&paths.run, "server").next().is_none() && !systemd::installed(paths).contains(&SERVER)
-    {
+    if !process::is_running(&paths.run, "server") && !systemd::installed(paths).contains(&SERVER) {
         up::require_free_port(server.listen, server.port, "--port")?;
     }
     match &args.join {

@@ -19,10 +19,10 @@ use crate::{
     paths::Paths,
 };
 
-/// Matches skiff's log records, fatal errors and panics. Debug records, an audit log on standard output and the further lines of a
-/// record may hold secrets.
+/// Matches skiff's log records, fatal errors and panics. Other lines may hold secrets: debug records, an audit log on standard output, and
+/// the further lines of a record.
 const ALLOWED: &str = r"^(?:[0-9T:.-]+Z +(?:INFO|WARN|ERROR) (?:.*: )?(?:skiff|raft)[a-z0-9_:]*: |skiff: |thread '.* (?:panicked at |has overflowed its stack$)|fatal runtime error: |memory allocation of [0-9]+ bytes failed$)";
-/// The rest of a line may quote an object or a program's output: after these words, and after the status of an API error.
+/// Matches the words, or the status of an API error, after which a line is cut. The rest may quote an object or a program's output.
 const LAST_WORDS: &str =
     r" hook failed|webhook failed and is ignored|or decoded|can't be decoded| \([45][0-9]{2}\):|ApiError:";
 
@@ -69,7 +69,7 @@ fn journal(identifier: &str) -> Result<String> {
             "--identifier",
             identifier,
         ])
-        // Other users' clusters have the same identifier.
+        // The UID is needed because other users' clusters have the same identifier.
         .arg(format!("_UID={}", nix::unistd::getuid()))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -34,7 +34,7 @@ impl Bundle {
         match content {
             Ok(text) => self.files.push((name.to_owned(), text)),
             Err(error) => {
-                // In further lines a parser may quote its input, such as a kubeconfig.
+                // Only the first line is kept. In further lines a parser may quote its input, such as a kubeconfig.
                 let chain = output::error_chain(&error);
                 let reason = redact::text(chain.lines().next().unwrap_or_default());
                 self.missing.push_str(&format!("{name}: {reason}\n"));

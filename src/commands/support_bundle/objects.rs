@@ -12,10 +12,11 @@ use crate::{commands::members, join::NodeCredentials, kubeconfig, paths::Paths};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const PAGE_SIZE: u32 = 100;
-/// So that one tenant cannot crowd out the others.
+/// The most output for one namespace, so that one tenant cannot crowd out the others.
 const MAX_NAMESPACE_BYTES: usize = MAX_FILE_BYTES / 4;
 const TRUNCATED: &str = "{\"truncated\":true}\n";
-/// Events whose message is kept. Others may quote the output of a probe, a rejected object, or anything that an operator knows.
+/// The reasons of the events whose message is kept. Other messages may quote the output of a probe, a rejected object, or anything that an
+/// operator knows.
 const MESSAGE_REASONS: [&str; 9] = [
     "BackOff",
     "Evicted",
@@ -94,7 +95,7 @@ fn summary(plural: &str, object: &Value) -> Value {
             "status": fields("addresses allocatable capacity conditions nodeInfo"),
         }),
         "pods" => {
-            // No messages: a container writes its own termination message.
+            // Messages are left out, because a container writes its own termination message.
             let details = fields("reason exitCode startedAt finishedAt");
             let state = json!({"waiting": details, "running": details, "terminated": details});
             let mut container = fields("name image ready restartCount");

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::LazyLock};
 
 use regex::Regex;
 
-/// In each pattern the first group stays.
+/// The patterns of credentials. The first group of a match is kept, and the rest is masked.
 const PATTERNS: [&str; 6] = [
     // Join tokens.
     r"(::)[0-9a-f]{32,}",
@@ -20,8 +20,8 @@ const PATTERNS: [&str; 6] = [
 
 const MASK: &str = "[redacted]";
 
-/// In each pattern the first group stays, and the rest may start with the login of a URL or an image name. A password may hold any
-/// character, so the login ends at the last `@`.
+/// The patterns for the login in a URL or an image name. The first group of a match is kept, and the rest may start with a login. A
+/// password may hold any character, so the login ends at the last `@`.
 const LOGIN_PATTERNS: [&str; 2] = [
     // Any word.
     r#"((?:\w+=\\?"|\\?")?(?:(?:https?|socks5h?)://)?)\S+"#,

@@ -22,7 +22,7 @@ const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it, and give `skiff up` its flags again",
 };
-/// Flags whose values every cluster stores elsewhere.
+/// The flags that are not remembered here, because every cluster stores their values elsewhere.
 const STORED: [&str; 5] = [
     "cluster-cidr",
     "service-cidr",
@@ -37,7 +37,7 @@ struct LastStart {
     slot: Option<Slot>,
     /// The slot whose address ranges the cluster keeps, even if its ports move.
     range_slot: Option<Slot>,
-    /// Those that the user chose.
+    /// The options that the user chose.
     options: Vec<String>,
 }
 
@@ -46,7 +46,7 @@ impl LastStart {
         Ok(FORMAT.read(&data.join(FILE))?.unwrap_or_default())
     }
 
-    /// Only warns of a failure, because a cluster must start on a full disk.
+    /// Saves the record. A failure is only a warning, because a cluster must start on a full disk.
     fn save(&self, data: &Path) {
         if let Err(error) = skiff_control::pki::write_private(&data.join(FILE), &FORMAT.encode(self)) {
             eprintln!(
@@ -57,7 +57,6 @@ impl LastStart {
     }
 }
 
-/// The flags of this start.
 pub struct Flags {
     pub args: UpArgs,
     next: LastStart,
@@ -65,19 +64,26 @@ pub struct Flags {
     _reservation: Option<Reservation>,
 }
 
+/// The state of the cluster that `skiff up` is about to start.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Start {
+    /// The cluster already runs, and keeps its slot unchecked.
+    Running,
+    Stopped,
+    /// The cluster is stopped, and its remembered flags are dropped.
+    ForgetFlags,
+}
+
 impl Flags {
-    /// Completes the flags. A cluster that `is_running` keeps its slot unchecked.
-    pub fn resolve(
-        paths: &Paths,
-        args: &UpArgs,
-        invocation: &Invocation,
-        is_running: bool,
-        forget: bool,
-    ) -> Result<Self> {
+    /// Completes the given flags with the remembered ones and those of the slot.
+    pub fn resolve(paths: &Paths, args: &UpArgs, invocation: &Invocation, start: Start) -> Result<Self> {
+        let is_running = start == Start::Running;
         let is_named = invocation.cli.cluster.is_some();
         let mut last = LastStart::read(&paths.data)?;
-        last.options.retain(|_| !forget);
-        // The shared file is read at each start, so that a setting can be withdrawn.
+        if start == Start::ForgetFlags {
+            last.options.clear();
+        }
+        // Options from the shared configuration file are not remembered, so that a setting can be withdrawn.
         let is_shared = |option: &String| {
             is_named && !invocation.is_typed("config") && !invocation.is_typed(flag(option))
         };
@@ -91,9 +97,10 @@ impl Flags {
         }
 
         let needs_slot = is_named || args.server.port == 0;
-        let reservation = (needs_slot && !is_running)
-            .then(|| reserve(paths, last.slot, is_named))
-            .transpose()?;
+        let reservation = match needs_slot && !is_running {
+            true => Some(reserve(paths, last.slot, is_named)?),
+            false => None,
+        };
         let slot = reservation.as_ref().map(|reserved| reserved.slot).or(last.slot);
         let mut defaults = match slot {
             Some(slot) if is_named => slot.options(),
@@ -112,15 +119,9 @@ impl Flags {
         all.extend(absent_from(&all, [shared, defaults].concat()));
         all.push(format!("--timeout={}", args.timeout));
         let first_line = |error: clap::Error| {
-            anyhow!(
-                "{}",
-                error
-                    .to_string()
-                    .trim_start_matches("error: ")
-                    .lines()
-                    .next()
-                    .unwrap_or_default()
-            )
+            let text = error.to_string();
+            let line = text.trim_start_matches("error: ").lines().next();
+            anyhow!("{}", line.unwrap_or_default())
         };
         let args = match needs_slot {
             true => UpArgs::of(&all)
@@ -141,14 +142,16 @@ impl Flags {
         })
     }
 
-    /// Records the flags for the next start, unless `start` fails. It does so first, because the cluster comes up even if this command
-    /// is interrupted.
+    /// Runs `start`, and records the flags for the next start unless it fails. The flags are saved beforehand, because the cluster comes up
+    /// even if this command is interrupted.
     pub fn remember<T>(&self, paths: &Paths, start: impl FnOnce() -> Result<T>) -> Result<T> {
         self.next.save(&paths.data);
-        start().inspect_err(|_| {
+        let started = start();
+        if started.is_err() {
             let options = self.last_options.clone();
             LastStart { options, ..self.next }.save(&paths.data);
-        })
+        }
+        started
     }
 }
 
@@ -169,7 +172,7 @@ fn flag(option: &str) -> &str {
         .unwrap_or_default()
 }
 
-/// Returns those of `others` whose flag `options` does not set.
+/// Returns the options among `others` whose flag `options` does not set.
 fn absent_from(options: &[String], mut others: Vec<String>) -> Vec<String> {
     others.retain(|other| options.iter().all(|option| flag(option) != flag(other)));
     others

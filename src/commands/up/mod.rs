@@ -10,8 +10,8 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-use self::flags::Flags;
 pub use self::flags::{FILE as FLAGS_FILE, given_options};
+use self::flags::{Flags, Start};
 use crate::{
     cli::UpArgs,
     cluster,
@@ -33,12 +33,16 @@ pub fn run(paths: &Paths, given: &UpArgs, invocation: &Invocation, forget_flags:
     let layout = local_nodes::Layout::resolve(paths, given.size)?;
     let has_running_nodes = local_nodes::is_running(paths);
     let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
-    ensure!(
-        !(is_running && forget_flags),
-        "skiff is already running: run `{} down` before --forget-flags",
-        paths.command()
-    );
-    let flags = Flags::resolve(paths, given, invocation, is_running, forget_flags)?;
+    let start = match (is_running, forget_flags) {
+        (true, true) => bail!(
+            "skiff is already running: run `{} down` before --forget-flags",
+            paths.command()
+        ),
+        (true, false) => Start::Running,
+        (false, true) => Start::ForgetFlags,
+        (false, false) => Start::Stopped,
+    };
+    let flags = Flags::resolve(paths, given, invocation, start)?;
     let args = &flags.args;
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     if layout.is_some() {
@@ -53,9 +57,12 @@ pub fn run(paths: &Paths, given: &UpArgs, invocation: &Invocation, forget_flags:
     paths.create()?;
     let is_new = cluster::FixedSettings::read(&paths.data)?.is_none();
     let fixed = cluster::FixedSettings::check(&args.server, &paths.data)?;
-    let nodes_lock = layout.as_ref().map(|_| local_nodes::lock(paths)).transpose()?;
+    let nodes_lock = match layout {
+        Some(_) => Some(local_nodes::lock(paths)?),
+        None => None,
+    };
     if nodes_lock.is_some() && local_nodes::is_running(paths) != has_running_nodes {
-        // Another command was first, so the flags and ports were chosen for a state that has passed.
+        // Another command got the lock first, so the flags and ports were chosen for an outdated state.
         drop((nodes_lock, flags));
         return run(paths, given, invocation, forget_flags);
     }
@@ -69,7 +76,10 @@ pub fn run(paths: &Paths, given: &UpArgs, invocation: &Invocation, forget_flags:
     let started = if let Some(layout) = layout {
         let start = || local_nodes::start::up(paths, layout, &fixed, args);
         let count = match local_nodes::running_options(paths)? {
-            Some(running) => check_options_apply(paths, &running, args).and_then(|()| start())?,
+            Some(running) => {
+                check_options_apply(paths, &running, args)?;
+                start()?
+            }
             None => flags.remember(paths, start)?,
         };
         format!("{count} nodes")
@@ -103,7 +113,7 @@ pub fn run(paths: &Paths, given: &UpArgs, invocation: &Invocation, forget_flags:
     Ok(())
 }
 
-/// Starts a cluster of one node, of which these processes run already, and waits until it is ready.
+/// Starts a cluster of one node, given the processes that already run, and waits until it is ready.
 fn start_single(
     paths: &Paths,
     args: &UpArgs,
@@ -188,8 +198,8 @@ pub fn wait_for_node(
     Ok(())
 }
 
-/// Waits for the next second if the previous agent was still logging in this one. API timestamps have whole seconds, so its last
-/// heartbeat would pass for the new agent's.
+/// Waits for the next second if the previous agent was still logging in the current one. API timestamps have whole seconds, so that agent's
+/// last heartbeat would pass for the new agent's.
 pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let logged = monitor::log_file(paths, "agent")
@@ -231,7 +241,8 @@ fn check_start(paths: &Paths, args: &UpArgs) -> Result<()> {
          forget that cluster",
         paths.command()
     );
-    // Neither keeps an existing cluster down: its Node may have the label, and its server reports on the folder.
+    // Labels and manifests are checked only for a new cluster. An existing Node may have the label already, and a server reports on the
+    // folder itself.
     if !paths.ca_key().exists() {
         for (key, _) in &args.node.node_label {
             ensure!(
@@ -250,7 +261,8 @@ fn check_start(paths: &Paths, args: &UpArgs) -> Result<()> {
 /// Waits for the manifests. Errors are only warnings, because an operator may still create the missing CRDs.
 fn report_manifests(paths: &Paths, timeout: Duration) {
     let Some(report) = manifests::Report::wait(paths, timeout) else {
-        return eprintln!("skiff: warning: the manifests are not applied yet");
+        eprintln!("skiff: warning: the manifests are not applied yet");
+        return;
     };
     say!("applied {} objects of {}", report.applied, report.dir.display());
     for error in &report.errors {
@@ -258,7 +270,7 @@ fn report_manifests(paths: &Paths, timeout: Duration) {
     }
 }
 
-/// Prints where a named cluster listens, which its user has not chosen.
+/// Prints the addresses of a named cluster, since its user has not chosen them.
 fn report_addresses(args: &UpArgs) {
     let ingress = args.node.ingress.config();
     if let (Some(ip), Some(http), Some(https)) = (ingress.address, ingress.http_port, ingress.https_port) {
@@ -276,23 +288,16 @@ fn report_addresses(args: &UpArgs) {
 /// Reports when a new cluster got non-default ranges, and warns of ranges that hide a network of the host.
 fn report_ranges(fixed: &cluster::FixedSettings, args: &UpArgs, is_new: bool) {
     let usual = cluster::FixedSettings::default();
-    for (option, given, usual, chosen) in [
-        (
-            "--cluster-cidr",
-            args.server.cluster_cidr,
-            usual.cluster_cidr,
-            fixed.cluster_cidr,
-        ),
-        (
-            "--service-cidr",
-            args.server.service_cidr,
-            usual.service_cidr,
-            fixed.service_cidr,
-        ),
-    ] {
-        if is_new && given.is_none() && chosen != usual {
+    let report = |option, usual, chosen| {
+        if is_new && chosen != usual {
             say!("using {option} {chosen}, because this host uses addresses of {usual}");
         }
+    };
+    if args.server.cluster_cidr.is_none() {
+        report("--cluster-cidr", usual.cluster_cidr, fixed.cluster_cidr);
+    }
+    if args.server.service_cidr.is_none() {
+        report("--service-cidr", usual.service_cidr, fixed.service_cidr);
     }
     if let Some(overlap) = fixed.overlap() {
         eprintln!("skiff: warning: {overlap}");
@@ -302,7 +307,7 @@ fn report_ranges(fixed: &cluster::FixedSettings, args: &UpArgs, is_new: bool) {
 /// Fails if the options differ from those of the running cluster: they would be ignored, and the user
 /// must not think that they apply.
 fn check_options_apply(paths: &Paths, running: &[String], args: &UpArgs) -> Result<()> {
-    // An earlier release may have written them in another form, such as `--tls-san=a,b`.
+    // An earlier release may have written the options in another form, such as `--tls-san=a,b`.
     let running = &UpArgs::of(running).map_or_else(|_| running.to_vec(), |args| monitor::arguments(&args));
     let ignored_options = ignored_options(
         &monitor::arguments(args),
@@ -359,7 +364,6 @@ fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
     })
 }
 
-/// Starts the monitor in a new session and waits until the server is ready.
 fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
     monitor::launch::Launch::node(paths, options)?.wait(None)
 }

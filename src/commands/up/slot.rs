@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use skiff_node_agent::HostRoutes;
 
 const SLOTS: u8 = 128;
-/// Below the NodePorts and the kernel's ephemeral ports.
+/// The first port of slot 0. All slots lie below the NodePorts and the kernel's ephemeral ports.
 const FIRST_PORT: u16 = 16000;
-/// Each slot has ten ports, of which these flags take the first.
+/// Each slot has ten ports, of which these flags take the first four.
 const PORT_FLAGS: [&str; 4] = [
     "port",
     "forwarder-port",
@@ -24,11 +24,11 @@ const PORT_FLAGS: [&str; 4] = [
     "ingress-https-port",
 ];
 
-/// The number from which a cluster's ports and addresses follow.
+/// A number that determines a cluster's ports and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot(u8);
 
-/// Keeps other commands, of any user, from choosing a slot. It must live until the cluster has bound its ports.
+/// Keeps other commands, of any user, from choosing a slot. A reservation must live until the cluster has bound its ports.
 pub struct Reservation {
     pub slot: Slot,
     /// An abstract socket: like a port, it belongs to the network namespace and ends with its process.
@@ -72,7 +72,7 @@ impl Slot {
             .collect()
     }
 
-    /// Returns address ranges for a new cluster of root, to which the host gets routes; none if the host uses them.
+    /// Returns address ranges for a new cluster of root, because the host gets routes to them. Returns none if the host uses these ranges.
     pub fn range_options(self) -> Vec<String> {
         let second = 100 + self.0 % SLOTS;
         let both = Ipv4Net::new_assert(Ipv4Addr::new(10, second, 0, 0), 16);

@@ -37,7 +37,7 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
             let mut steps = Steps::default();
             loop {
                 let (status, placement) = (&claim.status, &claim.status.placement);
-                // A later order replaces this one, and has its writes too.
+                // A later order replaces this one, and its backup includes the same writes.
                 orders.extend(placement.backup.as_ref().map(|order| order.id));
                 if let Some(backup) = status
                     .last_backup()
@@ -48,8 +48,9 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
                         printable(&backup.snapshot),
                         amount(backup.added_bytes)
                     );
-                    left_out(status)
-                        .inspect(|problem| eprintln!("skiff: warning: {}", printable(&problem.message)));
+                    if let Some(problem) = left_out(status) {
+                        eprintln!("skiff: warning: {}", printable(&problem.message));
+                    }
                     return Ok(());
                 }
                 check_repository(&claim)?;
@@ -112,7 +113,7 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
     .await
 }
 
-/// Fails if the owner no longer works on the claim's backups.
+/// Fails if the owner has stopped working on the claim's backups, because they were turned off or the volume is disputed.
 fn check_repository(claim: &Claim) -> Result<()> {
     ensure!(
         claim.status.placement.settings.backup_repository.is_some(),
@@ -144,9 +145,10 @@ pub async fn of_volume(api: &Connection, claim: &Claim) -> Result<Vec<Backup>> {
     Ok(listing.backups)
 }
 
-/// Asks a server for backups; an empty argument means all. An administrator reads a directory that the server lacks from this machine.
+/// Asks a server for backups; an empty argument means all. If the server cannot read a repository's directory, an administrator reads it
+/// from this machine.
 pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &str) -> Result<Listing> {
-    // This selects a server that answers. The listing may take longer than `Connection` waits.
+    // This request selects a server that answers. The listing bypasses `Connection`, because it may take longer than that waits.
     api.get("/version").await?;
     let request = http::Request::get(format!(
         "{LIST_PATH}?repository={repository}&namespace={namespace}&claim={claim}"
@@ -187,25 +189,16 @@ pub async fn list(api: &Connection, args: &ListBackupsArgs) -> Result<()> {
         None if args.all_namespaces => ("", ""),
         None => (api.namespace(), ""),
     };
-    let listing = find(
-        api,
-        args.repository.as_deref().unwrap_or_default(),
-        namespace,
-        claim,
-    )
-    .await?;
+    let repository = args.repository.as_deref().unwrap_or_default();
+    let listing = find(api, repository, namespace, claim).await?;
     if args.format.output.is_some() {
         say!("{}", serde_json::to_string_pretty(&listing.backups)?);
     } else {
         let mut rows = vec![["BACKUP", "TIME", "SIZE", "REPOSITORY", "VOLUME"].map(String::from)];
         for backup in listing.backups.iter().cloned() {
-            let (name, time) = (
+            rows.push([
                 format!("{}@{:.8}", backup.claim, backup.id),
                 format!("{:.0}", backup.time),
-            );
-            rows.push([
-                name,
-                time,
                 amount(backup.bytes),
                 backup.repository,
                 printable(&backup.volume),

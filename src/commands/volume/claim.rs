@@ -1,4 +1,4 @@
-//! A claim as the commands see it: they write requests to it and follow its status. That takes no right on any other kind.
+//! A claim as the commands see it: they write requests to the claim and follow its status, which takes no rights on any other kind.
 
 use std::{
     fmt,
@@ -15,10 +15,10 @@ use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, Status, encod
 use super::connection::{Connection, code};
 use crate::progress::Steps;
 
-/// How long the controller may take to react, which covers an election. A leader of an earlier release never does.
+/// How long the controller may take to react, including an election. A leader of an earlier release never reacts.
 pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(180);
-/// A longer wait for the claim's next version was an outage, in which the controller could not react either.
+/// The most that one wait counts towards a timeout. A longer wait was an outage, in which the controller could not react either.
 const MAX_COUNTED_WAIT: Duration = Duration::from_secs(3);
 
 /// One version of a claim. It displays as `NAMESPACE/NAME`.
@@ -85,7 +85,7 @@ impl Claim {
             claim.is_bound(),
             "claim {claim} has no volume yet; it gets one with its first pod"
         );
-        // A claim that was bound to a retained volume names no provisioner, so the controller has the last word.
+        // A claim that was bound to a retained volume names no provisioner, so the controller decides about it.
         let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
         ensure!(
             volume.starts_with("pvc-") && provisioner.is_none_or(|name| name == PROVISIONER),
@@ -160,7 +160,7 @@ impl Claim {
     /// Waits until the nodes have reported their copies after a restore. The controller limits that to two minutes.
     pub async fn await_survey(&mut self, api: &Connection) -> Result<()> {
         let (mut steps, mut waited) = (Steps::default(), Duration::ZERO);
-        // With many claims, this one was read long before its turn.
+        // If a command has many claims, this one may have been read long ago.
         self.reload(api).await?;
         while self.status.is_surveying {
             ensure!(
@@ -194,7 +194,7 @@ impl Claim {
         (time.as_second() >= since.as_second()).then(|| message.into())
     }
 
-    /// Sends a request, and waits until the controller has accepted it. A refusal is the error.
+    /// Sends a request, and waits until the controller has accepted it. Fails with the controller's reason if it refuses.
     pub async fn request(&mut self, api: &Connection, action: Action) -> Result<Id> {
         let id = Id(rand::random());
         let request = encode(&Request {
@@ -216,9 +216,10 @@ impl Claim {
                 self.annotation(REQUEST) == Some(&request),
                 "another request replaced this one; see `skiff volume status {self}`"
             );
-            // Otherwise it would be carried out after an upgrade, when nobody expects it.
+            // The request is withdrawn, or it would be carried out after an upgrade, when nobody expects it.
+            let is_withdrawn = self.set_request(api, None).await?;
             ensure!(
-                !self.set_request(api, None).await?,
+                !is_withdrawn,
                 "the cluster did not answer the request for {self}, so it was withdrawn; upgrade all servers to this release"
             );
         }
@@ -228,7 +229,7 @@ impl Claim {
         }
     }
 
-    /// Returns the outcome of a request, until that of another replaces it.
+    /// Returns the outcome of a request, unless the outcome of another request has replaced it.
     pub fn answer(&self, request: Id) -> Option<&Answer> {
         self.status
             .placement
@@ -251,7 +252,10 @@ impl Claim {
         let patch =
             json!({"metadata": {"resourceVersion": self.version(), "annotations": {REQUEST: request}}});
         match api.send(Method::PATCH, &self.path(), &patch).await {
-            Err(error) if code(&error) == Some(409) => self.reload(api).await.map(|()| false),
+            Err(error) if code(&error) == Some(409) => {
+                self.reload(api).await?;
+                Ok(false)
+            }
             patched => {
                 *self = Self::new(patched.with_context(|| format!("write the request to claim {self}"))?);
                 Ok(true)

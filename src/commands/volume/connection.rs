@@ -1,4 +1,4 @@
-//! API requests with the caller's credentials, which outlast the loss of a server or leader.
+//! Sends API requests with the caller's credentials, and retries them through the loss of a server or leader.
 
 use std::{
     cell::Cell,
@@ -23,7 +23,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The servers of one cluster.
 pub struct Connection {
     servers: Vec<(http::Uri, Client)>,
-    /// The number of failed attempts. Each selects the next server.
+    /// The number of failed attempts. Each failure selects the next server.
     failures: Cell<usize>,
     has_answered: Cell<bool>,
     /// The value of `--namespace`.
@@ -137,7 +137,7 @@ impl Connection {
         }
     }
 
-    /// Returns the object of a watch's first event, if that is a change and comes soon. Otherwise the caller reads the object again.
+    /// Returns the object of a watch's first event, if that is a modification and comes soon. On `None`, the caller reads the object again.
     pub async fn first_change(&self, path: &str) -> Option<Value> {
         let watch = async {
             let stream = self
@@ -157,8 +157,8 @@ impl Connection {
     }
 }
 
-/// Chooses as `skiff image` does, except that `$KUBECONFIG` comes before this machine's default cluster: a failover in the wrong
-/// one would lose writes.
+/// Finds the cluster as `skiff image` does, except that `$KUBECONFIG` comes before this machine's default cluster: a failover in the wrong
+/// cluster would lose writes.
 async fn find(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<(Config, Kubeconfig)> {
     let named = match &access.kubeconfig {
         Some(file) => Some(Kubeconfig::read_from(file)?),
@@ -177,7 +177,7 @@ async fn find(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<
     Ok((chosen, file?))
 }
 
-/// Returns the contexts with the current one's user and CA, which `skiff kubeconfig` writes for the other servers.
+/// Returns the other contexts that have the current context's user and CA. `skiff kubeconfig` writes such contexts for the other servers.
 async fn other_servers(file: &Kubeconfig, chosen: &Config) -> Vec<Config> {
     let user = |name: &str| {
         file.contexts

@@ -11,8 +11,16 @@ use crate::{
     output::{printable, say},
 };
 
-/// Creates a claim from another one, on that one's node.
-pub async fn run(api: &Connection, args: &CopyArgs, is_snapshot: bool) -> Result<()> {
+/// Whether the new claim is a read-only snapshot or a writable clone.
+#[derive(PartialEq)]
+pub enum Kind {
+    Snapshot,
+    Clone,
+}
+
+/// Creates a claim from a source claim, on the source's node.
+pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
+    let is_snapshot = kind == Kind::Snapshot;
     let mut annotations = json!({});
     for (key, value) in [(QUIESCE, &args.quiesce), (MAX_PAUSE, &args.max_pause)] {
         if let Some(value) = value {

@@ -64,7 +64,7 @@ pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
     let note = format!("the copy goes on: see `skiff volume status {claim}`, or delete that claim");
     interruptible(&note, async {
         while let Some(reason) = wait(api, claim).await? {
-            // Only the version that was seen to be empty.
+            // The preconditions limit the deletion to the version that was seen to be empty.
             let options = json!({"preconditions": {"uid": claim.uid(), "resourceVersion": claim.version()}});
             match api.send(Method::DELETE, &claim.path(), &options).await {
                 Err(error) if code(&error) == Some(409) => claim.reload(api).await?,
@@ -77,8 +77,9 @@ pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
                 _ => bail!("cannot fill {claim}, so it was removed: {reason}"),
             }
         }
-        left_out(&claim.status)
-            .inspect(|problem| eprintln!("skiff: warning: {}", printable(&problem.message)));
+        if let Some(problem) = left_out(&claim.status) {
+            eprintln!("skiff: warning: {}", printable(&problem.message));
+        }
         Ok(())
     })
     .await
@@ -99,7 +100,9 @@ pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>>
                 refusal.map_or(unknown.into(), |refusal| format!("{unknown}: {refusal}")),
             ));
         }
-        refusal.inspect(|refusal| steps.warn(refusal));
+        if let Some(refusal) = refusal {
+            steps.warn(&refusal);
+        }
         waited += claim.advance(api).await?;
     }
     while claim.status.placement.fill.is_some() || !claim.is_bound() {

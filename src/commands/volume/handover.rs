@@ -10,14 +10,14 @@ use skiff_volume_plan::summary::{Activity, Summary, age, describe, failures};
 use super::{backups, claim::Claim, connection::Connection, interruptible};
 use crate::{
     cli::ClaimArgs,
-    output::{confirm, error_chain, printable, say},
+    output::{confirm_change, error_chain, printable, say},
     progress::Steps,
 };
 
 /// How long a failover waits for the list of backups, which may have been on the machine that is lost.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Moves a volume, or follows the move to that node that has already begun.
+/// Moves a volume to the node `to`, or follows such a move if it has already begun.
 pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()> {
     ensure!(!to.is_empty(), "--to needs the name of a node");
     let mut claim = Claim::find_bound(api, &args.claim).await?;
@@ -65,7 +65,7 @@ pub async fn cancel(api: &Connection, args: &ClaimArgs) -> Result<()> {
     Ok(())
 }
 
-/// Makes the standby copy the volume, or follows the failover that has already begun.
+/// Promotes the standby copy to be the volume, or follows a failover that has already begun.
 pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<()> {
     let mut claim = Claim::find_bound(api, &args.claim).await?;
     claim.await_survey(api).await?;
@@ -99,7 +99,9 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
             api.url(),
             printable(&status.owner)
         );
-        ensure!(yes || confirm(&question)?, "nothing was changed");
+        if !yes {
+            confirm_change(&question)?;
+        }
     }
     interruptible(
         &format!("the failover goes on: see `skiff volume status {claim}`"),

@@ -26,7 +26,7 @@ const BUSY_POLL: Duration = Duration::from_millis(100);
 
 /// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
 pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
-    // Before the user namespace, in which this process is UID 0 and would look for root's directories.
+    // The run directory is pinned before entering the user namespace, in which this process is UID 0 and would look for root's directories.
     let _pinned = match command {
         LocalVolumeCommand::Import { .. } | LocalVolumeCommand::Delete { .. } => {
             ensure!(
@@ -36,7 +36,10 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
             );
             Some(paths.pin_run_dir()?)
         }
-        LocalVolumeCommand::Adopt { .. } => paths.create().map(|()| None)?,
+        LocalVolumeCommand::Adopt { .. } => {
+            paths.create()?;
+            None
+        }
         LocalVolumeCommand::List(_) | LocalVolumeCommand::Export { .. } => None,
     };
     skiff_node_agent::map_ids()?;
@@ -76,19 +79,21 @@ pub fn describe(volume: &Volume) -> String {
 
 /// Returns a result's value, or prints its error as a warning.
 fn or_warn<T>(result: Result<T, impl Into<anyhow::Error>>) -> Option<T> {
-    result
-        .map_err(|error| eprintln!("skiff: warning: {:#}", error.into()))
-        .ok()
+    match result {
+        Ok(value) => Some(value),
+        Err(error) => {
+            eprintln!("skiff: warning: {:#}", error.into());
+            None
+        }
+    }
 }
 
 fn list(store: &Store, format: Option<Format>) -> Result<()> {
     let mut rows = vec![["NAME", "CLAIM", "CAPACITY", "USED", "IN USE", "PATH"].map(String::from)];
     let mut items = Vec::new();
     for volume in visible(store)? {
-        let (info, path) = (
-            or_warn(volume.info()).unwrap_or_default(),
-            volume.path().display().to_string(),
-        );
+        let info = or_warn(volume.info()).unwrap_or_default();
+        let path = volume.path().display().to_string();
         let used = or_warn(volume.usage()).map(|usage| usage.bytes);
         let in_use = store.is_in_use(&volume.name);
         let owner = match store.owner(&volume) {
@@ -120,7 +125,7 @@ fn resolve(store: &Store, given: &str) -> Result<String> {
     }
     let mut volumes = visible(store)?;
     volumes.retain(|volume| volume.info().is_ok_and(|info| info.claim == given));
-    // A copy may be out of date or the last of its data, so it must be named.
+    // A copy may be out of date or the only data left, so the user must give its own name.
     let copies: Vec<_> = volumes
         .extract_if(.., |volume| volume.copy_of().is_some())
         .map(|copy| copy.name)
@@ -153,10 +158,7 @@ fn delete(store: &Store, given: &str, yes: bool) -> Result<()> {
     let volume = find(store, given)?;
     if !yes {
         say!("{}", describe(&volume));
-        ensure!(
-            output::confirm("Delete this volume's files?")?,
-            "nothing was changed"
-        );
+        output::confirm_change("Delete this volume's files?")?;
     }
     store.delete(&volume)?;
     say!("deleted {}", volume.name);
@@ -168,13 +170,15 @@ fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
     let volumes = Volume::all_in(dir);
     volumes.iter().for_each(|volume| say!("{}", describe(volume)));
     let question = "This node may then delete these volumes, and no other node can use them. Is their node gone for good?";
-    ensure!(yes || output::confirm(question)?, "nothing was changed");
+    if !yes {
+        output::confirm_change(question)?;
+    }
     store.adopt(dir)?;
     say!("adopted {} with {} volumes", dir.display(), volumes.len());
     Ok(())
 }
 
-/// Keeps the agent from updating a copy, and tells how complete it is.
+/// Opens a copy, which keeps the agent from updating it, and prints whether it is complete.
 fn open_copy(copy: &Volume) -> Result<Replica> {
     let name = &copy.name;
     let mut opened = Replica::open(copy.dir());
@@ -205,7 +209,7 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
     if store.is_in_use(name) {
         eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
     }
-    // A move that ended meanwhile would delete the files, and the archive would silently lack them.
+    // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently lack them.
     let _pinned = volume.pin();
     let _replica = match volume.copy_of() {
         Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(&volume)?),
@@ -259,13 +263,9 @@ fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: boo
         Store::import
     };
     import(store, &name, BufReader::with_capacity(BUFFER, input), replace)?;
-    say!(
-        "imported {name}{}",
-        if is_new {
-            " as a new volume on this node"
-        } else {
-            ""
-        }
-    );
+    match is_new {
+        true => say!("imported {name} as a new volume on this node"),
+        false => say!("imported {name}"),
+    }
     Ok(())
 }

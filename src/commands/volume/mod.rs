@@ -14,7 +14,7 @@ mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
-use self::connection::Connection;
+use self::{connection::Connection, copy::Kind};
 pub use self::{
     local::{describe, store, visible},
     status::{Described, noteworthy},
@@ -27,7 +27,7 @@ use crate::{
     paths::Paths,
 };
 
-/// Runs a subcommand. `has_data_dir` says that the user has chosen `paths`.
+/// Runs a subcommand. `has_data_dir` is true if the user has chosen `paths`.
 pub fn run(paths: &Paths, args: &VolumeArgs, has_data_dir: bool) -> Result<()> {
     match &args.command {
         VolumeCommand::Local(command) => {
@@ -53,13 +53,8 @@ async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool)
             access,
             format,
         } => {
-            status::run(
-                &connect(access).await?,
-                claim.as_deref(),
-                *all_namespaces,
-                format.output,
-            )
-            .await
+            let api = connect(access).await?;
+            status::run(&api, claim.as_deref(), *all_namespaces, format.output).await
         }
         ClaimCommand::Move {
             target, to: Some(to), ..
@@ -68,8 +63,10 @@ async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool)
         ClaimCommand::Failover { target, yes } => {
             handover::fail_over(&connect(&target.access).await?, target, *yes).await
         }
-        ClaimCommand::Snapshot(args) => copy::run(&connect(&args.source.access).await?, args, true).await,
-        ClaimCommand::Clone(args) => copy::run(&connect(&args.source.access).await?, args, false).await,
+        ClaimCommand::Snapshot(args) => {
+            copy::run(&connect(&args.source.access).await?, args, Kind::Snapshot).await
+        }
+        ClaimCommand::Clone(args) => copy::run(&connect(&args.source.access).await?, args, Kind::Clone).await,
         ClaimCommand::Repository(args) => {
             let access = AccessArgs {
                 namespace: None,

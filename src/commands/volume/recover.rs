@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cli::RecoverVolumeArgs,
-    output::{confirm, error_chain, printable, say},
+    output::{confirm_change, error_chain, printable, say},
 };
 
 /// Recovers each volume that it can, and then fails if there were others.
@@ -33,16 +33,16 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     let (mut planned, mut ordered) = (Vec::new(), Vec::new());
     for mut claim in claims {
         match plan(api, &mut claim, args).await {
-            Ok(action) => planned.extend(action.map(|action| (claim, action))),
+            Ok(Some(action)) => planned.push((claim, action)),
+            Ok(None) => {}
             Err(error) => fail(&claim, error),
         }
     }
     let question = "Use these copies? Any copy with other writes is kept.";
-    ensure!(
-        planned.is_empty() || args.yes || confirm(question)?,
-        "nothing was changed"
-    );
-    // A copy decides on its node, and a backup of the same pod then follows it there.
+    if !planned.is_empty() && !args.yes {
+        confirm_change(question)?;
+    }
+    // Copies on nodes go first: a copy determines its volume's node, and a backup for the same pod is then restored there.
     planned.sort_by_key(|(_, action)| !is_takeover(action));
     for (mut claim, action) in planned {
         let epoch = claim.status.placement.epoch;
@@ -54,9 +54,9 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     }
     interruptible("the recovery goes on: see `skiff volume status -A`", async {
         for (mut claim, action, epoch) in ordered {
-            follow(api, &mut claim, &action, epoch)
-                .await
-                .unwrap_or_else(|error| fail(&claim, error));
+            if let Err(error) = follow(api, &mut claim, &action, epoch).await {
+                fail(&claim, error);
+            }
         }
         Ok(())
     })
@@ -151,10 +151,9 @@ async fn plan(api: &Connection, claim: &mut Claim, args: &RecoverVolumeArgs) -> 
         chosen.node
     );
     say!("{claim} on {owner}: using {}", show(chosen));
-    candidates
-        .iter()
-        .filter(|other| *other != chosen)
-        .for_each(|other| say!("  not {}", show(other)));
+    for other in candidates.iter().filter(|other| *other != chosen) {
+        say!("  not {}", show(other));
+    }
     if from.is_none() && is_ready && !status.reports_copies(&status.owner) {
         say!("  {owner} has not reported its copies; if it has the volume, that stays as it is");
         return Ok(Some(from_latest));
@@ -194,12 +193,15 @@ async fn candidates(
         .filter(|id| !id.is_empty());
     match backups::of_volume(api, claim).await {
         Ok(backups) => {
-            // The repository has the last word on the backups that nodes remember.
+            // The repository's list replaces the backups that nodes remember.
             candidates.retain(|candidate| candidate.kind != CopyKind::Backup);
             for backup in backups.iter().rev() {
                 let is_shown =
                     !backup.superseded || wanted.is_some_and(|wanted| backup.id.starts_with(wanted));
-                if is_shown { &mut candidates } else { &mut earlier }.push(backup.candidate());
+                match is_shown {
+                    true => candidates.push(backup.candidate()),
+                    false => earlier.push(backup.candidate()),
+                }
             }
         }
         Err(error) if from.is_some() && wanted.is_none() => {
@@ -260,7 +262,7 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
     };
     let node = printable(&claim.status.owner);
     match action {
-        // The node may have kept a volume that it had, and dated it now.
+        // The node may have kept the volume that it had and given it the current time, so no time is printed.
         Action::Recover { .. } => {
             say!("{claim} is on {node}; `kubectl describe pvc` shows whether it was restored or kept")
         }

@@ -7,11 +7,14 @@ use http::Method;
 use serde_json::{Value, json};
 use skiff_backup_repository::{Definition, SECRET_NAMESPACE, SECRET_PREFIX, key};
 
-use super::connection::{Connection, code};
+use super::{
+    connection::{Connection, code},
+    restore::items,
+};
 use crate::{
     cli::{AddRepositoryArgs, RepositoryCommand},
     commands::backup::read_s3_credentials,
-    output::{aligned, confirm, printable, say},
+    output::{aligned, confirm_change, printable, say},
     text_file,
 };
 
@@ -32,7 +35,9 @@ pub async fn run(api: &Connection, command: &RepositoryCommand) -> Result<()> {
             let question = format!(
                 "Backups in {name} cannot be read without its password. Remove that from the cluster?"
             );
-            ensure!(*yes || confirm(&question)?, "nothing was changed");
+            if !yes {
+                confirm_change(&question)?;
+            }
             api.send(Method::DELETE, &path(name), &Value::Null).await?;
             say!("removed repository {name}; its backups stay");
             Ok(())
@@ -48,7 +53,6 @@ fn path(name: &str) -> String {
     format!("{}/{SECRET_PREFIX}{name}", secrets())
 }
 
-/// Reads a repository's Secret.
 pub async fn secret(api: &Connection, name: &str) -> Result<Value> {
     api.get(&path(name))
         .await
@@ -81,14 +85,12 @@ async fn add(api: &Connection, args: &AddRepositoryArgs) -> Result<()> {
         ),
     }
     data.extend(args.s3_region.clone().map(|region| (key::REGION, region)));
-    data.extend(
-        args.s3_ca_file
-            .as_deref()
-            .map(read)
-            .transpose()?
-            .map(|ca| (key::CA, ca)),
-    );
-    data.extend((!args.namespaces.is_empty()).then(|| (key::NAMESPACES, args.namespaces.join(","))));
+    if let Some(file) = &args.s3_ca_file {
+        data.insert(key::CA, read(file)?);
+    }
+    if !args.namespaces.is_empty() {
+        data.insert(key::NAMESPACES, args.namespaces.join(","));
+    }
     let definition = Definition::parse(data.clone())?;
     match secret(api, name).await {
         Ok(_) => bail!("repository {name} exists; to change it, remove it and add it again"),
@@ -118,11 +120,7 @@ async fn initialize(mut definition: Definition) -> Result<String> {
 
 async fn list(api: &Connection) -> Result<()> {
     let mut rows = vec![["NAME", "NAMESPACES", "LOCATION"].map(String::from)];
-    for secret in api.get(&secrets()).await?["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-    {
+    for secret in items(&api.get(&secrets()).await?["items"]) {
         if let Some(name) = secret["metadata"]["name"]
             .as_str()
             .and_then(|name| name.strip_prefix(SECRET_PREFIX))

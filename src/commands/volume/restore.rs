@@ -31,13 +31,8 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     let (namespace, source) = split(api, source)?;
     let name = args.to.strip_prefix(&format!("{namespace}/")).unwrap_or(&args.to);
     ensure!(is_name(name), "--to must name a claim in namespace {namespace}");
-    let listing = backups::find(
-        api,
-        args.repository.as_deref().unwrap_or_default(),
-        namespace,
-        source,
-    )
-    .await?;
+    let repository = args.repository.as_deref().unwrap_or_default();
+    let listing = backups::find(api, repository, namespace, source).await?;
     let backup = choose(&listing.backups, id);
     if id.is_none() || backup.is_err() {
         backups::ensure_complete(&listing)?;
@@ -72,7 +67,11 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
             say!("restored {claim} on {}, with {data}", printable(&node));
         }
     }
-    if backup.shape.reclaim_policy == "Retain" && !retain(api, &claim).await {
+    if backup.shape.reclaim_policy != "Retain" {
+        return Ok(());
+    }
+    let is_retained = retain(api, &claim).await;
+    if !is_retained {
         eprintln!(
             "skiff: warning: the volume of the backup had the reclaim policy Retain, and {claim} may not; unless its class says so, set \
              that in its PersistentVolume"
@@ -110,20 +109,15 @@ async fn class(api: &Connection, name: &str) -> Result<Value> {
         .await
 }
 
-/// Gives the volume of a new claim the policy `Retain`, if its class does not. Returns whether it is known to have that.
+/// Gives the volume of a new claim the policy `Retain`, unless its class does. Returns whether the volume is known to have that policy.
 async fn retain(api: &Connection, claim: &Claim) -> bool {
     let class = class(api, claim.text("/spec/storageClassName")).await;
     if class.is_ok_and(|class| class["reclaimPolicy"] == "Retain") {
         return true;
     }
     let path = format!("/api/v1/persistentvolumes/pvc-{}", claim.uid());
-    api.send(
-        Method::PATCH,
-        &path,
-        &json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}),
-    )
-    .await
-    .is_ok()
+    let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    api.send(Method::PATCH, &path, &patch).await.is_ok()
 }
 
 /// Returns the node of a restored volume, or `None` to leave that to the scheduler.

@@ -12,6 +12,7 @@ use skiff_volume_plan::summary::{Problem, Summary, age};
 use super::{
     claim::{Claim, collection},
     connection::Connection,
+    restore::items,
 };
 use crate::{
     cli::Format,
@@ -130,7 +131,7 @@ pub async fn run(
                 collection(api.namespace())
             };
             let list = api.get(&path).await.context("list claims")?;
-            items(&list)
+            items(&list["items"])
                 .cloned()
                 .map(Claim::new)
                 .map(Described::of_claim)
@@ -166,19 +167,15 @@ pub async fn run(
     Ok(())
 }
 
-/// Returns the bound volumes that have notes. It reads PersistentVolumes, because a tenant can edit the status on a claim.
+/// Returns the bound volumes that have notes. Reads PersistentVolumes, because a tenant can edit the status on a claim.
 pub async fn noteworthy(client: &kube::Client) -> Result<Vec<Described>> {
     let request =
         Request::get(format!("/api/v1/persistentvolumes?labelSelector={NODE_LABEL}")).body(Vec::new())?;
     let list: Value = client.request(request).await.context("list PersistentVolumes")?;
-    let mut volumes: Vec<_> = items(&list).filter_map(Described::of_volume).collect();
+    let mut volumes: Vec<_> = items(&list["items"]).filter_map(Described::of_volume).collect();
     volumes.retain(|volume| volume.phase == "Bound" && volume.notes().next().is_some());
     volumes.sort_by(|a, b| a.claim.cmp(&b.claim));
     Ok(volumes)
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list["items"].as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

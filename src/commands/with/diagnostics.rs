@@ -13,7 +13,7 @@ use crate::{kubeconfig, manifests, monitor, output::error_chain, paths::Paths};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_PODS: usize = 20;
-/// Of the events, and of each log.
+/// The most lines that are printed of the events, and of each log.
 const MAX_LINES: usize = 20;
 const MAX_LOG_BYTES: i64 = 16 << 10;
 

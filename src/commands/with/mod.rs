@@ -1,7 +1,7 @@
 //! `skiff with`: a throw-away cluster for one command.
 //!
-//! A keeper process in a session of its own starts the cluster, and removes it when its standard input closes. So the cluster also goes
-//! if `skiff with` and its process group are killed.
+//! A keeper process in a session of its own starts the cluster, and removes it when the keeper's standard input closes. The cluster is
+//! therefore also removed if `skiff with` and its process group are killed.
 
 mod diagnostics;
 
@@ -28,7 +28,7 @@ use crate::{
     paths::{Paths, named},
 };
 
-/// Returns the command's exit code, once the cluster is removed. `base` has the directories of the unnamed cluster.
+/// Runs the command, removes the cluster, and returns the command's exit code. `base` has the directories of the unnamed cluster.
 pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32> {
     ensure!(
         !invocation.is_typed("name") && !invocation.is_typed("run-dir"),
@@ -48,7 +48,7 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
     command
         .args(&args.command[1..])
         .env("KUBECONFIG", paths.admin_kubeconfig());
-    // By its directories, so that a script that uses these variables cannot reach the unnamed cluster.
+    // The cluster is selected by its directories, so that a script that uses these variables cannot reach the unnamed cluster.
     for child in [&mut keeper, &mut command] {
         child
             .env("SKIFF_DATA_DIR", &paths.data)
@@ -68,7 +68,7 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
                 Err(_) => 1,
             },
         };
-        // This closes its standard input.
+        // Waiting closes the keeper's standard input.
         let is_removed = keeper.wait().await?.success();
         ensure!(
             is_removed || code != 0,
@@ -90,7 +90,7 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
             status = child.wait() => break status?,
             signal = signals.next() => signal,
         };
-        // A terminal sends Ctrl-C to the command too, and a second one would cut its clean-up short.
+        // A terminal sends Ctrl-C to the command too, and a second SIGINT would cut the command's clean-up short.
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
             && !(signal == Signal::INT && is_in_foreground())
         {
@@ -135,12 +135,12 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
     // A CI runner that cancels a job signals all of its processes.
     nix::sys::signal::SigSet::from_iter([nix::sys::signal::SIGTERM, nix::sys::signal::SIGINT])
         .thread_block()?;
-    // It must be new, so that no other cluster is ever purged.
+    // The data directory must be new, so that no other cluster is ever purged.
     let parent = paths.data.parent().unwrap_or(&paths.data);
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
     let created = created.and_then(|()| fs::DirBuilder::new().mode(0o700).create(&paths.data));
     created.with_context(|| format!("create {:?}", paths.data))?;
-    // In a child, because `down` needs a process without threads.
+    // `skiff up` runs in a child, because `down` needs this process to have no threads.
     let started = std::process::Command::new(process::own_program())
         .arg("--data-dir")
         .arg(named::base(&paths.data).context("the cluster has no name")?)
