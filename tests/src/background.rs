@@ -24,7 +24,7 @@ impl Background {
     /// Starts the program, with standard error merged into standard output.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// Fails if the program cannot be started.
     pub fn start(command: &mut Command) -> Result<Self> {
         let mut child = command
             .stdin(Stdio::null())
@@ -86,7 +86,7 @@ impl Background {
     /// Waits for the program to exit, and returns its exit code and all its lines.
     ///
     /// # Errors
-    /// If it does not exit within the [`deadline`].
+    /// Fails if the program does not exit within the [`deadline`].
     pub fn end(mut self) -> Result<(i32, String)> {
         let end = Instant::now() + deadline();
         loop {

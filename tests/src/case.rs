@@ -7,7 +7,7 @@ use crate::{Cluster, UnmetNeed, User};
 /// The result of a test function.
 pub type Outcome = Result<()>;
 
-/// A test function, and what it is given.
+/// A test function, by the argument that it takes.
 #[derive(Clone, Copy, Debug)]
 pub enum Body {
     /// Runs on the cluster that it shares with the other tests of the same user, rootless and as root.

@@ -71,7 +71,7 @@ impl Clock {
     /// # Errors
     /// If the file cannot be written.
     pub fn set(&self, days: u32) -> Result<()> {
-        // Replaced atomically, because it may be read at any moment.
+        // The file is replaced atomically, because it may be read at any moment.
         AtomicFile::new(&self.offset)
             .unsynced()
             .write(format!("+{days}d\n"))

@@ -45,11 +45,11 @@ pub struct Cluster {
     user: User,
     /// The file that skiff sees as `/etc/subuid` and `/etc/subgid`, if not the machine's.
     id_ranges: OnceLock<PathBuf>,
-    /// Holds `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
+    /// The directory with `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
     dir: TempDir,
-    /// Its fake clock, if it has one.
+    /// The cluster's fake clock, if it has one.
     clock: OnceLock<Clock>,
-    /// Its network namespace on a [`Lan`](crate::Lan); `None` for the host's.
+    /// The cluster's network namespace on a [`Lan`](crate::Lan); `None` for the host's.
     netns: Option<Netns>,
     port: u16,
     program: Program,
@@ -105,7 +105,7 @@ impl Cluster {
         Self::prepare(user, None, free_port()?)
     }
 
-    /// As [`Self::new`], in a network namespace and with its registry.
+    /// Allocates a cluster as [`Self::new`] does, but in a network namespace and with that network's registry.
     pub(crate) fn in_network(user: User, netns: Netns, port: u16, registry: Arc<Registry>) -> Result<Self> {
         let cluster = Self::prepare(user, Some(netns), port)?;
         let _ = cluster.registry.set(registry);
@@ -178,7 +178,7 @@ impl Cluster {
     /// Installs a new copy of the binary under test.
     pub fn install_current(&self) -> Result<()> {
         let staged = self.dir.path().join("skiff.new");
-        // In a child: a program cannot be executed while another thread's fork still has it open for writing.
+        // A child makes the copy: a program cannot be executed while another thread's fork still has it open for writing.
         crate::run(Command::new("cp").arg(self.program.path()).arg(&staged))?.ok()?;
         Ok(fs::rename(staged, self.dir.path().join(INSTALLED))?)
     }
@@ -241,7 +241,7 @@ impl Cluster {
             .env("SKIFF_DATA_DIR", self.data_dir())
             .env("SKIFF_RUN_DIR", self.run_dir())
             .env("HOME", self.home())
-            // So that the leftover check finds temporary files.
+            // TMPDIR is in the state directory, so that the leftover check finds temporary files.
             .env("TMPDIR", self.dir.path().join("state"))
             .env_remove("XDG_RUNTIME_DIR")
             .env_remove("XDG_DATA_HOME")
@@ -287,7 +287,7 @@ impl Cluster {
         self.command_of_kubectl(&self.kubectl, words)
     }
 
-    /// [`Self::kubectl_command`] with a given kubectl binary.
+    /// Returns a command as [`Self::kubectl_command`] does, but for the given kubectl binary.
     pub(crate) fn command_of_kubectl(&self, program: &Path, words: impl Words) -> Command {
         let mut command = self.in_its_network(Command::new(program));
         command

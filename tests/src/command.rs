@@ -45,7 +45,7 @@ impl Output {
     /// Returns the standard error of a program that failed with this exit code.
     ///
     /// # Errors
-    /// If it exited with any other code.
+    /// Fails if the program exited with any other code.
     pub fn fails(self, code: i32) -> Result<String> {
         ensure!(self.code == code, "exit code {code} was expected of\n{self}");
         Ok(self.stderr)
@@ -65,7 +65,7 @@ impl std::fmt::Display for Output {
 /// Runs a command to completion, without input.
 ///
 /// # Errors
-/// If it cannot be started, or takes longer than twice the [`deadline`](crate::deadline) and is killed.
+/// Fails if the command cannot be started, or takes longer than twice the [`deadline`](crate::deadline) and is killed.
 pub fn run(command: &mut Command) -> Result<Output> {
     run_with_input(command, b"")
 }
@@ -93,7 +93,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
     let mut stderr = child.stderr.take().context("standard error")?;
     let (stdout, stderr, in_time) = std::thread::scope(|scope| {
         scope.spawn(move || {
-            // It may exit without reading everything.
+            // The program may exit without reading all its input.
             let _ = stdin.write_all(input);
         });
         let read_all = |from: &mut dyn Read| {

@@ -15,7 +15,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Creates an object, by default in `namespace`, and returns the line that kubectl prints for it.
 ///
 /// # Errors
-/// Also if the object exists.
+/// Fails if the request does, including when the object exists.
 pub(crate) async fn create(client: &Client, namespace: &str, object: &Value) -> Result<String> {
     let types: TypeMeta = serde_json::from_value(object.clone())?;
     let (resource, capabilities) = pinned_kind(client, &GroupVersionKind::try_from(&types)?).await?;

@@ -1,4 +1,4 @@
-//! The `main` of the end-to-end tests. It takes libtest's arguments.
+//! The `main` of the end-to-end tests, which takes libtest's arguments.
 
 use std::{
     env, fs, io,

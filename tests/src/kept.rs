@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Result;
 
-/// The place of a fixture in a `static`. Statics are never dropped, so the harness calls [`Self::take`] at the end.
+/// Holds a fixture in a `static`. Statics are never dropped, so the harness calls [`Self::take`] at the end.
 pub(crate) struct Kept<T>(Mutex<Option<Arc<T>>>);
 
 impl<T> Kept<T> {

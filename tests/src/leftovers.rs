@@ -15,9 +15,9 @@ use crate::{
 /// A running cluster's resources outside its directory, to check for after it has stopped.
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
-    /// Its pods' UIDs, which are in the names of their cgroups.
+    /// The UIDs of the cluster's pods, which are in the names of their cgroups.
     pub pods: BTreeSet<String>,
-    /// All its processes.
+    /// All processes of the cluster.
     pub processes: Vec<Process>,
 }
 
@@ -45,7 +45,8 @@ fn names(run: &Path) -> Vec<String> {
     names
 }
 
-/// Claims the name of the host resources of the cluster in `dir`; false if another cluster of this process had it. There are only 4096.
+/// Claims the name of the host resources of the cluster in `dir`. Returns false if another cluster of this process had that name; there are
+/// only 4096 names.
 pub(crate) fn claim_name(dir: &Path) -> bool {
     static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let name = own_name(&dir.join("state/run/agent/network"));

@@ -75,8 +75,8 @@ pub fn deadline() -> Duration {
 /// Polls until `ask` succeeds. For conditions that cannot be watched, such as an open port; wait for objects with
 /// [`Namespace::wait`].
 ///
-/// Many questions start a process, which takes the CPU from the cluster that is to answer them. The pause is therefore a quarter
-/// of the time waited so far, and at least as long as the last question took, up to half a second.
+/// Many polls start a process, which takes CPU time from the cluster under test. The pause is therefore a quarter of the time waited so
+/// far, and at least as long as the last poll took, up to half a second.
 ///
 /// # Errors
 /// The last error, if there was no success within the [`deadline`].

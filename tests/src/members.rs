@@ -81,7 +81,7 @@ impl Members {
         Self::start_on(Isolation::default(), count, options)
     }
 
-    /// As [`Self::start`], each with a data [`Disk`] of `mebibytes` MiB.
+    /// Starts members as [`Self::start`] does, each with a data [`Disk`] of `mebibytes` MiB.
     ///
     /// # Errors
     /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Disk::mount`] is.
@@ -105,8 +105,8 @@ impl Members {
         Self::start_on(isolation, count, "")
     }
 
-    /// As [`Self::start`], each in its own network namespace. The clients are in the bridge's, so they reach every member
-    /// whatever is dropped between members.
+    /// Starts members as [`Self::start`] does, each in its own network namespace. The clients are in the bridge's namespace, so they reach
+    /// every member whatever is dropped between members.
     ///
     /// # Errors
     /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Lan::new`] is.
@@ -202,7 +202,7 @@ impl Members {
     /// Starts the server of a member, which must not be running.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// Fails if the server cannot be started.
     pub fn launch(&self, number: usize, options: impl Words) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
         let process = self
@@ -230,7 +230,7 @@ impl Members {
     /// Waits until a member is ready and a voter, and the group has a leader.
     ///
     /// # Errors
-    /// If it exits, or on timeout.
+    /// Fails if the server exits, or on timeout.
     pub fn serves(&self, number: usize) -> Result<()> {
         let ended = eventually("a member that serves", || {
             if let Some(process) = &mut self.lock()[number].process
@@ -270,7 +270,7 @@ impl Members {
     /// Returns the leader, as member `asked` sees it.
     ///
     /// # Errors
-    /// If there is none.
+    /// Fails if there is no leader.
     pub fn leader(&self, asked: usize) -> Result<usize> {
         eventually("a leader", || {
             let list = self.list(asked)?;
@@ -368,7 +368,7 @@ impl Members {
     /// Waits for a server to exit, and returns whether it succeeded.
     ///
     /// # Errors
-    /// If it does not exit.
+    /// Fails if the server does not exit.
     pub fn ended(&self, number: usize) -> Result<bool> {
         eventually("the end of a server", || {
             let mut members = self.lock();

@@ -82,7 +82,7 @@ impl<'c> Namespace<'c> {
         ))
     }
 
-    /// Runs a command in a container, by default the pod's first, and returns its standard output. It uses the API client.
+    /// Runs a command in a container, by default the pod's first, through the API client. Returns its standard output.
     ///
     /// # Errors
     /// With all its output, unless the command exits with 0.
@@ -205,7 +205,7 @@ impl<'c> Namespace<'c> {
     /// Waits until a pod has terminated, and returns its logs.
     ///
     /// # Errors
-    /// Also if the pod failed.
+    /// Fails on timeout, or if the pod failed.
     pub fn wait_succeeded(&self, name: &str) -> Result<String> {
         let ended = |pod: &Pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());

@@ -13,7 +13,7 @@ pub struct UnmetNeed(pub String);
 /// Requires a program, and returns its path.
 ///
 /// # Errors
-/// [`UnmetNeed`] when it is not in `PATH`.
+/// [`UnmetNeed`] if the program is not in `PATH`.
 pub fn need(program: &str) -> Result<PathBuf, UnmetNeed> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Debian keeps some outside an ordinary user's PATH.
@@ -52,7 +52,7 @@ pub fn need_root() -> Result<(), UnmetNeed> {
 /// # Errors
 /// [`UnmetNeed`] with the free and the required space.
 pub fn need_disk(folder: &Path) -> Result<(), UnmetNeed> {
-    // Room for the tests' own files, on top of the 5% that a node keeps free.
+    // The margin leaves room for the tests' own files, on top of the 5% that a node keeps free.
     const MARGIN: u64 = 2 << 30;
     let stat = rustix::fs::statvfs(folder).map_err(|error| {
         UnmetNeed(format!(

@@ -21,7 +21,7 @@ impl Netns {
         for program in ["ip", "nsenter"] {
             need(program)?;
         }
-        // On a throwaway thread, which never leaves the new namespace.
+        // The namespace is created on a throwaway thread, which never leaves it.
         let made = std::thread::spawn(|| -> Result<File> {
             unshare(CloneFlags::CLONE_NEWNET).context("make a network namespace")?;
             Self::of_thread()

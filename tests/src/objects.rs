@@ -50,7 +50,7 @@ pub fn web_deployment(name: &str, image: &str, replicas: u32) -> Value {
 /// A NodePort Service for [`web_deployment`]. Its port is unique in this test run: clusters share the machine's ports, and each
 /// would allocate as if it were alone.
 pub fn web_service(name: &str) -> Value {
-    // The part of the range that the API allocates last.
+    // These ports are the part of the range that the API allocates last.
     const PORTS: Range<u16> = 30000..30086;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let port =

@@ -38,9 +38,9 @@ pub enum Role {
 /// A process, identified by PID and start time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
-    /// Its role.
+    /// The role of the process.
     pub role: Role,
-    /// Its PID.
+    /// The process ID.
     pub pid: i32,
     /// Clock ticks after boot (proc(5), stat field 22).
     pub start_time: u64,
@@ -49,12 +49,12 @@ pub struct Process {
 }
 
 impl Process {
-    /// Whether it still runs; a zombie does not, once all its threads have exited.
+    /// Whether the process still runs. A zombie does not, once all its threads have exited.
     pub fn is_alive(&self) -> bool {
         stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && !stat.has_exited)
     }
 
-    /// Whether it has exited and has not been reaped.
+    /// Whether the process has exited and has not been reaped.
     pub fn is_zombie(&self) -> bool {
         stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.has_exited)
     }

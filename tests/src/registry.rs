@@ -34,7 +34,7 @@ const ACCOUNT: &str = "someone:$2b$04$bnAHpLPGmOIKFMy8cMdRnu4pPvqLB7Az11JFknx64Y
 impl Registry {
     /// Starts a separate registry with the same images, only for the user `someone` with the password `secret`.
     pub fn private() -> Result<Self> {
-        // Builds the images.
+        // Starting the shared registry builds the images.
         let _open = Self::shared()?;
         Self::start(true, None, loopback()?)
     }

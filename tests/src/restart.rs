@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::{Cluster, Role, eventually};
 
 impl Cluster {
-    /// Sends SIGTERM to the agents, and waits until their monitors' next ones have taken over.
+    /// Sends SIGTERM to the agents, and waits until their successors have taken over.
     pub fn restart_agents(&self) -> Result<()> {
         self.replace_agents(|| {
             self.processes_with(Role::Agent)
@@ -42,7 +42,7 @@ impl Cluster {
         })
     }
 
-    /// Counts them in the log of each node.
+    /// Counts the takeovers by a new agent in the log of each node.
     fn takeovers(&self) -> Vec<usize> {
         let others = fs::read_dir(self.data_dir().join("nodes"))
             .into_iter()

@@ -114,7 +114,7 @@ impl Client {
         }
     }
 
-    /// Returns `None` for 404, 409, 410 and a namespace that is being deleted.
+    /// Sends a request. Returns `None` for 404, 409, 410 and a namespace that is being deleted.
     async fn send(
         &self,
         method: Method,

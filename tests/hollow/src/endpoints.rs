@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::{node::Node, stats::Stats};
 
-/// The name in `--without` and in the statistics, shared with the watch that this replaces.
+/// The name for `--without` and the statistics. The EndpointSlice watch, which this module replaces, has the same name.
 pub const NAME: &str = "endpointslices";
 
 /// A slice whose content is skipped.
@@ -31,7 +31,7 @@ impl Slice for Unread {}
 /// The Services that a node's pods have used.
 pub struct UsedServices {
     wanted: watch::Sender<Interest>,
-    /// Those whose endpoints have arrived; all, until the node follows them on demand.
+    /// The Services whose endpoints have arrived: all of them, until the node follows endpoints on demand.
     known: watch::Sender<Interest>,
 }
 

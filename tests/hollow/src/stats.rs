@@ -65,7 +65,7 @@ impl Stats {
             .push(latency.as_micros().try_into().unwrap_or(u32::MAX));
     }
 
-    /// Returns the 99th percentile of the calls since the last time, in milliseconds.
+    /// Returns the 99th percentile of the latencies since the last call, in milliseconds.
     pub fn take_p99_ms(&self) -> Option<f64> {
         let mut latencies = std::mem::take(&mut *self.latencies_us.lock());
         let calls = latencies.len();

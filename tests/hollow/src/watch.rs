@@ -53,7 +53,7 @@ pub const DISCARDED: [Target; 9] = [
     ),
 ];
 
-/// Those of them that the kubelet and kube-proxy have too.
+/// The watches that the kubelet and kube-proxy have too.
 pub const OF_KUBERNETES: [&str; 3] = ["own-node", "services", crate::endpoints::NAME];
 
 /// Enough of a list for its metadata, which both servers write before the items.

@@ -71,7 +71,7 @@ impl Link {
     fn connect(switch: &Netns, gateway: Ipv4Addr, number: u8) -> Result<Self> {
         let netns = Netns::create()?;
         switch.connect(&port(number), &netns, "eth0")?;
-        // As distributions set it; a new namespace allows no group.
+        // Ping is allowed for all groups, as distributions do; a new namespace allows no group.
         netns.inside(|| fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"))?;
         let [a, b, c, _] = gateway.octets();
         let link = Self {
@@ -85,7 +85,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Returns its number in its network, from 1.
+    /// Returns the link's number in its network, from 1.
     pub fn number(&self) -> u8 {
         self.number
     }
@@ -95,7 +95,7 @@ impl Link {
         &self.netns
     }
 
-    /// Returns its current address.
+    /// Returns the link's current address.
     pub fn address(&self) -> Ipv4Addr {
         *locked(&self.address)
     }
@@ -108,7 +108,7 @@ impl Link {
         Ok(())
     }
 
-    /// Replaces its address, as DHCP may.
+    /// Replaces the link's address, as DHCP may.
     ///
     /// # Errors
     /// Those of `ip`.
@@ -118,10 +118,10 @@ impl Link {
         self.configure()
     }
 
-    /// Makes its router forget all mappings. Packets of old connections get no reset, and new mappings get other ports.
+    /// Makes the link's router forget all mappings. Packets of old connections get no reset, and new mappings get other ports.
     ///
     /// # Errors
-    /// Those of `nft` and `ip`, and if it is not behind a router.
+    /// Fails if `nft` or `ip` does, or if the link is not behind a router.
     pub fn lose_nat_mappings(&self) -> Result<()> {
         anyhow::ensure!(self.gateway == ROUTER, "it is not behind a router");
         let table = "table ip forgetful {
@@ -152,7 +152,7 @@ impl Link {
         Ok(())
     }
 
-    /// Drops all packets between it and `other`.
+    /// Drops all packets between this link and `other`.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -160,7 +160,7 @@ impl Link {
         self.drop_between(other, Direction::Both)
     }
 
-    /// Drops the packets in one direction, or both, between it and `other`.
+    /// Drops the packets in one direction, or both, between this link and `other`.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -171,7 +171,7 @@ impl Link {
         self.drop_packets(incoming.as_deref(), outgoing.as_deref())
     }
 
-    /// Drops UDP from and to its network.
+    /// Drops UDP from and to the link's network.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -182,7 +182,7 @@ impl Link {
         )
     }
 
-    /// Drops incoming TCP to one of its ports.
+    /// Drops incoming TCP to one of the link's ports.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -190,7 +190,7 @@ impl Link {
         self.drop_packets(Some(&format!("iifname eth0 tcp dport {port}")), None)
     }
 
-    /// Drops a random percentage of the packets from and to its network.
+    /// Drops a random percentage of the packets from and to the link's network.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -229,7 +229,7 @@ impl Link {
     }
 }
 
-/// Returns the name of the peer of its veth.
+/// Returns the name of the veth peer of the link with this number.
 fn port(number: u8) -> String {
     format!("port{number}")
 }

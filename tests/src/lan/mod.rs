@@ -145,7 +145,7 @@ impl Deref for Host {
 }
 
 impl Host {
-    /// Returns its link.
+    /// Returns the host's link.
     pub fn link(&self) -> &Link {
         &self.link
     }
@@ -155,12 +155,12 @@ impl Host {
         &self.name
     }
 
-    /// Returns its current address.
+    /// Returns the host's current address.
     pub fn address(&self) -> Ipv4Addr {
         self.link.address()
     }
 
-    /// Returns the URL of its API server.
+    /// Returns the URL of the host's API server.
     pub fn url(&self) -> String {
         format!("https://{}:{API_PORT}", self.address())
     }
@@ -174,7 +174,7 @@ impl Host {
             .create(true)
             .append(true)
             .open(self.home().join(format!("{role}.log")))?;
-        // On the command line, not only in the environment, because that is how the cluster's processes are found.
+        // The directories go on the command line, not only in the environment, because that is how the cluster's processes are found.
         let folder = |dir: PathBuf| dir.to_string_lossy().into_owned();
         let mut all = vec!["--data-dir".to_owned(), folder(self.data_dir())];
         all.extend(["--run-dir".to_owned(), folder(self.run_dir())]);
@@ -230,7 +230,7 @@ impl Host {
         self.start_ready(words)
     }
 
-    /// As [`Self::start`], and waits for its readiness notification, as systemd does (sd_notify(3)).
+    /// Starts a program as [`Self::start`] does, and waits for its readiness notification, as systemd does (sd_notify(3)).
     fn start_ready(&self, words: Vec<String>) -> Result<()> {
         let socket = self.notify_socket();
         let _ = fs::remove_file(&socket);
@@ -321,7 +321,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         let roles: Vec<String> = locked(&self.programs).keys().cloned().collect();
-        // The agent first: it may still need the server.
+        // The agent stops first, because it may still need the server.
         for role in roles {
             if let Err(error) = self.end(&role, Signal::TERM) {
                 eprintln!("{}: {error:#}", self.name);

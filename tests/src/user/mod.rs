@@ -115,7 +115,7 @@ impl Program {
         let copy = COPY.get_or_start(|| {
             let copy = tempfile::Builder::new().prefix("skiff-bin-").tempdir()?;
             fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;
-            // In a child: a program cannot be executed while another thread's fork still has it open for writing.
+            // A child makes the copy: a program cannot be executed while another thread's fork still has it open for writing.
             let mut install = Command::new("install");
             crate::run(install.arg(&path).arg(copy.path().join("skiff")))?.ok()?;
             Ok(copy)
@@ -130,7 +130,7 @@ impl Program {
         COPY.take()
     }
 
-    /// Returns its path.
+    /// Returns the path of the binary.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -75,7 +75,7 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     has(&new.kubectl("get secret db -o yaml").ok()?, &["aHVudGVyMg=="])
 }
 
-/// Dropping the cluster checks that the purge leaves nothing.
+/// Checks the default destination. Dropping the cluster checks that the purge leaves nothing.
 fn backups_in_the_data_directory_are_reported_and_purged(user: User) -> Result<()> {
     let cluster = Cluster::start_with(user, "--backup-interval 1s")?;
     eventually("a backup", || has(&cluster.skiff("status").ok()?, &[" ago, in "]))?;

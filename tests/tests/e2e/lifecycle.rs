@@ -105,7 +105,7 @@ fn down_without_purge_keeps_the_objects_and_a_snapshot_brings_them_back(user: Us
     )?;
     same(cluster.kubectl("get nodes -o name").ok()?, node)?;
 
-    // From the running server, then from its data directory; both hold the same object.
+    // One snapshot comes from the running server and one from its data directory; both hold the same object.
     let [live, stopped] = ["live", "stopped"].map(|name| cluster.home().join(name).display().to_string());
     let saved = cluster.skiff(format!("snapshot save {live}")).ok()?;
     has(&saved, &["core/configmaps", "saved"])?;
@@ -141,7 +141,7 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
     let (first, newer) = (cluster.home().join("first"), cluster.home().join("newer"));
     let mut bytes = fs::read(kept)?;
     fs::write(&first, &bytes)?;
-    // After the eight magic bytes.
+    // This byte follows the eight magic bytes.
     bytes[8] = 200;
     fs::write(&newer, &bytes)?;
     for file in [&first, &newer] {
@@ -243,7 +243,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     let ns = cluster.namespace()?;
     ns.apply(&[shell_pod("p", &cluster.image("v1")?, "echo up; sleep 1000")])?;
     let before = ns.wait_ready("p")?;
-    // Not by command line: the shell executes its last command in place.
+    // Containers are not found by command line, because the shell executes its last command in place.
     let containers = || -> Vec<(i32, u64)> {
         let found = cluster.processes_with(Role::Container).into_iter();
         found.map(|process| (process.pid, process.start_time)).collect()
@@ -270,8 +270,8 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     };
     same(id(&ns.get::<Pod>("p")?), id(&before))?;
 
-    // So does a new version at the path of the old one, with its options. A binary at another path
-    // leaves the running cluster alone.
+    // Pods also outlive a new version at the path of the old one, which keeps the options. A binary at another path leaves the running
+    // cluster alone.
     let monitor = cluster.processes_with(Role::Monitor).pop().context("a monitor")?;
     let program = cluster.home().join("skiff");
     // In a child, so that no fork of this process holds the copy open for writing (ETXTBSY).
@@ -304,7 +304,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
 
 fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
     let cluster = Cluster::new(user)?;
-    // The possible leftovers of a power loss during the first start.
+    // A power loss during the first start may leave these files.
     let pki = cluster.data_dir().join("pki");
     for dir in [cluster.data_dir(), pki.clone(), cluster.data_dir().join("store")] {
         fs::create_dir(&dir)?;

@@ -72,7 +72,8 @@ const FEATURES: &[&str] = &[
     "workloads::statefulset::each_pod_keeps_its_claim_until_it_is_scaled_down",
 ];
 
-/// A root node has no user namespace, sets cgroup limits, mounts on the host and routes pods' traffic through the host's kernel.
+/// The tests that differ as root: a root node has no user namespace, sets cgroup limits, mounts on the host and routes pods' traffic
+/// through the host's kernel.
 const ROOT_DIFFERS: &[&str] = &[
     // These tests concern isolation and the users of containers.
     "pods::images::an_image_with_odd_layers_and_volumes_runs",

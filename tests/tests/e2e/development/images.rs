@@ -70,7 +70,7 @@ fn an_image_from_an_engine_keeps_its_typed_name(user: User) -> Result<()> {
     let host = lan.host(user)?;
     let (archive, engine) = (save(&host, "v1")?, host.home().join("podman"));
     let script = format!("#!/bin/sh\n[ \"$*\" = 'save -- example/web:v1' ] && cat {archive}");
-    // In a child, so that no fork of this process holds the script open for writing (ETXTBSY).
+    // A child writes the script, so that no fork of this process holds it open for writing (ETXTBSY).
     run_with_input(std::process::Command::new("tee").arg(&engine), script.as_bytes())?.ok()?;
     fs::set_permissions(engine, fs::Permissions::from_mode(0o755))?;
     let path = format!(

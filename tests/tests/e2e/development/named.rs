@@ -14,7 +14,7 @@ skiff_tests::cases! {
     ordinary: a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one;
 }
 
-/// `SKIFF_TEST_CLUSTERS` sets their number.
+/// `SKIFF_TEST_CLUSTERS` sets the number of clusters.
 fn clusters_that_start_together_serve_the_same_node_port(user: User) -> Result<()> {
     let count = std::env::var("SKIFF_TEST_CLUSTERS").map_or(Ok(3), |count| count.parse())?;
     let lan = Lan::new()?;

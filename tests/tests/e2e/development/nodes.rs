@@ -185,7 +185,7 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     let name_server = host.inside(|| UdpSocket::bind("127.0.0.53:53"))?;
     name_server.set_read_timeout(Some(deadline()))?;
     let resolver = thread::spawn(move || resolve_to_loopback(&name_server));
-    // Outside the host's directory: the harness would take every process with this mount for the cluster's.
+    // The file is outside the host's directory, or the harness would take every process with this mount for the cluster's.
     let resolv_conf = tempfile::NamedTempFile::new()?;
     fs::write(&resolv_conf, "nameserver 127.0.0.53\n")?;
     user.own(resolv_conf.path())?;

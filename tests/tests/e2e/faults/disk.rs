@@ -22,7 +22,7 @@ skiff_tests::cases! {
         a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted;
 }
 
-/// More writes than fit, but bounded: the test fails if the disk never fills up.
+/// The most writes to try. This is more than fit, and makes the test fail if the disk never fills up.
 const MAX_WRITES: usize = 2000;
 
 /// A dedicated disk for everything the cluster writes. It is linked from the cluster's directory, not mounted below it: clusters
@@ -109,7 +109,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
         server.kill();
     }
     small.disk.clear()?;
-    // A new name for each attempt: an unanswered create may have succeeded.
+    // Each attempt uses a new name, because an unanswered create may have succeeded.
     let mut names = MAX_WRITES..;
     eventually("writes again", || write(names.next().context("a number")?))?;
     for map in &acknowledged {

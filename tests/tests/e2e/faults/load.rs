@@ -33,7 +33,7 @@ pub struct Outcome {
 pub struct Failure {
     /// When it was sent.
     pub began: Instant,
-    /// When it ended.
+    /// The time at which the request ended.
     pub ended: Instant,
     /// The error.
     pub text: String,

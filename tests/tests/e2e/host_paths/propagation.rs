@@ -35,7 +35,7 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         sidecar["spec"]["containers"][0]["volumeMounts"][1]["name"] = "v0".into();
         ns.apply(&[sidecar])?;
         let uid = ns.wait_ready("sidecar")?.metadata.uid.context("a uid")?;
-        // It leaves this mount behind, and must still be deleted.
+        // The pod leaves this mount behind, and must still be deleted.
         in_pod(
             &ns,
             "sidecar",

@@ -81,7 +81,7 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
     let users = name_digests(&ns, &fs::read_to_string(server.home().join("two/index.json"))?)?;
     delete(&format!("remove {APP}"))?.ok()?;
     fails_to_pull(&ns, &nodes[0], APP, "example.test")?;
-    // Each of them keeps the image alone.
+    // Each of these users alone keeps the image from being pruned.
     for (user, next) in [(&users[0], Some(&users[1])), (&users[1], None)] {
         delete("prune")?.ok()?;
         same(stored(&nodes[1], "blobs/pushed")?.len(), 4)?;

@@ -40,7 +40,7 @@ pub struct State {
 }
 
 impl CountingRegistry {
-    /// If it `stalls`, the first download of the lower layer stops halfway.
+    /// Starts the registry. With `stalls`, the first download of the lower layer stops halfway.
     pub fn start(host: &Host, layout: &str, stalls: bool) -> Result<Self> {
         let mut state = State {
             layout: layout.into(),

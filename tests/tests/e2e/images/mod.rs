@@ -37,7 +37,7 @@ fn build(host: &Host, version: &str) -> Result<String> {
         host.run("bash", [script, &format!("{home}/base"), "-", &home])?
             .ok()?;
     }
-    // With the path, because containers of other tests would count as users of an equal layer.
+    // The file includes the path, because containers of other tests would count as users of an equal layer.
     fs::write(host.home().join("version"), format!("{version}\n{home}"))?;
     let layout = format!("{home}/{version}");
     host.run("cp", format!("-r {home}/base/layout {layout}"))?.ok()?;

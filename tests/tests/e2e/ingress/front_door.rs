@@ -72,7 +72,7 @@ fn the_example_fails_no_request_while_both_nodes_are_upgraded(user: User) -> Res
             &visit(node, "-i http://shop.test:8080/a?b")?,
             &[" 308 ", "https://shop.test:8443/a?b"],
         )?;
-        // Enough requests to meet the canary, which must be guarded too.
+        // The requests are enough to reach the canary, which must be guarded too.
         same(
             visit(node, "-i https://shop.test:8443/?[1-40]")?
                 .matches("HTTP/2 302")

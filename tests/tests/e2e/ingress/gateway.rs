@@ -17,7 +17,7 @@ skiff_tests::cases! {
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Some of the kinds, one of them in an old version.
+/// Returns the CRDs of some Gateway API kinds, one of them in an old version.
 pub fn crds() -> Vec<Value> {
     let crd = |(kind, plural, scope, version)| {
         let schema =
@@ -75,7 +75,7 @@ fn reaches_ingress(node: &Host) -> Result<()> {
     has(&curl(node, node, "http://old.test/", &[])?, &["HTTP/1.1 503"])
 }
 
-/// Clients that connect after this wait for the next agent.
+/// Kills the node's agent. Clients that connect afterwards wait for the next agent.
 fn kill_agent(node: &Host) -> Result<()> {
     let agents = node.processes_with(Role::Agent);
     agents.iter().for_each(|agent| agent.kill());

@@ -9,11 +9,11 @@ pub const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/fron
 
 pub struct Pebble {
     pub process: Background,
-    /// The flags of a server that uses it.
+    /// The flags with which a server uses this CA.
     pub options: Vec<String>,
-    /// The file with the root of the certificates that it issues.
+    /// The file with the root of the certificates that this CA issues.
     pub root: String,
-    /// Not below a host's directory, because a server whose flags name that would count as the host's process.
+    /// The CA's files. They are not below a host's directory, because a server whose flags name that would count as the host's process.
     _files: tempfile::TempDir,
 }
 

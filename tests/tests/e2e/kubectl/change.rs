@@ -258,7 +258,7 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
 fn delete_keeps_the_grace_and_cascades_as_asked(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
-    // It exits only on SIGKILL, after the grace period.
+    // This pod exits only on SIGKILL, after the grace period.
     let stubborn = shell_pod("stubborn", &image, "trap '' TERM; while true; do sleep 1; done");
     ns.apply(&[
         stubborn,

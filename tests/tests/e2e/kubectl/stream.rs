@@ -261,7 +261,7 @@ fn port_forward_reaches_the_pod(cluster: &Cluster) -> Result<()> {
         has(&answer, &["Hello from web"])?;
     }
     drop(forward);
-    // A port without a listener.
+    // This port has no listener.
     let mut forward = ns.kubectl_in_background("port-forward pod/web :81")?;
     let line = forward.line(|line| line.starts_with("Forwarding from 127.0.0.1:"))?;
     let port: u16 = line.split([':', ' ']).nth(3).context("a port")?.parse()?;

@@ -70,7 +70,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
             has(&log(through).ok()?, &["hello"])
         })?;
     }
-    // It gets its work from the other members.
+    // The node gets its work from the other members.
     namespace.apply(&[shell_pod("later", &image, "echo later")])?;
     has(&namespace.wait_succeeded("later")?, &["later"])?;
     // Without a quorum nothing new is decided, and running pods continue.

@@ -37,7 +37,7 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
         })?;
     }
     writers.more(20)?;
-    // With the clock corrected, it rejoins without a restart.
+    // With the clock corrected, the member rejoins without a restart.
     members.set_clock(ahead, 0)?;
     members.serves(ahead)?;
     writers.more(20)?;

@@ -59,7 +59,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
         ensure!(code == 200, "{code}: {checks}");
     }
 
-    // Read-only: the server reports that and exits, and returns once the disk is writable.
+    // On a read-only disk the server reports the problem and exits. It returns once the disk is writable.
     members.kill(other);
     members.with_disk(other, |disk| disk.set_read_only(true))?;
     members.launch(other, "")?;
@@ -171,7 +171,7 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     // A later write is refused, whereas an fsync in progress gets the I/O error itself.
     let reasons = ["Read-only file system", "Input/output error"];
     ensure!(reasons.iter().any(|reason| checks.contains(reason)), "{checks}");
-    // A stale read: only members that can write know whether anything has changed since.
+    // The read accepts stale data, because only members that can write know whether anything has changed since.
     let stale = ListParams {
         resource_version: Some("0".into()),
         ..ListParams::default()
@@ -195,7 +195,7 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
 async fn write_ballast(members: &Members, number: usize) -> Result<()> {
     let mut ballast = map("")?;
     ballast.metadata.generate_name = Some("ballast-".into());
-    // Random, because the log is compressed.
+    // The bytes are random, because the log is compressed.
     let mut bytes = vec![0; 32 << 10];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     ballast.binary_data = Some([("random".to_owned(), ByteString(bytes))].into());

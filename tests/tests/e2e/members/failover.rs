@@ -38,7 +38,7 @@ fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
     let gap = writers.gap(killed)?;
     skiff_test_skip::record_time("writes-after-leader-kill", gap, MAX_OUTAGE);
     ensure!(members.leader(others[0])? != leader);
-    // It returns during writes, and catches up.
+    // The former leader returns during writes, and catches up.
     members.launch(leader, "")?;
     members.serves(leader)?;
     writers.more(50)?;
@@ -104,7 +104,7 @@ fn a_hanging_leader_is_replaced_and_follows_when_it_wakes() -> Result<()> {
     skiff_test_skip::record_time("writes-after-leader-hang", gap, MAX_OUTAGE);
     writers.more(20)?;
     members.signal(leader, Signal::CONT);
-    // After waking up it serves no stale data, because reads consult the quorum.
+    // After waking up, the former leader serves no stale data, because reads consult the quorum.
     writers.finish(&[leader, others[0], others[1]])?;
     ensure!(members.leader(leader)? != leader);
     Ok(())

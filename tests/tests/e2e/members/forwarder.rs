@@ -62,7 +62,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     })?;
     ensure!(!contexts.lines().any(|name| name == "skiff"), "{contexts}");
 
-    // Pods reach all of them through the Service.
+    // Pods reach all servers through the Service.
     let addresses = [&first, &second, &third].map(|host| format!("{}:6443", host.address()));
     eventually("an endpoint for each server", || {
         let endpoints = first.kubectl("get endpoints kubernetes").ok()?;
@@ -82,7 +82,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         &["server: https://10.9.8.7:1", "current-context: skiff"],
     )?;
 
-    // The first one is the leader, so the others can do without the server that dies.
+    // The first server is the leader, so the others can do without the server that dies.
     let leader = first.skiff("server list").ok()?;
     let leads = leader.lines().find(|line| line.contains("leader"));
     ensure!(

@@ -145,7 +145,7 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
         ensure!(!refusal.contains(&format!("node {}", node.name())), "{refusal}");
         has(&refusal, &[&format!("node {}", away.name())])
     })?;
-    // One that was down returns with its old state.
+    // A node that was down returns with its old state.
     away.start(
         [vec!["agent".to_owned()], away.node_options()]
             .concat()

@@ -45,7 +45,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     members
         .skiff(1, ["server", "remove", &id.to_string()].as_slice())
         .ok()?;
-    // Its certificate is refused: it reports the reason and exits.
+    // The removed member's certificate is refused: it reports the reason and exits.
     members.launch(dead, "")?;
     ensure!(!members.ended(dead)?, "a removed member must not end well");
     has(&members.log_of(dead), &["was removed from the cluster"])?;
@@ -89,7 +89,7 @@ fn a_member_is_not_removed_when_another_has_just_died() -> Result<()> {
 fn members_that_are_removed_while_they_run_end() -> Result<()> {
     let members = Members::start(3)?;
     let mut left = vec![0, 1, 2];
-    // The leader, through its own API, and a follower.
+    // The leader is removed through its own API, and then a follower.
     for leads in [true, false] {
         let leader = members.leader(left[0])?;
         let goes = |number: &usize| (*number == leader) == leads;

@@ -117,7 +117,7 @@ fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     for number in 0..5 {
         members.kill(number);
     }
-    // It shows its state, and changes nothing without confirmation.
+    // The command shows the member's state, and changes nothing without confirmation.
     let shown = [
         &format!("This server is member {id}. It keeps:"),
         "core/configmaps",

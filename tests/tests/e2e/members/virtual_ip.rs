@@ -84,7 +84,7 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
     let refusal = |address: &str| server.skiff(["server", "--virtual-ip", address]).fails(1);
     has(&refusal(&server.address().to_string())?, &["already has"])?;
     has(&refusal("192.168.77.1")?, &["no interface"])?;
-    // Another program's floating address.
+    // This address stands for another program's floating address.
     server
         .link()
         .netns()

@@ -152,7 +152,7 @@ impl<'a> Writers<'a> {
         self.more(WRITERS + 1)?;
         let acknowledged = locked(&self.acknowledged);
         let times: Vec<Instant> = acknowledged.iter().map(|write| write.answered).collect();
-        // The longest pause that ends after `since`: writes in flight may still be answered just after it.
+        // The gap is the longest pause that ends after `since`, because writes in flight may still be answered just after that time.
         let pauses = times.windows(2).filter(|pair| pair[1] > since);
         let longest = pauses.map(|pair| pair[1] - pair[0].max(since)).max();
         longest.context("nothing was acknowledged")

@@ -92,7 +92,7 @@ fn members_are_found(ns: &Namespace<'_>, near: &str, away: &str) -> Result<()> {
             has(&inside(ns, pod, &format!("nslookup {name}"))?, &[near, away])
         })?;
     }
-    // Through its own search path, and directly to the pod.
+    // The client resolves the name through its own search path, and connects directly to the pod.
     has(
         &inside(ns, "client", "wget -q -O - http://away:8080/")?,
         &["Hello from away"],
@@ -117,7 +117,7 @@ fn ports_of_the_host_answer(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
         get(far.link().netns(), "127.0.0.1:8088").is_err(),
         "the port is open on an address that was not asked for"
     );
-    // On the host network: its address is the node's, and its server listens on the host itself.
+    // A pod on the host network has the node's address, and its server listens on the host itself.
     let on_host = ns.wait_ready("on-host")?.status.context("a status")?;
     let address = far.address().to_string();
     ensure!(on_host.pod_ip.as_ref() == Some(&address), "{:?}", on_host.pod_ip);
@@ -151,7 +151,7 @@ fn lost_packets_and_new_policies_on_the_way_between_nodes(user: User) -> Result<
 
     the_backend_sees_its_client(&ns, &ways)?;
 
-    // Seven megabytes of reproducible data, while the link loses packets in both directions.
+    // The transfer has seven megabytes of reproducible data, while the link loses packets in both directions.
     const NUMBERS: &str = "seq 1 1000000";
     inside(&ns, "there", &format!("{NUMBERS} >/tmp/www/numbers"))?;
     let expected = inside(&ns, "here", &format!("{NUMBERS} | busybox md5sum"))?;
@@ -197,7 +197,7 @@ fn policies_reach_another_node_soon(
     ask_from_host: impl Fn() -> Result<String>,
 ) -> Result<()> {
     for (number, url) in ways.iter().enumerate() {
-        // The time of the first unanswered request, by a clock that all hosts share.
+        // The script prints the time of the first unanswered request, by a clock that all hosts share.
         let script = format!(
             "while read now rest </proc/uptime && timeout 1 wget -q -O /dev/null {url}; do echo answered; done; echo $now"
         );

@@ -139,7 +139,7 @@ fn a_pod_on_the_hosts_network_finds_the_api_and_names(host: &Host, ns: &Namespac
         "nslookup -type=a kubernetes.default.svc.cluster.local",
     )?;
     has(&asked, &["10.96.0.1"])?;
-    // Resolved by the C library, for a Service that is newer than the pod.
+    // The C library resolves the name of a Service that is newer than the pod.
     ns.apply(&[balancer("late", 8002)])?;
     let address = ns.cluster_address("late")?;
     eventually("the name", || {

@@ -112,14 +112,14 @@ impl Pair {
         Self::start_with(near, far, "")
     }
 
-    /// As `start`, with further options of `skiff up`.
+    /// Starts a pair as `start` does, with further options of `skiff up`.
     fn start_with(near: User, far: User, options: &str) -> Result<Self> {
         let lan = Lan::new()?;
         let (server, far) = (lan.host(near)?, lan.host(far)?);
         Self::start_on(lan, server, far, options)
     }
 
-    /// As `start_with`, on existing hosts.
+    /// Starts a pair as `start_with` does, on existing hosts.
     fn start_on(lan: Lan, server: Host, far: Host, options: &str) -> Result<Self> {
         let mut words = server.node_options();
         words.extend(options.split_whitespace().map(str::to_owned));
@@ -189,7 +189,7 @@ fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Re
 
 fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -> Result<()> {
     let (server, far) = (&pair.server, &pair.far);
-    // By pod address: packets keep their source address.
+    // Packets to a pod's address keep their source address.
     eventually("an answer to ping", || {
         has(
             &inside(ns, "here", &format!("ping -c 1 -W 1 {there}"))?,
@@ -204,7 +204,7 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
         &inside(ns, "here", &format!("wget -q -O - http://{there}:8080/"))?,
         &["Hello from there"],
     )?;
-    // Packets as large as pods may send, and a stream of them.
+    // Packets as large as pods may send get through, singly and as a stream.
     has(
         &inside(ns, "there", &format!("ping -c 1 -W 2 -s 1400 {here}"))?,
         &["1 packets received"],
@@ -314,7 +314,7 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
         "the probe does not pass"
     );
 
-    // Egress, to other nodes and to external hosts.
+    // Egress policies apply to other nodes and to external hosts.
     let world = format!("http://{}/v2/", server.registry()?.address());
     let reach_world = || {
         inside(
@@ -441,7 +441,7 @@ fn partitions_new_addresses_and_dead_nodes_heal(user: User) -> Result<()> {
     server.link().rejoin()?;
     whole()?;
 
-    // A new DHCP lease: the far node is seen at its new address, and reports it too. That takes about 4 s.
+    // After a new DHCP lease, the far node is seen at its new address, and reports it too. That takes about 4 s.
     let begun = Instant::now();
     far.link()
         .change_address(std::net::Ipv4Addr::new(192, 168, 50, 99))?;

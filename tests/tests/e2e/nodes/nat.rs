@@ -55,10 +55,10 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     };
     all_paths_work()?;
 
-    // Only one router, so that the other worker's end of the relayed stream stays open.
+    // Only one router loses its mappings, so that the other worker's end of the relayed stream stays open.
     let (connected, disconnected) = (logged("node connected")?, logged("node disconnected")?);
     two.link().lose_nat_mappings()?;
-    // Leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
+    // This request leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
     let _ = ns.kubectl("logs two --request-timeout=5s").ok();
     eventually(
         "the worker to reconnect, and the server to close the dead tunnel",

@@ -85,7 +85,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     ns.apply(&[balancer("any", "")])?;
     same(given(&ns, "any")?, FIRST.to_owned())?;
 
-    // From a machine that is not a node, and resolves the address by ARP.
+    // The client is a machine that is not a node, and resolves the address by ARP.
     let answers = |address: &str| {
         let from = lan.switch();
         eventually(&format!("an answer of {address}"), || {
@@ -97,7 +97,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     let node = holder(&hosts, FIRST)?;
     told(&ns, "any", &format!("node {} announces {FIRST}", node.name()))?;
 
-    // Without notice, as in a power failure: the address disappears from that host by itself.
+    // The agent ends without notice, as in a power failure. The address disappears from that host by itself.
     node.end("agent", Signal::KILL)?;
     let begun = std::time::Instant::now();
     let others: Vec<&Host> = hosts

@@ -174,7 +174,7 @@ fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
     ns.apply(&[shell_pod("p", &cluster.image("v1")?, script)])?;
     let text = ns.wait_succeeded("p")?;
     has(&text, &[&format!("{}\n1\n", ns.name()), "reached"])?;
-    // The same token, used from outside: it is bound to this pod and expires with it.
+    // The same token is used from outside: it is bound to this pod and expires with it.
     ns.apply(&[shell_pod(
         "q",
         &cluster.image("v1")?,

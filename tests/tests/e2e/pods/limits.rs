@@ -15,7 +15,7 @@ skiff_tests::cases! {
     plain: an_ordinary_user_has_limits_where_systemd_delegates;
 }
 
-/// Runs in the guest; the test checks its output.
+/// The script that runs in the guest. The test checks its output.
 const SCRIPT: &str = r#"
 cd "$(dirname "$0")"; mkdir -p out; exec >out/log 2>&1
 export PATH=$PWD:$PATH:/usr/sbin SKIFF_DATA_DIR=$HOME/data SKIFF_RUN_DIR=/tmp/run KUBECONFIG=$HOME/data/kubeconfig

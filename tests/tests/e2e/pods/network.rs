@@ -72,7 +72,7 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
             || missing.stdout.contains("can't find"),
         "{missing}"
     );
-    // By its short names, as programs resolve it.
+    // The Service resolves by its short names, which programs use.
     for name in [
         "normal".to_owned(),
         format!("normal.{}", ns.name()),
@@ -134,7 +134,7 @@ fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
 
 fn a_local_service_tells_balancers_whether_this_node_has_endpoints(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    // Unused ports of this machine.
+    // These ports are unused on this machine.
     let free = || web_service("any")["spec"]["ports"][0]["nodePort"].clone();
     let mut service = web_service("web");
     let spec = &mut service["spec"];

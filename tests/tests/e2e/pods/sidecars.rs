@@ -129,13 +129,13 @@ fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()
     let image_word = format!("--image={image}");
     words.extend([image_word.as_str(), "--", "sh", "-c", script]);
     let mut attached = ns.kubectl_in_background(words.as_slice())?;
-    // Output from before the attach is only in its log.
+    // Output from before the attach is only in the container's log.
     attached.line(|line| line.contains("waits"))?;
     ns.end_container("exec p -c with -- touch /tmp/go")?;
     let (code, text) = attached.end()?;
     same(code, 0)?;
     has(&text, &["sleep 4321", "secret"])?;
-    // Without a target it sees only its own processes.
+    // Without a target, the ephemeral container sees only its own processes.
     debug("without", &[], "sleep 0.5; ps -o pid,args").ok();
     let text = eventually("its log", || {
         let text = ns.kubectl("logs p -c without").ok()?;

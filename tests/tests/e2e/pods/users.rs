@@ -62,7 +62,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     ns.kubectl_in_background("attach p -c user")?
         .line(|line| line == "tick")?;
 
-    // On the host its files belong to root, and its processes to no real user.
+    // On the host, the pod's files belong to root, and its processes to no real user.
     same(fs::metadata(host.join("file"))?.uid(), 0)?;
     let owners = host_uids(&cluster)?;
     ensure!(owners.len() >= 3, "a container has no process: {owners:?}");
@@ -71,7 +71,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     let start = |name: &str| -> Result<u32> {
         let mut other = shell_pod(name, &image, "sleep 1000");
         other["spec"]["hostUsers"] = json!(false);
-        // It is privileged only inside its user namespace.
+        // The container is privileged only inside its user namespace.
         other["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
         ns.apply(&[other])?;
         ns.wait_ready(name)?;

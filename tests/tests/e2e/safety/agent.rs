@@ -152,7 +152,7 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
     let ns = cluster.namespace()?;
     let (first, dir) = (agent(&cluster)?, cluster.home().join("hung"));
     fs::create_dir(&dir)?;
-    // A FUSE daemon that never answers. Its end aborts all requests.
+    // The script is a FUSE daemon that never answers. Its exit aborts all requests.
     let script = r#"exec 3<>/dev/fuse
         mount -inc -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other hung "$1"; echo mounted; exec sleep 1000"#;
     let mut daemon = Background::start(&mut in_mounts_of(&first, script, &dir)?)?;
@@ -163,7 +163,7 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
         pod["spec"]["volumes"] = volumes;
         Ok(pod)
     };
-    // More paths than the agent runs calls at once.
+    // The pods have more paths than the agent runs calls at once.
     let volume =
         |number| json!({"name": format!("v{number}"), "hostPath": {"path": dir.join(format!("{number}"))}});
     let mut pods = ["a", "b", "c", "d"]
@@ -198,7 +198,8 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
 
     first.signal(Signal::TERM);
     eventually("the next agent", || {
-        // Its main thread exits. The others may wait in the kernel, uninterruptibly, for a lock that a hung call of its successor holds.
+        // The first agent's main thread exits. Its other threads may wait in the kernel, uninterruptibly, for a lock that a hung call of
+        // its successor holds.
         let has_exited = fs::read_link(format!("/proc/{}/exe", first.pid)).is_err();
         ensure!(
             has_exited && agent(&cluster)? != first,

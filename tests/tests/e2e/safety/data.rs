@@ -47,7 +47,7 @@ impl Volume {
             .map(drop)
     }
 
-    /// Waits until its node has recorded the policy.
+    /// Waits until the volume's node has recorded the policy.
     fn wait_policy(&self, node: &Cluster, policy: &str) -> Result<()> {
         eventually("the recorded policy", || {
             let listed: Vec<Value> = serde_json::from_str(&node.skiff("volume list -o json").ok()?)?;
@@ -324,7 +324,7 @@ fn commands_never_act_on_the_run_directory_of_another_cluster(user: User) -> Res
     has(&cluster.skiff(purge_other).fails(1)?, &["pass that --data-dir"])?;
     has(&ns.kubectl("exec data -- cat /v/file").ok()?, &["precious"])?;
 
-    // Pods outlive all three.
+    // Pods outlive the monitor, the agent and the server.
     for role in [Role::Monitor, Role::Agent, Role::Server] {
         for process in cluster.processes_with(role) {
             process.kill();

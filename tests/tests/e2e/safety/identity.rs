@@ -135,7 +135,7 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
     join(&old, &server, "spare")?;
     old.skiff("status").ok()?;
     written("started\nstopped\n")?;
-    // No node is left to remove it.
+    // The deletion is forced, because no node is left to remove the pod.
     ns.kubectl("delete pod db --force --ignore-not-found")
         .ok()
         .map(drop)
@@ -205,7 +205,7 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
         &fs::read_to_string(node.home().join("agent.log"))?,
         &["key was revoked"],
     )?;
-    // Without a successor it is not displaced.
+    // Without a successor, the node is not displaced.
     node.skiff("status").ok()?;
     node.end("agent", Signal::TERM)?;
 

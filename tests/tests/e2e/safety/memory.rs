@@ -159,7 +159,7 @@ fn multiply_defaults(cluster: &Cluster, admin: &Client, tenant: &Client) -> Resu
 }
 
 fn patch_dense_objects(cluster: &Cluster, tenant: &Client) -> Result<()> {
-    // Each takes 40 MiB once it is parsed, as it is for a patch and for a list in another format.
+    // Each object takes 40 MiB once it is parsed, as it is for a patch and for a list in another format.
     let chain = format!("{}{{}}{}", r#"{"f:":"#.repeat(20), "}".repeat(20));
     let fields: Vec<_> = (0..3000)
         .map(|number| format!(r#""f:{number}":{chain}"#))

@@ -103,7 +103,7 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
             json!({"terminationGracePeriodSeconds": 0, "containers": [container]}),
         ));
     }
-    // It has no endpoints, and so no listener.
+    // This Service has no endpoints, and so no listener.
     other
         .kubectl("create service nodeport idle --tcp 80 --node-port 30080")
         .ok()?;

@@ -10,7 +10,7 @@ skiff_tests::cases! {
     ordinary: an_agent_keeps_one_connection_for_the_api_and_one_for_its_tunnel;
 }
 
-/// More than the agent reads at once.
+/// The number of ConfigMaps, which is more than the agent reads at once.
 const CONFIG_MAPS: usize = 20;
 
 fn an_agent_keeps_one_connection_for_the_api_and_one_for_its_tunnel(user: User) -> Result<()> {

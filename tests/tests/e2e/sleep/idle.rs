@@ -1,4 +1,4 @@
-//! What counts as use of a Service.
+//! Tests which traffic counts as use of a Service.
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -36,7 +36,7 @@ pub fn probes_and_monitors_do_not_count(site: &Site) -> Result<()> {
         ("user-agents", "kuma"),
     ];
     together(exclusions, |(kind, value)| {
-        // Longer than the period of the readiness probe.
+        // The idle time is longer than the period of the readiness probe.
         let app = App::new(site)?
             .with(SLEEP_AFTER, "1500ms")
             .with(&format!("skiff.dev/sleep-ignore-{kind}"), value)
@@ -73,7 +73,7 @@ pub fn probes_and_monitors_do_not_count(site: &Site) -> Result<()> {
     })
 }
 
-/// It stops an agent, so it runs alone.
+/// This scenario stops an agent, so it runs alone.
 pub fn a_silent_node_prevents_sleep(site: &Site) -> Result<()> {
     let app = App::new(site)?.start()?;
     let (route, agents) = (app.by_cluster_ip(1)?, site.nodes[0].processes_with(Role::Agent));

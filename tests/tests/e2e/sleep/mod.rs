@@ -25,7 +25,7 @@ macro_rules! named {
     ($($scenario:path,)*) => { &[$((stringify!($scenario), $scenario)),*] };
 }
 
-/// They mostly wait, so they run together.
+/// The scenarios that run together, because they mostly wait.
 const TOGETHER: &[(&str, Scenario)] = named![
     waking::every_path_wakes,
     waking::a_woken_pod_returns_to_its_node_and_is_probed_rapidly,

@@ -40,7 +40,7 @@ skiff_tests::cases! {
 }
 
 const IDLE: Duration = Duration::from_millis(100);
-/// A longer run has more Services, up to the second number.
+/// The fewest Services in a run. A longer run has more, up to `MAX_SERVICES`.
 const MIN_SERVICES: u64 = 4;
 const MAX_SERVICES: u64 = 16;
 const MAX_RACES_PER_FAULT: u64 = 250;
@@ -141,7 +141,7 @@ impl Run {
         let (mut observed, mut last_pod) = (Observed::follow(app)?, String::new());
         while !self.is_over.load(Relaxed) {
             let drains = observed.borrow().drains;
-            // The state to wait for, and the range of the delay after it.
+            // Each case has a state to wait for, and the range of the delay after it.
             let (state, least, spread) = match random.random_range(0..8) {
                 0 | 1 => (None, IDLE.mul_f64(0.95), 20),
                 2..5 => (Some(DRAINING), Duration::ZERO, 10),

@@ -69,7 +69,7 @@ impl Site {
     }
 }
 
-/// A client's way to a Service.
+/// A route from a client to a Service.
 pub struct Route<'a> {
     pub name: String,
     pub from: &'a Place,
@@ -109,7 +109,7 @@ impl Route<'_> {
         Ok(pod.trim().to_owned())
     }
 
-    /// As [`Self::get_on`], on a new connection.
+    /// Requests the page as [`Self::get_on`] does, on a new connection.
     pub fn get(&self) -> Result<String> {
         self.connect()
             .and_then(|stream| self.get_on(stream))

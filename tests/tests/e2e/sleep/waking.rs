@@ -1,4 +1,4 @@
-//! Which connections wake a Service, and what happens while they wait.
+//! Tests which connections wake a Service, and what happens while they wait.
 
 use std::{
     net::TcpStream,
@@ -35,7 +35,7 @@ pub fn every_path_wakes(site: &Site) -> Result<()> {
         ]
     });
 
-    // It is ready before it listens.
+    // This app is ready before it listens.
     let mut late = App::new(site)?;
     late.pod()["containers"][0]["readinessProbe"] = Value::Null;
     late.pod()["containers"][0]["command"][2] = json!("trap exit TERM; sleep 0.2; serve & wait");
@@ -109,7 +109,7 @@ pub fn denied_clients_wake_nothing(site: &Site) -> Result<()> {
     app.by_cluster_ip(0)?.get().map(drop)
 }
 
-/// It uses up the share of the outside client, so it runs alone.
+/// This scenario uses up the share of the outside client, so it runs alone.
 pub fn held_connections_are_bounded_in_number(site: &Site) -> Result<()> {
     const EXCESS: usize = 10;
     let limit = getrlimit(Resource::Nofile);
@@ -123,7 +123,7 @@ pub fn held_connections_are_bounded_in_number(site: &Site) -> Result<()> {
     let app = App::new(site)?.start()?;
     app.patch_container(json!({"command": ["sh", "-c", "trap exit TERM; /bin/sleep 4321; serve & wait"]}))?;
     let route = app.by_node_port(0)?;
-    // The reset of a refused one may come before `connect` has returned.
+    // The reset of a refused connection may come before `connect` has returned.
     let mut streams: Vec<_> = (0..MAX_HELD + EXCESS)
         .filter_map(|_| route.connect().ok())
         .collect();

@@ -24,7 +24,7 @@ fn run_scenarios(user: User, selection: &str) -> Result<(Cluster, PathBuf)> {
     fs::create_dir(&drivers)?;
     user.own(&drivers)?;
     let agent = cluster.processes_with(Role::Agent).pop().context("the agent")?;
-    // Without the timeout of `run`: each step has its own.
+    // The timeout of `run` is bypassed, because each step has its own.
     let output = Command::new(python)
         .args([
             "-B",

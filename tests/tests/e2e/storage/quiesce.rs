@@ -160,12 +160,12 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
         spec["shareProcessNamespace"] = json!(true);
         spec["securityContext"] = json!({"runAsUser": 1000});
     })?;
-    // The orphan of an exec, which descends from no container's first process.
+    // This writer is the orphan of an exec, so it descends from no container's first process.
     let orphan = format!("({WRITER}) >/dev/null 2>&1 &");
     db.ns.kubectl(["exec", "db", "--", "sh", "-c", &orphan]).ok()?;
     db.expect_writes()?;
 
-    // A hung agent: the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
+    // If the agent hangs, the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
     let name = db.catch_pause("hung", "--max-pause 1s")?;
     db.snapshot("b other --no-wait").ok()?;
     db.expect_writes()?;
@@ -175,7 +175,7 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
         Ok(data_of(&db.ns, "other")?.canonicalize()?)
     })?;
 
-    // A killed agent that no monitor replaces.
+    // Here the agent is killed, and no monitor replaces it.
     let name = db.catch_pause("killed", "--max-pause 10m")?;
     db.signal(&[Role::Monitor], Signal::STOP);
     db.signal(&[Role::Agent], Signal::KILL);

@@ -170,7 +170,7 @@ fn the_units_of_release_0_2_0_are_recognized_and_their_commands_parse(user: User
     fs::create_dir_all(host.home().join(".config/systemd"))?;
     fs::rename(host.home().join("units"), &installed)?;
     let plan = host.skiff("uninstall --dry-run").ok();
-    // Otherwise `skiff down` would ask systemd to stop them.
+    // The units are removed, or `skiff down` would ask systemd to stop them.
     skiff_sys::tree::remove(installed)?;
     has(&plan?, &UNITS)
 }

@@ -40,7 +40,7 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
 
     host.install(&releases.new)?;
     host.up("").ok()?;
-    // One that drains has another role.
+    // A draining agent has another role.
     let now = host.processes();
     ensure!(!daemons.iter().any(|daemon| now.contains(daemon)), "{daemons:?}");
     workload.check()?;
@@ -69,7 +69,7 @@ fn local_nodes_are_upgraded_in_place(user: User) -> Result<()> {
 
     host.install(&releases.new)?;
     host.up("").ok()?;
-    // One that drains has another role.
+    // A draining agent has another role.
     let now = host.processes();
     ensure!(
         !daemons.iter().flatten().any(|daemon| now.contains(daemon)),

@@ -13,7 +13,7 @@ use crate::{has, same};
 
 pub struct Volumes<'c> {
     ns: Namespace<'c>,
-    /// Each names a claim and its pod. Empty if the old release has no volumes.
+    /// The nodes, each of which gives its name to a claim and its pod. Empty if the old release has no volumes.
     nodes: Vec<&'c Host>,
 }
 

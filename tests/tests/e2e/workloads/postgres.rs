@@ -18,7 +18,7 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/postgres")
 pub const IMAGE: &str = "localhost/postgres:v1";
 
 pub fn image() -> Result<ImageArchive> {
-    // Only the first is in `PATH` where the package is installed, and only the second where it is unpacked.
+    // Only `pg_ctlcluster` is in `PATH` where the package is installed, and only `postgres` where it is unpacked.
     need("pg_ctlcluster")
         .or_else(|_| need("postgres"))
         .map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;

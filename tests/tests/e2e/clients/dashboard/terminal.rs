@@ -7,7 +7,7 @@ use skiff_tests::{Browser, Namespace, eventually, shell_pod, web_deployment};
 use super::{Dashboard, MARKUP, choose};
 use crate::has;
 
-// WebDriver's codes.
+// These are WebDriver's key codes.
 const UP: &str = "\u{e013}";
 const ESCAPE: &str = "\u{e00c}";
 const CTRL_C: &str = "\u{e009}c\u{e000}";

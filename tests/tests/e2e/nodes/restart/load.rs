@@ -113,7 +113,7 @@ pub enum Kind {
     Dns,
 }
 
-/// A client's way to a server.
+/// A path from a client to a server.
 pub struct Path<'a> {
     pub name: &'static str,
     pub kind: Kind,
@@ -135,14 +135,14 @@ impl Path<'_> {
         Ok(stream)
     }
 
-    /// Checks that it works at the first attempt.
+    /// Checks that the path works at the first attempt.
     pub fn once(&self) -> Result<()> {
         self.from
             .run(|| self.ask(&mut Kept::default(), TIMEOUT))
             .context(self.name)
     }
 
-    /// Waits until it works.
+    /// Waits until the path works.
     pub fn wait(&self) -> Result<()> {
         self.from.run(|| {
             eventually(self.name, || {

@@ -156,7 +156,7 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
         server.upgrade()
     })?;
     same(ready_since()?, before)?;
-    // With their last connections, long before the timeout.
+    // The retired agents exit with their last connections, long before the timeout.
     during(&paths, || {
         [&server, &far]
             .into_iter()

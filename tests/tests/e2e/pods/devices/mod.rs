@@ -26,9 +26,9 @@ skiff_tests::cases! {
 
 const GPU: &str = "nvidia.com/gpu";
 const STICK: &str = "example.com/stick";
-/// Reserved for local use.
+/// A major number that is reserved for local use.
 const MAJOR: u32 = 60;
-/// Stands for `render`.
+/// The group that stands in for `render`.
 const GROUP: u32 = 4242;
 /// Prints the stand-in devices that the container may open.
 const PROBE: &str = "cd /dev; echo $(for d in nvidia? stick-?; do (: <$d >$d) 2>&1 | grep -q 'No such device' && echo $d; done)";

@@ -89,7 +89,7 @@ async fn answer(acceptor: TlsAcceptor, stream: TcpStream) -> Result<()> {
         }
         _ => json!([{"op": "add", "path": "/data", "value": {"patched": "y".repeat(1_000_000)}}]).to_string(),
     };
-    // The request goes back with it, as from many webhooks.
+    // The response includes the request, as that of many webhooks does.
     review["response"] = json!({"uid": request["uid"], "allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch)});
     stream.write_all(review.to_string().as_bytes()).await?;
     Ok(stream.shutdown().await?)

@@ -19,7 +19,7 @@ skiff_tests::cases! {
     ordinary: the_named_cluster_of_release_0_3_0_opens_whole;
 }
 
-/// Dropping the cluster purges it, before the host checks for leftovers.
+/// The cluster `shop`. Dropping it purges the cluster, before the host checks for leftovers.
 struct Shop<'h>(&'h Host);
 
 impl Shop<'_> {
