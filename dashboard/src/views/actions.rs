@@ -13,7 +13,7 @@ use crate::{
 
 pub fn create_button(cx: &Context) -> Markup {
     let namespace = if cx.namespace.is_empty() {
-        cx.cache.api.default_namespace()
+        cx.cache.cluster.api.default_namespace()
     } else {
         cx.namespace
     };
@@ -81,7 +81,7 @@ pub fn buttons(
     }
 }
 
-/// Says what else sets the number of replicas.
+/// Returns a note on what else controls the number of replicas.
 fn scaling(cx: &Context, object: &Value, workload: Option<Workload>) -> String {
     let is_asleep = object.at("metadata.annotations")[SAVED_REPLICAS].is_string();
     let autoscalers = cx.list_in(&AUTOSCALERS, object.namespace(), "");

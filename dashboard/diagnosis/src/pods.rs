@@ -1,4 +1,4 @@
-//! Pods that do not run, are not ready or cannot be reached.
+//! Checks for pods that do not run, are not ready or cannot be reached.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,14 +6,12 @@ use serde_json::Value;
 
 use super::{Case, Report, is_recent, ports::Ports};
 use crate::{
-    api::PODS,
+    api::{PODS, url},
     format,
     object::{Object as _, Tone, container_failure, container_statuses, pod_state},
-    route::url,
-    styled::LogStyler,
 };
 
-/// The logs that one diagnosis reads.
+/// The most logs that one diagnosis reads.
 const MAX_LOGS: usize = 20;
 const MAX_LINE_CHARS: usize = 300;
 const LOG_POLL: Duration = Duration::from_secs(30);
@@ -23,11 +21,9 @@ pub fn check(case: &Case, report: &mut Report) {
     let (mut groups, mut logs, mut starting) = (HashMap::<_, usize>::new(), 0, 0);
     for subject in case.of(&PODS) {
         let pod = &*subject.object;
-        let (fault, crash) = (
-            ports.fault(pod, &mut unused),
-            container_statuses(pod).find_map(|status| Some((status, crash(status)?))),
-        );
-        // By an eviction or a deadline, of which the exit code says nothing.
+        let fault = ports.fault(pod, &mut unused);
+        let crash = container_statuses(pod).find_map(|status| Some((status, crash(status)?)));
+        // The exit code does not show that an eviction or a deadline ended the pod.
         let was_ended = pod.at("status.phase") == "Failed" && !pod.text("status.reason").is_empty();
         let (tone, reason) = match (pod_state(pod), &fault) {
             ((Tone::Idle, _), _) => continue,
@@ -90,7 +86,7 @@ fn crash(status: &Value) -> Option<&Value> {
 }
 
 fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> String {
-    // Repeated events are throttled, so that of a killed container may be from an earlier run.
+    // Repeated events are throttled, so the event for a killed container may be from an earlier run.
     let was_stopped = matches!(exit.int("exitCode"), 0 | 137 | 143) && exit["reason"] != "OOMKilled";
     let is_fatal = |event: &Value| {
         was_stopped && event["reason"] == "Unhealthy" && !event.text("message").starts_with("Readiness")
@@ -160,7 +156,21 @@ fn last_log_line(case: &Case, pod: &Value, status: &Value) -> Option<String> {
     case.evidence.read("pods/log", line)?.as_str().map(str::to_owned)
 }
 
+/// Drops the escape sequences of a line, and all control characters but tabs.
 fn without_colours(line: &str) -> String {
-    let spans = LogStyler::default().line(line.as_bytes());
-    spans.into_iter().map(|span| span.text).collect()
+    struct Text(String);
+    impl vte::Perform for Text {
+        fn print(&mut self, character: char) {
+            self.0.push(character);
+        }
+
+        fn execute(&mut self, byte: u8) {
+            if byte == b'\t' {
+                self.0.push('\t');
+            }
+        }
+    }
+    let mut text = Text(String::new());
+    vte::Parser::new().advance(&mut text, line.as_bytes());
+    text.0
 }

@@ -1,12 +1,20 @@
-//! Finds and explains problems, for the overview, an object's page and `skiff why`.
+//! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why` ([`diagnose`]).
 //!
-//! `scope` chooses the objects, and the other modules check them. They read the cache through `evidence`, which starts the
-//! fetches that are missing, so a caller repeats the diagnosis until it is no longer loading.
+//! `scope` chooses the objects, and the other modules check them. The checks read the cache through `evidence`, which starts the fetches
+//! that are missing, so a caller repeats the diagnosis until nothing is loading. The dashboard's pages read the cluster through the same
+//! [`api`], [`cache`] and [`object`].
+//!
+//! A *subject* is an object under examination, and the *root* is the one that the user asked about. A *feed* is a cached value that a watch
+//! or poll keeps current while it is read.
 
+pub mod api;
+pub mod cache;
 mod cluster;
 mod evidence;
+pub mod format;
 mod history;
-pub mod once;
+pub mod object;
+mod once;
 mod pods;
 mod ports;
 mod routes;
@@ -19,7 +27,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use self::evidence::Evidence;
+use self::evidence::{Evidence, Listing};
+pub use self::once::{Diagnosis, DiagnosisError, diagnose};
 use crate::{
     api::{NAMESPACES, NODES, PODS, Resource},
     cache::Cache,
@@ -33,25 +42,36 @@ const MAX_MESSAGE_CHARS: usize = 1000;
 /// An object with its kind.
 #[derive(Clone)]
 pub struct Subject {
+    /// The resource that serves the object.
     pub resource: Resource,
+    /// The name of the kind, which the items of a list do not carry.
     pub kind: String,
+    /// The object as JSON.
     pub object: Arc<Value>,
 }
 
+/// One thing that is wrong.
 pub struct Problem {
+    /// The object that has the problem.
     pub subject: Subject,
+    /// The severity.
     pub tone: Tone,
+    /// The problem in one word, such as `CrashLoopBackOff`.
     pub reason: String,
+    /// The explanation.
     pub why: String,
+    /// The last line that the crashed container logged.
     pub last_log_line: Option<String>,
     /// Other pods of the same controller with the same reason.
     pub others: usize,
 }
 
+/// The result of one pass over the cached evidence.
 #[derive(Default)]
 pub struct Report {
+    /// The problems that were found.
     pub problems: Vec<Problem>,
-    /// States that are no problem, but may be taken for one.
+    /// Notes on states that look like problems but are harmless.
     pub notes: Vec<String>,
     /// The evidence that could not be read, each with the cause.
     pub unchecked: Vec<String>,
@@ -60,6 +80,7 @@ pub struct Report {
 }
 
 impl Report {
+    /// Whether some evidence has not arrived yet.
     pub fn is_loading(&self) -> bool {
         !self.loading.is_empty()
     }
@@ -91,7 +112,7 @@ impl Case<'_> {
             .filter(move |subject| subject.resource == *resource)
     }
 
-    /// Whether a pod is too new to be a problem. A user who asks about an object wants to know all the same.
+    /// Whether a pod is too new to count as a problem. No pod is excused when the user asks about one object.
     fn excuses(&self, pod: &Value) -> bool {
         self.root.is_none() && is_starting(pod, pod.time("metadata.creationTimestamp"))
     }
@@ -137,7 +158,10 @@ fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
 
 /// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes before symptoms.
 pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
-    let evidence = Evidence::new(cache, namespace.is_empty());
+    let evidence = match namespace {
+        "" => Evidence::new(cache, Listing::ClusterWide),
+        _ => Evidence::new(cache, Listing::PerNamespace),
+    };
     let subjects = scope::everything(&evidence, namespace);
     let mut report = Case {
         evidence,
@@ -158,7 +182,7 @@ pub fn of_object(cache: &Cache, root: &Subject) -> Report {
         cluster::deletion(root, &mut report);
         return report;
     }
-    let evidence = Evidence::new(cache, false);
+    let evidence = Evidence::new(cache, Listing::PerNamespace);
     let subjects = scope::follow(&evidence, root);
     Case {
         evidence,
