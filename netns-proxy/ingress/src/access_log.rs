@@ -1,4 +1,4 @@
-//! One line of JSON for each request. A thread writes them, and a slow disk loses lines instead of delaying requests.
+//! The access log: one line of JSON for each request. A thread writes the lines, so a slow disk loses lines instead of delaying requests.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ use tracing::warn;
 
 const MAX_QUEUED: usize = 4096;
 const MAX_FIELD_BYTES: usize = 1024;
-/// At this size the file replaces its predecessor, `NAME.1`.
+/// The size at which the log is renamed to `NAME.1`, replacing the previous one.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ impl AccessLog {
                         .into_iter()
                         .chain(queue.try_iter().take(MAX_QUEUED))
                         .collect();
-                    // Another agent or logrotate may have renamed it. A draining agent can open no file, and keeps the one it has.
+                    // Another agent or logrotate may have renamed the log. A draining agent cannot open files, so it keeps the open one.
                     file = open(&path).or_else(|error| file.ok().filter(has_room).ok_or(error));
                     let outcome = file
                         .as_mut()
@@ -70,7 +70,7 @@ fn has_room(file: &fs::File) -> bool {
     file.metadata().is_ok_and(|file| file.len() < MAX_FILE_BYTES)
 }
 
-/// Opens the log, after setting a full one aside.
+/// Opens the log, rotating it first if it is full.
 fn open(path: &Path) -> io::Result<fs::File> {
     if fs::metadata(path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
         fs::rename(path, path.with_added_extension("1"))?;
@@ -82,7 +82,7 @@ fn open(path: &Path) -> io::Result<fs::File> {
         .open(path)
 }
 
-/// A line, which is written when this is dropped. It has no query, because those carry tokens.
+/// A line of the access log, written on drop. The query is left out, because queries carry tokens.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Entry {

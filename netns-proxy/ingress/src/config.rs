@@ -24,23 +24,23 @@ pub trait Connector: Send + Sync + 'static {
     /// Runs on a proxy thread, whose runtime and tasks end with the [`Server`](crate::Server). Cancelled on timeout.
     ///
     /// # Errors
-    /// The request goes to another backend. This one is ejected for a while, unless the error is a shortage on a node.
+    /// After an error the request goes to another backend, and `backend` is ejected for a while, unless the error is a shortage on a node.
     async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
 }
 
-/// By what right a route uses a backend.
+/// The right by which a route uses a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
     /// The backend's owner has opened it to the proxy.
     #[default]
     Own,
-    /// Someone else has named it, so its network policies apply.
+    /// Someone other than the backend's owner has named it, so its network policies apply.
     Foreign,
-    /// Its address comes from a tenant's URL, and must not be inside the cluster.
+    /// The backend's address comes from a tenant's URL, and must not be inside the cluster.
     Outside,
 }
 
-/// Knows the pending ACME HTTP-01 challenges.
+/// Answers pending ACME HTTP-01 challenges.
 #[async_trait::async_trait]
 pub trait Challenges: Send + Sync + 'static {
     /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause calls.
@@ -94,11 +94,11 @@ pub struct Timeouts {
     pub idle: Duration,
     /// For one attempt to connect to a backend. Default: 3 s.
     pub connect: Duration,
-    /// For a response's headers, from the last progress of the request body, except for gRPC. Zero is none. Default: 60 s.
+    /// The wait for response headers, from the last progress of the request body, except for gRPC. Zero disables it. Default: 60 s.
     pub response_header: Duration,
     /// For an unused pooled connection. Default: 30 s.
     pub backend_idle: Duration,
-    /// For an idle HTTP/1 client during a [drain](crate::Proxy::drain). Default: 5 s.
+    /// How long an HTTP/1 client may be idle during a [drain](crate::Proxy::drain). Default: 5 s.
     pub drain_idle: Duration,
 }
 

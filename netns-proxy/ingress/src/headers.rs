@@ -18,7 +18,7 @@ const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 /// Passes through skiff Ingresses after which a request counts as looping.
 const MAX_HOPS: usize = 8;
 
-/// The limit of DNS, with a trailing dot.
+/// The longest DNS name, with a trailing dot.
 const MAX_HOST_BYTES: usize = 254;
 
 /// Converts text that is built from addresses and other header values, and is therefore valid.
@@ -46,7 +46,7 @@ pub(crate) fn split_authority(authority: &HeaderValue) -> Option<(&str, Option<u
     (is_valid && port.bytes().all(|byte| byte.is_ascii_digit())).then(|| (host, port.parse().ok()))
 }
 
-/// Whether backends take this header for a proxy's statement. CGI and WSGI treat `_` as `-`, and PHP also `.`.
+/// Whether backends trust this header to come from a proxy. CGI and WSGI treat `_` as `-`, and PHP also `.`.
 pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
     let name = name.as_str();
     let starts_with = |prefix: &str| {

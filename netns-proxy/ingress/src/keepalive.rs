@@ -1,4 +1,4 @@
-//! The socket options of both sides.
+//! The socket options for client and backend connections.
 
 use std::{io, os::fd::AsFd, time::Duration};
 

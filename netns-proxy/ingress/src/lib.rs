@@ -1,12 +1,20 @@
 //! A reverse proxy for HTTP, TLS and TCP, configured with plain values (`model/`) and independent of Kubernetes types.
 //!
-//! A [`Proxy`] holds routes, backends and counters, and a [`Server`] runs it on listeners. The path of a request is in
-//! `request/mod.rs`:
+//! A [`Proxy`] holds routes, backends and counters, and a [`Server`] runs it on listeners. The path of a request is in `request/mod.rs`:
 //!
 //! ```text
 //! front ───────► routing ────► request ─────────► backend ─────────► Connector
 //! accept, TLS    host, path    guards, filters    balance, pool
 //! ```
+//!
+//! Terms of this crate:
+//! - *Target*: a route together with its backend groups and counters.
+//! - *Tenant*: the namespaces whose routes on one host compete by path; see [`Tenancy`].
+//! - *Guards*: the access rules of a route.
+//! - *Exchange*: a routed request, until its response has ended.
+//! - *Hold*: the wait of a request for a sleeping Service to wake.
+//! - *Monitor*: a request, such as an uptime check, that does not keep a Service awake.
+//! - *Successor*: the process that takes over the listeners during a [drain](Proxy::drain).
 
 mod access_log;
 mod backend;
@@ -46,7 +54,7 @@ use self::{
     front::{Admission, Memory, Servers},
     report::RouteLabels,
     request::RateLimiter,
-    routing::{Ports, Registry},
+    routing::{HostMatching, Ports, Registry},
 };
 pub use self::{
     backend::is_permitted_outside,
@@ -98,7 +106,7 @@ impl Proxy {
             access_log: config.access_log.clone().and_then(start_log),
             config,
             connector,
-            ports: Ports::new(Table::new(&registry, true)),
+            ports: Ports::new(Table::new(&registry, HostMatching::Ingress)),
             registry,
             servers: Servers::default(),
             challenges: OnceLock::new(),
@@ -124,7 +132,7 @@ impl Proxy {
 
     /// Returns an empty table for a [`SiteListener`].
     pub fn new_table(&self) -> Table {
-        Table::new(&self.0.registry, false)
+        Table::new(&self.0.registry, HostMatching::Gateway)
     }
 
     /// Replaces all sites.
@@ -137,7 +145,7 @@ impl Proxy {
         self.0.registry.lock().set_backends(name, &backends, Reach::Own);
     }
 
-    /// Does the same for backends with [`Reach::Foreign`].
+    /// Adds or replaces a backend group as [`Self::set_backends`] does, but with [`Reach::Foreign`].
     pub fn set_foreign_backends(&self, name: &str, backends: BackendGroup) {
         self.0
             .registry
@@ -150,7 +158,7 @@ impl Proxy {
         self.0.registry.lock().remove_backends(name);
     }
 
-    /// Sets who answers ACME challenges. Only the first call counts.
+    /// Sets the source of answers to ACME challenges. Only the first call counts.
     pub fn set_challenges(&self, challenges: Arc<dyn Challenges>) {
         self.0.challenges.get_or_init(|| challenges);
     }

@@ -1,7 +1,7 @@
 //! Path normalization, so that the proxy and a backend agree on which route a path is under.
 //!
-//! Routes are matched against the normalized path. Backends differ on whether `%2F` and `\` separate segments and whether
-//! `;parameters` belong to one, so it has a strict and a lenient [`Reading`]. `routing/mod.rs` decides from them what a backend gets.
+//! Routes are matched against the normalized path. Backends differ on whether `%2F` and `\` separate segments and whether `;parameters`
+//! belong to one, so a path has a strict and a lenient [`Reading`]. `routing/view.rs` decides from them what a backend gets.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ pub(crate) enum Reading {
     Strict,
     /// `%2F`, `\` and `%5C` do too, and `;parameters` are ignored.
     Lenient,
-    /// Case is ignored as well, as in Express and ASP.NET. This reading only keeps requests from passing an access rule.
+    /// The lenient reading with case ignored, as in Express and ASP.NET. It only keeps requests from evading an access rule.
     Folded,
 }
 

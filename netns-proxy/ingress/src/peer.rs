@@ -35,7 +35,7 @@ pub(crate) struct Peer {
     forwarded: OnceLock<(Vec<u8>, HeaderValue)>,
 }
 
-/// Where a request comes from, according to the trusted proxies before this one.
+/// The source of a request, according to the trusted proxies before this one.
 #[derive(Clone, Copy)]
 pub(crate) struct Origin {
     pub ip: IpAddr,
@@ -106,7 +106,7 @@ impl Peer {
         if accepts_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
-        // These, and the hop count. One allocation instead of two.
+        // Reserve room for the six headers below and the hop count, to allocate once instead of twice.
         headers.reserve(7);
         if self.is_trusted {
             return self.extend(headers, authority, trusted);
@@ -135,7 +135,7 @@ impl Peer {
     }
 
     /// Completes the headers of a trusted proxy so that they agree. Most proxies write only `X-Forwarded-*`, and pass on a forged
-    /// `Forwarded` or `X-Real-IP`, so those count only in its absence.
+    /// `Forwarded` or `X-Real-IP`, so these two count only if `X-Forwarded-For` is absent.
     fn extend(&self, headers: &mut HeaderMap, authority: &HeaderValue, trusted: &[IpNet]) -> Origin {
         if !headers.contains_key(X_FORWARDED_FOR) {
             match headers.get(X_REAL_IP).cloned() {
@@ -193,7 +193,7 @@ fn parse_hop(hop: &str) -> Option<IpAddr> {
         .map(|ip| ip.to_canonical())
 }
 
-/// Writes what `Forwarded` says as `X-Forwarded-*`: every address, and the scheme and host of the nearest proxy.
+/// Translates `Forwarded` into `X-Forwarded-*`: every address, and the scheme and host of the nearest proxy.
 fn translate_forwarded(headers: &mut HeaderMap) {
     let pairs = tokens(headers, &FORWARDED).flat_map(|element| element.split(|byte| *byte == b';'));
     let (mut hops, mut proto, mut host) = (Vec::new(), None, None);

@@ -85,7 +85,7 @@ impl Refusal {
             Self::Unreachable | Self::InvalidResponse => StatusCode::BAD_GATEWAY,
             Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::Loop => StatusCode::LOOP_DETECTED,
-            // ingress-nginx does not use 429 either.
+            // A rate-limited request gets 503 instead of 429, as in ingress-nginx.
             Self::NoBackends | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
             Self::Asleep | Self::WakeFailed | Self::OverMemory => StatusCode::SERVICE_UNAVAILABLE,
             Self::WakeTimeout | Self::ConnectTimeout | Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,

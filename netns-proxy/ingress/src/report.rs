@@ -13,11 +13,11 @@ use crate::{
 
 /// The longest path in a label. A longer one is cut, and ends with a hash of the whole.
 const MAX_PATH_LABEL_BYTES: usize = 200;
-/// The memory that a scrape may spend on the series of one namespace. It holds about 8,000 usual routes.
+/// The memory that a scrape may spend on the series of one namespace, enough for about 8,000 usual routes.
 const NAMESPACE_BYTES: usize = 64 << 20;
 /// How often a scrape holds the labels of a route: in 30 lines of text, and in the 9 samples that wait to become text.
 const LABEL_COPIES: usize = 39;
-/// The bytes of such a copy besides the values of its labels.
+/// The bytes of one copy of the labels, besides their values.
 const COPY_BYTES: usize = 120;
 
 /// The traffic of one route to one Service since it was added.
@@ -49,7 +49,7 @@ pub struct RouteReport {
     pub latency_p99: Option<u64>,
     /// Responses in the last 15 to 30 s.
     pub recent_responses: u64,
-    /// Errors in the same time.
+    /// Errors in the last 15 to 30 s.
     pub recent_errors: u64,
 }
 

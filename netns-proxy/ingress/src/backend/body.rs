@@ -15,9 +15,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::{front::UnreadBody, headers, refusal::Refusal};
 
-/// How far a mirror may fall behind before it is cut off. It never slows the request.
+/// How far a mirror may fall behind before it is cut off. A mirror never slows the request.
 const MAX_COPY_BYTES: usize = 1 << 20;
-/// A small frame keeps its whole read buffer alive.
+/// The least that a frame counts towards [`MAX_COPY_BYTES`], because a small frame keeps its whole read buffer alive.
 const MIN_FRAME_BYTES: usize = 8 * 1024;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
@@ -50,10 +50,10 @@ pub(crate) enum RequestBody {
 
 pub(crate) struct Upload {
     body: Incoming,
-    /// Set for HTTP/2.
+    /// The body's memory accounting; set only for HTTP/2.
     unread: Option<UnreadBody>,
     progress: Arc<Mutex<Progress>>,
-    /// The bytes that may still come.
+    /// The bytes left under the body size limit.
     allowance: u64,
     keeps_trailers: bool,
     copies: Vec<(mpsc::UnboundedSender<Chunk>, Arc<Semaphore>)>,
@@ -78,14 +78,15 @@ impl RequestBody {
         }))
     }
 
-    /// Fails now if the body is declared to be larger, or else when it turns out to be.
+    /// Limits the body to `bytes`. Fails at once if the declared length is larger; otherwise the read that exceeds the limit fails.
     pub fn limit(&mut self, bytes: u64) -> Result<(), Refusal> {
         if let Self::Upload(upload) = self {
             upload.allowance = bytes;
         }
-        (self.size_hint().lower() <= bytes)
-            .then_some(())
-            .ok_or(Refusal::BodyTooLarge)
+        if self.size_hint().lower() > bytes {
+            return Err(Refusal::BodyTooLarge);
+        }
+        Ok(())
     }
 
     /// Empties the trailers, which some servers merge into the headers.
@@ -136,7 +137,9 @@ impl Upload {
                 Stage::AwaitsBackend
             }
             Poll::Ready(_) => {
-                self.copies.drain(..).for_each(|(copy, _)| _ = copy.send(None));
+                for (copy, _) in self.copies.drain(..) {
+                    let _ = copy.send(None);
+                }
                 Stage::Complete
             }
         };

@@ -47,14 +47,14 @@ type Plain = Either<TcpStream, Box<dyn RemoteStream>>;
 /// A connection to a backend.
 pub(crate) type Stream = Either<Plain, Box<TlsStream<Plain>>>;
 
-/// How long to wait before the response headers. `None` is forever.
+/// The timeouts for each [`Stage`] of a request before the response headers. `None` is no timeout.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Patience {
-    /// For more of the request body.
+pub(crate) struct StageTimeouts {
+    /// The longest wait for the client to send more of the body.
     pub client: Option<Duration>,
-    /// For the backend to take it.
+    /// The longest wait for the backend to take more of the body.
     pub send: Option<Duration>,
-    /// For the backend's answer to all of it.
+    /// The longest wait for the response headers after the body is complete.
     pub read: Option<Duration>,
 }
 
@@ -65,11 +65,11 @@ pub(crate) struct Call<'a> {
     pub group: &'a Arc<Group>,
     pub tls: Option<&'a BackendTls>,
     pub http2: bool,
-    /// Whether a client can make it fail, as by asking for HTTP/2 with a gRPC content type. That must eject no backend.
+    /// Whether failures leave the backend in rotation. Set if a client can cause them, as by forcing HTTP/2 with a gRPC content type.
     pub spares_backend: bool,
     pub connect_timeout: Duration,
-    pub patience: Patience,
-    /// The time for one [`Self::send`]. It starts again after a hold.
+    pub timeouts: StageTimeouts,
+    /// The timeout of one [`Self::send`]. It restarts after a hold.
     pub limit: Option<Duration>,
     /// The endpoint to try first.
     pub preferred: Option<SocketAddr>,
@@ -78,7 +78,7 @@ pub(crate) struct Call<'a> {
 
 /// The connection that a response is arriving on.
 pub(crate) struct Held {
-    /// `None` for a connection through the next process, which is not pooled.
+    /// `None` for a connection through the successor process, which is not pooled.
     backend: Option<(Lease, Key)>,
     sender: Sender,
     /// The end of [`Call::limit`].
@@ -161,9 +161,10 @@ impl Call<'_> {
                 self.count_retry();
             }
             // A resend takes a new connection: pooled ones tend to go stale together.
-            let pooled = (resends == 0)
-                .then(|| self.pool.take(key, self.http2, now))
-                .flatten();
+            let pooled = match resends {
+                0 => self.pool.take(key, self.http2, now),
+                _ => None,
+            };
             let is_reused = pooled.is_some();
             let mut sender = match pooled {
                 Some(sender) => sender,
@@ -192,14 +193,12 @@ impl Call<'_> {
             {
                 Ok(response) => {
                     balancer.succeeded(&lease);
-                    return Ok((
-                        response,
-                        Held {
-                            backend: Some((lease, key)),
-                            sender,
-                            deadline,
-                        },
-                    ));
+                    let held = Held {
+                        backend: Some((lease, key)),
+                        sender,
+                        deadline,
+                    };
+                    return Ok((response, held));
                 }
                 Err(SendError::Final(refusal)) => return Err(refusal),
                 Err(error) => {
@@ -246,24 +245,21 @@ impl Call<'_> {
             .map_err(|_| Refusal::Unreachable)?;
         let (progress, now) = (request.body().progress(), Instant::now());
         let deadline = self.limit.map(|limit| now + limit);
-        match self
-            .await_response(sender.send(request), progress.as_deref(), now, deadline)
-            .await
-        {
-            Ok(response) => Ok((
-                response,
-                Held {
-                    backend: None,
-                    sender,
-                    deadline,
-                },
-            )),
-            Err(SendError::Final(refusal)) => Err(refusal),
-            Err(_) => Err(Refusal::InvalidResponse),
-        }
+        let awaiting = self.await_response(sender.send(request), progress.as_deref(), now, deadline);
+        let response = match awaiting.await {
+            Ok(response) => response,
+            Err(SendError::Final(refusal)) => return Err(refusal),
+            Err(_) => return Err(Refusal::InvalidResponse),
+        };
+        let held = Held {
+            backend: None,
+            sender,
+            deadline,
+        };
+        Ok((response, held))
     }
 
-    /// Has no connect timeout, because the next process may hold the connection.
+    /// Prepares a connection through the successor process. There is no connect timeout, because the successor may hold the connection.
     async fn through_successor(&self, socket: TcpStream, alpn: Option<&str>) -> Result<Stream, Refusal> {
         let securing = self.secure(Connection::Socket(socket), Ipv4Addr::UNSPECIFIED.into(), alpn);
         securing.await.map_err(|_| Refusal::Unreachable)
@@ -318,7 +314,10 @@ impl Call<'_> {
         alpn: Option<&str>,
     ) -> io::Result<Stream> {
         let plain = match connection {
-            Connection::Socket(socket) => keepalive::configure(&socket).map(|()| Either::Left(socket))?,
+            Connection::Socket(socket) => {
+                keepalive::configure(&socket)?;
+                Either::Left(socket)
+            }
             Connection::Stream(stream) => Either::Right(stream),
         };
         Ok(match self.tls {
@@ -361,7 +360,7 @@ impl Call<'_> {
         })
     }
 
-    /// Waits for `response` until `end`, or until the party whose turn it is has done nothing for too long.
+    /// Waits for `response` until `end`, or until the current stage of the upload times out.
     async fn await_response(
         &self,
         response: impl Future<Output = Outcome>,
@@ -369,15 +368,13 @@ impl Call<'_> {
         sent: Instant,
         end: Option<Instant>,
     ) -> Result<Response<Incoming>, SendError> {
-        let Patience { client, send, read } = self.patience;
-        let upload = || {
-            progress.map_or(
-                Progress {
-                    at: sent,
-                    stage: Stage::Complete,
-                },
-                |progress| *progress.lock(),
-            )
+        let StageTimeouts { client, send, read } = self.timeouts;
+        let upload = || match progress {
+            Some(progress) => *progress.lock(),
+            None => Progress {
+                at: sent,
+                stage: Stage::Complete,
+            },
         };
         let mut response = std::pin::pin!(response);
         let mut now = sent;
@@ -396,7 +393,7 @@ impl Call<'_> {
             if end.is_some_and(|end| end <= now) {
                 return Err(SendError::Final(Refusal::ResponseTimeout));
             }
-            // No deadline of a later stage can come before this.
+            // The stage may change during the wait, but no later stage can time out before `recheck`.
             let recheck = progress
                 .and_then(|_| [client, send, read].into_iter().flatten().min())
                 .map(|limit| now + limit);

@@ -23,14 +23,14 @@ enum Obstacle {
     /// No backend listens yet.
     #[default]
     Absent,
-    /// A NetworkPolicy, or a node that has yet to learn of the endpoint.
+    /// The connection was denied by a NetworkPolicy, or by a node that has yet to learn of the endpoint.
     Denied,
     /// The backend accepted, but its TLS handshake failed.
     Handshake,
 }
 
 impl Caller {
-    /// Begins to count. `request` has the path and headers by which a monitor is recognized.
+    /// Starts counting a caller as activity. `request` has the path and headers by which a monitor is recognized.
     pub fn enter(group: &Group, client: IpAddr, request: Option<(&str, &HeaderMap)>) -> Self {
         let Some(service) = &*group.service.load() else {
             return Self::default();
@@ -74,10 +74,10 @@ impl Caller {
         };
     }
 
-    /// Waits until the backends are worth another try. In a drain, returns a connection through the next process instead.
+    /// Waits until the backends are worth another try. In a drain, returns a connection through the successor process instead.
     ///
     /// # Errors
-    /// `refusal` if the caller is not to be held.
+    /// Returns `refusal` if the caller must not be held.
     pub(super) async fn wait(
         &mut self,
         group: &Group,

@@ -30,7 +30,7 @@ pub(crate) struct Group {
 #[derive(Default)]
 struct Ready {
     addresses: HashSet<SocketAddr>,
-    /// Built when the first affinity cookie arrives.
+    /// The ready addresses by affinity token, built when the first affinity cookie arrives.
     by_token: Option<HashMap<Vec<u8>, SocketAddr>>,
 }
 
@@ -55,7 +55,8 @@ impl Group {
         }
     }
 
-    /// Changes when the group loses all backends. Older connections are not reused, because a new pod may get an old address.
+    /// Returns a number that changes when the group loses all backends. Connections of an older epoch are not reused, because a new pod may
+    /// get an old address.
     pub fn epoch(&self) -> u32 {
         self.epoch.load(Relaxed)
     }
@@ -67,7 +68,7 @@ impl Group {
             .is_some_and(|service| service.monitors.is_some())
     }
 
-    /// Returns the request for its endpoints, while the node lacks them.
+    /// Returns the pending request for the group's endpoints, while the node lacks them.
     pub fn fetch(&self) -> Option<Arc<Fetch>> {
         self.service.load().as_ref()?.gate.fetch()
     }

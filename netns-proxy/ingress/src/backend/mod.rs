@@ -1,4 +1,4 @@
-//! The side of the backends: groups, pooled connections, and the sending of one request.
+//! The backend side of the proxy: groups, pooled connections, and the sending of one request.
 
 mod body;
 mod call;
@@ -10,7 +10,7 @@ mod pool;
 pub use self::outside::is_permitted_outside;
 pub(crate) use self::{
     body::RequestBody,
-    call::{Call, Held, Patience, copy_head, within},
+    call::{Call, Held, StageTimeouts, copy_head, within},
     caller::Caller,
     group::Group,
     outside::Outside,

@@ -17,9 +17,9 @@ use super::Group;
 use crate::{BackendGroup, Reach};
 
 const MAX_NAMES: usize = 1024;
-/// Each lookup blocks a thread.
+/// The limit on concurrent lookups, each of which blocks a thread.
 const MAX_LOOKUPS: usize = 16;
-/// The longest wait for a turn. No request waits longer for its authentication server.
+/// The longest wait for a lookup permit. No request waits longer for its authentication server.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const LIFETIME: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -34,12 +34,12 @@ const METADATA: [IpAddr; 3] = [
 #[derive(Clone)]
 struct Name {
     group: Arc<Group>,
-    /// Locked during a lookup.
+    /// When the addresses expire. The lock is held during a lookup.
     expires: Arc<tokio::sync::Mutex<Instant>>,
 }
 
 pub(crate) struct Outside {
-    /// By namespace, host and port, so that no namespace waits for a lookup in the queue of another.
+    /// The cache, keyed by namespace, host and port, so that no namespace waits for a lookup in the queue of another.
     names: Mutex<LruCache<(String, String, u16), Name>>,
     lookups: Limiter,
 }

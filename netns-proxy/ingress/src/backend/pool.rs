@@ -24,7 +24,7 @@ use tokio_util::either::Either;
 use super::{Group, RequestBody};
 use crate::config::MAX_HEADER_BYTES;
 
-/// Header fields of an HTTP/1 response. Applications set hundreds of cookies or links.
+/// The limit on header fields in an HTTP/1 response. Applications set hundreds of cookies or links.
 const MAX_RESPONSE_FIELDS: usize = 1000;
 
 /// Idle HTTP/1.1 connections kept per backend.
@@ -67,7 +67,7 @@ struct Connections {
     idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
     /// With the time of last use.
     multiplexed: Vec<(Arc<http2::SendRequest<RequestBody>>, Instant)>,
-    /// At least one for each connection above. They stay until the next sweep, so that reuse does not take the budget's lock.
+    /// At least one permit for each pooled connection. Permits stay until the next sweep, so that reuse does not take the budget's lock.
     permits: Vec<Permit>,
 }
 
@@ -91,7 +91,7 @@ impl Connections {
     }
 }
 
-/// Tells which connections are interchangeable.
+/// The pool key. Connections with the same key are interchangeable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Key {
     /// The group's address in memory, which its [`Connections`] keep unique.

@@ -18,10 +18,10 @@ pub(crate) const PER_CONNECTION: usize = 2;
 /// Connections examined for one eviction.
 const SAMPLE: usize = 32;
 
-/// A client with no more descriptors than this may evict any other.
+/// A client with at most this many descriptors may evict the idle connections of any other client.
 const LIGHT_CLIENT: usize = 64;
 
-/// A connection that has been idle for less may be about to send, and yields only to a client with fewer descriptors.
+/// A connection that has been idle for less than this may be about to send, and yields only to a client with fewer descriptors.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The client connections of all threads.
@@ -35,7 +35,7 @@ pub(crate) struct Admission {
 struct Registry {
     clients: BTreeMap<u64, Weak<Client>>,
     next_id: u64,
-    /// Where the next sample starts.
+    /// The id at which the next sample starts.
     hand: u64,
 }
 
@@ -87,7 +87,7 @@ impl Admission {
         Some(permit.transfer(holder))
     }
 
-    /// Returns the next connections in turn. Dropping one may unregister it, so they must outlive the lock.
+    /// Returns the next [`SAMPLE`] connections, round-robin. Dropping one may unregister it, so they must outlive the registry's lock.
     fn sample(&self) -> Vec<Arc<Client>> {
         let mut registry = self.registry.lock();
         let Registry { clients, hand, .. } = &mut *registry;

@@ -21,25 +21,25 @@ use super::{
     memory::{self, Account, Payer, UnsentData},
     server::Membership,
 };
-use crate::{Timeouts, peer::Peer, refusal::Refusal, routing::Session};
+use crate::{Shared, Timeouts, peer::Peer, refusal::Refusal, routing::Session};
 
 /// On a stop, the time that a new connection has left to send its first request, which clients do not retry.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
-/// How often a connection is looked at during a drain.
+/// How often a connection is checked during a drain.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     pub worker: Arc<Worker>,
     pub peer: Peer,
     pub activity: Mutex<Activity>,
-    /// Set after a TLS handshake.
+    /// The TLS session, set after the handshake.
     pub session: OnceLock<Session>,
     membership: Membership,
     pub holder: Holder,
-    /// Its key in [`Admission`](super::Admission).
+    /// The connection's key in [`Admission`](super::Admission).
     id: u64,
-    /// Cancelled by an eviction, or with the server.
+    /// Closes the connection at once. An eviction cancels the token, and so does the server.
     cut: CancellationToken,
 }
 
@@ -54,7 +54,7 @@ impl Drop for Client {
 
 pub(crate) struct Activity {
     open_requests: usize,
-    /// Requests so far.
+    /// The number of requests received on the connection.
     requests: u64,
     is_http2: bool,
     idle_since: Instant,
@@ -70,9 +70,9 @@ pub(crate) struct Activity {
     body_length: Option<u64>,
     /// Whether to close with a reset, so that a broken stream does not look complete.
     pub must_reset: bool,
-    /// Covers the connection and one request; `None` after an eviction.
+    /// The descriptors for the connection and one request; `None` after an eviction.
     permit: Option<Permit>,
-    /// One for each further HTTP/2 stream, which may need a backend connection of its own.
+    /// A permit for each further HTTP/2 stream, which may need a backend connection of its own.
     stream_permits: Vec<Permit>,
     pub(super) account: Account,
 }
@@ -88,10 +88,10 @@ impl Activity {
         self.body_length.filter(|_| number == self.requests)
     }
 
-    /// Counts bytes from the socket. `has_written` tells whether the proxy has sent anything since the last ones.
+    /// Counts bytes read from the socket. `has_written` tells whether the proxy has sent anything since the previous read.
     pub fn receive(&mut self, memory: &Memory, bytes: usize, has_written: bool) -> Result<(), Refusal> {
         if self.is_http2 {
-            // Otherwise the pings and window updates of a long connection would add up.
+            // Settling keeps the pings and window updates of a long connection from adding up.
             if has_written {
                 self.account.settle(memory);
             }
@@ -99,7 +99,7 @@ impl Activity {
             self.header_since.get_or_insert_with(Instant::now);
             self.may_be_sending = true;
         } else {
-            // This is the body of a request, whose cost includes it, or a stream with a fixed buffer.
+            // These bytes belong to a request body, which the request's cost includes, or to a stream with a fixed buffer.
             return Ok(());
         }
         self.account.receive(memory, bytes)
@@ -123,7 +123,7 @@ pub(crate) struct OpenRequest {
     is_http2: bool,
     /// Its entry in [`Activity::stalled_since`].
     stalled_since: Option<Instant>,
-    /// The memory that it has been charged until its response begins.
+    /// The bytes charged for the request until its response begins, or the refusal if they did not fit.
     cost: Result<usize, Refusal>,
 }
 
@@ -149,7 +149,7 @@ impl OpenRequest {
         }
     }
 
-    /// Stands for the whole of a connection that does not speak HTTP.
+    /// Counts a whole connection that does not speak HTTP as one open request.
     pub(super) fn stream(client: &Arc<Client>) -> Self {
         let mut activity = client.activity.lock();
         activity.open_requests += 1;
@@ -188,26 +188,24 @@ impl OpenRequest {
     }
 
     /// Makes sure that the budget covers a backend connection for this request.
-    pub fn reserve_backend(&self) -> Result<(), OverBudget> {
-        let Client {
-            activity,
-            worker,
-            holder,
-            ..
-        } = &*self.client;
+    pub fn reserve_backend(&self) -> Result<(), Refusal> {
+        let client = &self.client;
         {
-            let activity = activity.lock();
-            activity.permit.as_ref().ok_or(OverBudget)?;
+            let activity = client.activity.lock();
+            if activity.permit.is_none() {
+                return Err(Refusal::Overloaded);
+            }
             if activity.open_requests <= 1 + activity.stream_permits.len() {
                 return Ok(());
             }
         }
-        let permit = worker.proxy.admission.admit(*holder, 1)?;
-        activity.lock().stream_permits.push(permit);
+        let admitted = client.proxy().admission.admit(client.holder, 1);
+        let permit = admitted.map_err(|OverBudget| Refusal::Overloaded)?;
+        client.activity.lock().stream_permits.push(permit);
         Ok(())
     }
 
-    /// Notes that hyper is given response data. It asks for more only once the client's window has let that through.
+    /// Notes that hyper is given response data. hyper asks for more only once the client's window has let this data through.
     pub fn offer(&mut self, data: &mut Bytes) -> Result<(), Refusal> {
         if !self.is_http2 {
             return Ok(());
@@ -240,7 +238,7 @@ impl Drop for OpenRequest {
         activity
             .account
             .end_wait(self.client.memory(), self.cost.unwrap_or(0));
-        // Some are kept for the next streams, so that a busy connection rarely takes the budget's lock.
+        // Some permits are kept for the next streams, so that a busy connection rarely takes the budget's lock.
         let kept = 2 * activity.open_requests;
         activity.stream_permits.truncate(kept);
         activity.idle_since = Instant::now();
@@ -280,6 +278,10 @@ impl Client {
         })
     }
 
+    pub fn proxy(&self) -> &Shared {
+        &self.worker.proxy
+    }
+
     pub fn memory(&self) -> &Memory {
         &self.worker.proxy.memory
     }
@@ -290,7 +292,7 @@ impl Client {
         activity.is_evictable().then(|| activity.idle_since.elapsed())
     }
 
-    /// Has the connection closed if it is still idle, and returns its permit.
+    /// Closes the connection if it is still idle, and returns its permit.
     pub fn evict(&self) -> Option<Permit> {
         let mut activity = self.activity.lock();
         if !activity.is_evictable() {
@@ -306,12 +308,12 @@ impl Client {
         self.activity.lock().header_since = Some(Instant::now());
     }
 
-    /// Returns when the connection must be closed at once.
+    /// Waits until the connection must be closed at once.
     pub async fn closed(&self) {
         self.cut.cancelled().await;
     }
 
-    /// Returns when HTTP has to end on the connection, and whether open requests may finish.
+    /// Waits until HTTP has to end on the connection, and returns whether open requests may finish.
     pub(super) async fn ending(self: Arc<Self>) -> bool {
         tokio::select! {
             biased;
@@ -329,8 +331,8 @@ impl Client {
         }
     }
 
-    /// HTTP/1 has no GOAWAY, and closing would race with the client's next request. So a connection that is in use stays open until
-    /// a response has carried `Connection: close`.
+    /// Waits until a drain may end the connection. HTTP/1 has no GOAWAY, and closing would race with the client's next request, so a
+    /// connection that is in use stays open until a response has carried `Connection: close`.
     async fn drained(&self) {
         self.worker.proxy.servers.draining.cancelled().await;
         let (limit, started) = (self.worker.timeouts().drain_idle, Instant::now());

@@ -21,7 +21,7 @@ use crate::{
     routing::{Handshake, Transport},
 };
 
-/// A ClientHello with a post-quantum key share fits.
+/// The size of one read of a ClientHello, enough for a post-quantum key share.
 const HELLO_READ_BYTES: usize = 4096;
 
 /// Serves an accepted connection on the current thread, which must be `worker`'s.
@@ -47,19 +47,14 @@ pub(super) async fn serve(
         );
         let client = Client::new(worker, peer, membership, permit);
         let socket = ClientSocket::new(stream, Arc::clone(&client));
-        // Boxed so that plain connections do not carry the state of the others.
+        // The TLS and TCP futures are boxed, so that plain HTTP connections do not carry their state.
         match transport {
             Transport::Http => http::serve(&client, socket).await,
             Transport::Tls => Box::pin(serve_tls(&client, socket)).await,
             Transport::Tcp => match client.worker.proxy.ports.handshake(local, "")? {
                 Handshake::Forward(target) => {
-                    Box::pin(stream::forward(
-                        OpenRequest::stream(&client),
-                        target,
-                        socket,
-                        Vec::new(),
-                    ))
-                    .await
+                    let open = OpenRequest::stream(&client);
+                    Box::pin(stream::forward(open, target, socket, Vec::new())).await
                 }
                 // The port has just changed its protocol.
                 _ => Ok(()),
@@ -94,22 +89,12 @@ async fn serve_tls(client: &Arc<Client>, mut socket: ClientSocket) -> io::Result
         }
         Handshake::Terminate(config, target) => {
             let secured = accept(socket, config).await?;
-            Box::pin(stream::forward(
-                OpenRequest::stream(client),
-                target,
-                secured,
-                Vec::new(),
-            ))
-            .await
+            let open = OpenRequest::stream(client);
+            Box::pin(stream::forward(open, target, secured, Vec::new())).await
         }
         Handshake::Forward(target) => {
-            Box::pin(stream::forward(
-                OpenRequest::stream(client),
-                target,
-                socket,
-                received,
-            ))
-            .await
+            let open = OpenRequest::stream(client);
+            Box::pin(stream::forward(open, target, socket, received)).await
         }
     }
 }

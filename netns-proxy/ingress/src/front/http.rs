@@ -64,7 +64,7 @@ where
         let unread = has_stream.then(|| UnreadBody::new(client));
         let open = OpenRequest::new(client, &request);
         if open.check_memory().is_err() {
-            // hyper takes in the requests of all ready connections before any of them is answered.
+            // Free the refused request's head now: hyper reads the requests of all ready connections before any is answered.
             let (head, body) = request.into_parts();
             request = Request::new(body);
             *request.version_mut() = head.version;
@@ -72,12 +72,12 @@ where
                 *request.method_mut() = Method::HEAD;
             }
         }
-        // Boxed because hyper moves the future.
+        // The future is boxed because hyper moves it.
         Box::pin(request::handle(open, request, unread))
     });
     let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
     let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));
-    // A task of its own, so that its timer and signals are not polled for every request.
+    // `ending` runs as a separate task, so that its timer and signals are not polled for every request.
     let ending = AbortOnDropHandle::new(tokio::spawn(Arc::clone(client).ending()));
     tokio::select! {
         biased;
@@ -99,7 +99,7 @@ where
     }
 }
 
-/// Polls a connection. hyper writes all response heads that are ready, unless the socket takes no more.
+/// Polls a connection, and releases the memory of response heads: hyper writes all that are ready, unless the socket is blocked.
 async fn drive<F: Future>(client: &Client, mut connection: Pin<&mut F>) -> F::Output {
     poll_fn(|cx| {
         let polled = connection.as_mut().poll(cx);

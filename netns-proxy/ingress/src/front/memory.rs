@@ -29,10 +29,10 @@ const RESERVED_SHARE: usize = STREAM_WINDOW as usize + 2 * MAX_HEADER_BYTES;
 const REQUEST_BYTES: usize = 2048;
 const HEADER_BYTES: usize = 64;
 
-/// The memory of all clients.
+/// The memory accounting of all clients.
 pub(crate) struct Memory {
     requests: Ledger,
-    /// The HTTP/2 responses that clients have not read. They are apart, so that slow downloads refuse no request.
+    /// The HTTP/2 responses that clients have not read. Their ledger is separate, so that slow downloads cause no request to be refused.
     responses: Ledger,
     pub refused: ShedCounter,
 }
@@ -57,7 +57,7 @@ impl Memory {
 
 struct Ledger {
     size: usize,
-    /// A client may hold the free bytes divided by this.
+    /// A client may hold the free bytes divided by `divisor`.
     divisor: usize,
     held: Mutex<Held>,
 }
@@ -65,7 +65,7 @@ struct Ledger {
 #[derive(Default)]
 struct Held {
     total: usize,
-    /// Has no entry for a client that holds nothing.
+    /// The bytes of each client. A client that holds nothing has no entry.
     by_client: HashMap<Holder, usize>,
 }
 
@@ -86,7 +86,7 @@ impl Ledger {
         }
     }
 
-    /// Changes the bytes of one connection from `old` to `new`, and returns whether that is allowed. Less is always allowed.
+    /// Changes the bytes of one connection from `old` to `new`, and returns whether that is allowed. A decrease is always allowed.
     fn change(&self, payer: Payer, old: usize, new: usize) -> bool {
         let [old, new] = [old, new].map(|bytes| bytes.saturating_sub(ALLOWANCE));
         if old == new {
@@ -113,18 +113,18 @@ impl Ledger {
     }
 }
 
-/// The memory of one connection.
+/// The memory accounting of one connection.
 pub(super) struct Account {
     payer: Payer,
-    /// The requests that wait for their response.
+    /// The bytes of the requests that wait for their response.
     waiting: usize,
     /// An upper bound on the bytes that have been read from the socket and not passed on.
     input: usize,
-    /// The HTTP/2 request bodies that may have data which no backend has taken.
+    /// The number of HTTP/2 request bodies that may have data which no backend has taken.
     unread_bodies: usize,
-    /// The bytes of the fields above that the ledger of requests has been charged.
+    /// The bytes charged to the ledger of requests for `waiting` and `input`.
     charged: usize,
-    /// The HTTP/2 response data that has not been written, and `heads`.
+    /// The bytes of HTTP/2 response data that has not been written, plus `heads`.
     output: usize,
     /// An upper bound on the HTTP/2 response heads that have not been written, and the largest of them.
     heads: usize,
@@ -151,7 +151,7 @@ impl Account {
         self.charge(memory)
     }
 
-    /// Notes that the input so far has been parsed. Only that of unread bodies is then still in memory.
+    /// Notes that the input so far has been parsed, after which only unread bodies are still in memory.
     pub fn settle(&mut self, memory: &Memory) {
         if self.unread_bodies == 0 {
             self.input = 0;
@@ -205,7 +205,7 @@ impl Account {
 
     /// Notes that all response heads have been written.
     pub fn flush_heads(&mut self, memory: &Memory) {
-        // Less is never refused.
+        // A decrease is never refused.
         let _ = self.set_output(memory, self.output - self.heads);
         (self.heads, self.largest_head) = (0, 0);
     }
@@ -213,7 +213,11 @@ impl Account {
     /// Counts a request until [`Self::end_wait`].
     pub fn begin_wait(&mut self, memory: &Memory, bytes: usize) -> Result<(), Refusal> {
         self.waiting += bytes;
-        self.charge(memory).inspect_err(|_| self.waiting -= bytes)
+        let charged = self.charge(memory);
+        if charged.is_err() {
+            self.waiting -= bytes;
+        }
+        charged
     }
 
     pub fn end_wait(&mut self, memory: &Memory, bytes: usize) {
@@ -247,7 +251,7 @@ pub(super) fn cost(request: &Request<Incoming>, is_http2: bool) -> usize {
 /// The body of an HTTP/2 request. A client can fill the flow-control window while nothing reads it.
 pub(crate) struct UnreadBody {
     client: Arc<Client>,
-    /// Whether it counts in [`Account::unread_bodies`].
+    /// Whether the body counts in [`Account::unread_bodies`].
     is_unread: bool,
 }
 
@@ -263,7 +267,10 @@ impl UnreadBody {
     /// Notes that `bytes` have been passed on, and that more may be buffered.
     pub fn took(&mut self, bytes: usize) -> Result<(), Refusal> {
         let account = &mut self.client.activity.lock().account;
-        account.unread_bodies += usize::from(!std::mem::replace(&mut self.is_unread, true));
+        if !self.is_unread {
+            self.is_unread = true;
+            account.unread_bodies += 1;
+        }
         account.input = account.input.saturating_sub(bytes);
         account.charge(self.client.memory())
     }
@@ -310,7 +317,7 @@ impl AsRef<[u8]> for UnsentData {
 impl Drop for UnsentData {
     fn drop(&mut self) {
         let account = &mut self.client.activity.lock().account;
-        // Less is never refused.
+        // A decrease is never refused.
         let _ = account.set_output(self.client.memory(), account.output - self.data.len());
     }
 }

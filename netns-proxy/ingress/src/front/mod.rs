@@ -1,4 +1,4 @@
-//! The side of the clients: listeners, threads, and the life of a connection.
+//! The client side of the proxy: listeners, threads, and the life of a connection.
 
 mod admission;
 mod client;

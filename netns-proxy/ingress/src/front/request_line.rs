@@ -1,7 +1,7 @@
 //! Percent-encodes the characters of a request target that clients send and hyper refuses, such as the quotes in `?q={job="x"}`.
 //!
-//! Only a request line may be changed. This finds the end of each head itself, and learns the length of the body from hyper, so the two
-//! cannot disagree. Where the next request line is unknown (chunks, upgrades, pipelining, HTTP/2), it stops for good.
+//! Only a request line may be changed. The scanner finds the end of each head itself, and learns the length of the body from hyper, so the
+//! two cannot disagree. Where the next request line is unknown (chunks, upgrades, pipelining, HTTP/2), scanning stops for good.
 
 use std::{
     io,
@@ -19,11 +19,11 @@ use super::Client;
 /// Where in a request the next byte is.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Position {
-    /// Empty lines may come before it.
+    /// In the method, or in the empty lines that may come before it.
     Method,
     Path,
     Query,
-    /// Anywhere else in a line of the head.
+    /// In a line of the head, after the request target.
     Line,
     LineStart,
     /// This many bytes after a head whose body length has not been asked for.
@@ -87,7 +87,7 @@ pub(super) struct Escaping<T> {
     stream: T,
     client: Arc<Client>,
     position: Position,
-    /// The heads whose body length has been asked for.
+    /// The number of heads whose body length has been asked for.
     heads: u64,
     /// Encoded bytes that hyper has not read yet.
     pending: Bytes,

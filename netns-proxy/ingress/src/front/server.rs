@@ -29,16 +29,16 @@ use tracing::debug;
 use super::{Worker, admission::PER_CONNECTION, connection, threads::Threads};
 use crate::{Shared, keepalive};
 
-/// What all servers of a proxy share.
+/// The state that all servers of a proxy share.
 #[derive(Default)]
 pub(crate) struct Servers {
     threads: Mutex<Weak<Threads>>,
-    /// Keeps the threads after [`Self::detach`].
+    /// Keeps the threads alive after [`Self::detach`].
     detached: Mutex<Option<Arc<Threads>>>,
     pub(super) draining: CancellationToken,
-    /// The same without a lock, for every response.
+    /// Mirrors `draining`, so that every response can check it without a lock.
     is_draining: AtomicBool,
-    /// Acceptors and connections.
+    /// Tracks the acceptors and connections of all servers.
     open: TaskTracker,
 }
 
@@ -60,14 +60,14 @@ impl Servers {
     }
 }
 
-/// What a server shares with its connections.
+/// The signals from a server to its acceptors and connections.
 #[derive(Default)]
 pub(super) struct Signals {
-    /// Asks them to close when they are idle.
+    /// Asks the connections to close when they are idle.
     pub stopping: CancellationToken,
-    /// Closes them.
+    /// Closes the connections at once.
     pub cut: CancellationToken,
-    /// Acceptors and connections.
+    /// Tracks the server's acceptors and connections.
     open: TaskTracker,
 }
 
@@ -98,9 +98,10 @@ impl Server {
     pub(crate) fn start(proxy: &Arc<Shared>, listeners: Vec<std::net::TcpListener>) -> io::Result<Self> {
         let threads = {
             let mut shared = proxy.servers.threads.lock();
-            let threads = shared
-                .upgrade()
-                .map_or_else(|| Threads::start(proxy).map(Arc::new), Ok)?;
+            let threads = match shared.upgrade() {
+                Some(threads) => threads,
+                None => Arc::new(Threads::start(proxy)?),
+            };
             *shared = Arc::downgrade(&threads);
             threads
         };
@@ -169,13 +170,11 @@ fn dispatch(
     let least = (0..workers.len()).min_by_key(|index| workers[*index].0.connections.len());
     let index = least.unwrap_or(0);
     let (worker, runtime) = &workers[index];
-    let Ok(permit) = worker
-        .proxy
-        .admission
-        .admit(Holder::outside(remote.ip()), PER_CONNECTION)
-    else {
+    let holder = Holder::outside(remote.ip());
+    let Ok(permit) = worker.proxy.admission.admit(holder, PER_CONNECTION) else {
         worker.proxy.shed.add();
-        return abort(&stream);
+        abort(&stream);
+        return;
     };
     let membership = Membership {
         signals: Arc::clone(signals),

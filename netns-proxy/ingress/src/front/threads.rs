@@ -1,6 +1,6 @@
 //! The threads that all servers share.
 //!
-//! Each has a single-threaded runtime and its own pool, so a request never crosses threads.
+//! Each thread has a single-threaded runtime and its own pool, so a request never crosses threads.
 
 use std::{io, sync::Arc};
 
@@ -13,7 +13,7 @@ use tokio_util::{
 
 use crate::{
     BackendTls, Shared, Timeouts,
-    backend::{Call, Group, Patience, Pool},
+    backend::{Call, Group, Pool, StageTimeouts},
 };
 
 /// The state of one thread.
@@ -29,7 +29,7 @@ impl Worker {
         &self.proxy.config.timeouts
     }
 
-    /// Returns a call that waits for its response without a limit.
+    /// Returns a call to `group` that has no response timeout.
     pub fn call<'a>(&'a self, group: &'a Arc<Group>, tls: Option<&'a BackendTls>, http2: bool) -> Call<'a> {
         Call {
             pool: &self.pool,
@@ -39,7 +39,7 @@ impl Worker {
             http2: http2 || group.is_h2c(),
             spares_backend: false,
             connect_timeout: self.timeouts().connect,
-            patience: Patience::default(),
+            timeouts: StageTimeouts::default(),
             limit: None,
             preferred: None,
             stats: None,
@@ -47,7 +47,7 @@ impl Worker {
     }
 }
 
-/// Dropping this ends the threads, with all their tasks.
+/// The worker threads. Dropping the value ends them, with all their tasks.
 pub(super) struct Threads {
     pub workers: Arc<[(Arc<Worker>, Handle)]>,
     _stop: DropGuard,
@@ -84,7 +84,7 @@ fn start_thread(number: usize, worker: Arc<Worker>, stopped: CancellationToken) 
             runtime.spawn(async move { worker.pool.sweep(worker.timeouts().backend_idle).await });
             runtime.block_on(stopped.cancelled());
         }
-        Err(error) => drop(started.send(Err(error))),
+        Err(error) => _ = started.send(Err(error)),
     };
     std::thread::Builder::new()
         .name(format!("ingress-{number}"))

@@ -1,4 +1,4 @@
-//! Where requests go.
+//! The backends to which a rule sends requests.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ pub struct BackendRef {
     pub service: String,
     /// The endpoints, and how to talk to them.
     pub upstream: Upstream,
-    /// Its share of the rule's requests or connections.
+    /// The backend's share of the rule's requests or connections.
     pub weight: u32,
-    /// Applied after those of the rule. A [`Filter::Respond`] makes this share fail.
+    /// Filters applied after those of the rule. A [`Filter::Respond`] makes this backend's share fail.
     pub filters: Vec<Filter>,
 }
 
@@ -34,7 +34,7 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// Returns a group without TLS, with its own protocol.
+    /// Returns an upstream that uses the group's own protocol, without TLS.
     pub fn plain(group: impl Into<String>) -> Self {
         Self {
             group: group.into(),
@@ -48,7 +48,7 @@ impl Upstream {
 pub struct Override {
     /// The part of the request to look at.
     pub field: Field,
-    /// What it must be.
+    /// The value that the field must have.
     pub value: ValueMatch,
     /// An index into [`Rule::backends`](super::Rule::backends).
     pub backend: usize,
@@ -68,7 +68,7 @@ pub enum Field {
 pub struct Affinity {
     /// The cookie's name.
     pub cookie: String,
-    /// Its attributes, each with `; ` before it. `Secure` is added over HTTPS.
+    /// The cookie's attributes, each with `; ` before it. `Secure` is added over HTTPS.
     pub attributes: String,
     /// Whether the cookie also overrides the weights.
     pub pins_backend: bool,
@@ -101,17 +101,17 @@ pub struct BackendGroup {
     pub protocol: BackendProtocol,
     /// Backends. Terminating ones get requests only when no other accepts a connection.
     pub backends: Vec<Backend>,
-    /// The Service that they belong to.
+    /// The Service that the backends belong to.
     pub service: Option<GroupService>,
 }
 
 /// The Service of a [`BackendGroup`], for scale to zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupService {
-    /// Counts and holds its clients, together with those of the Service proxy.
+    /// Counts and holds the Service's clients, together with those of the Service proxy.
     pub gate: Arc<Gate>,
     /// The Service's port.
     pub port: u16,
-    /// The requests that neither count nor wake it; `None` if it never sleeps. The gate excludes source addresses.
+    /// The requests that neither count as activity nor wake the Service; `None` if it never sleeps. The gate excludes source addresses.
     pub monitors: Option<Arc<Monitors>>,
 }

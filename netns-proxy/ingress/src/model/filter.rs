@@ -33,7 +33,7 @@ pub enum Filter {
     Respond(StatusCode),
 }
 
-/// Edits of headers, applied in the order of the fields. Those of [reserved](Self::is_reserved) names are ignored.
+/// Edits of headers, applied in the order of the fields. Edits of [reserved](Self::is_reserved) names are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeaderEdits {
     /// Headers to remove.
@@ -79,7 +79,7 @@ pub struct Redirect {
     pub https: Option<bool>,
     /// The host name.
     pub host: Option<String>,
-    /// Default: that of the scheme if one is set, else that of the listener.
+    /// The port. Default: the scheme's port if `https` is set, else the listener's.
     pub port: Option<u16>,
     /// The path.
     pub path: Option<PathRewrite>,
@@ -104,7 +104,7 @@ pub struct Cors {
     pub max_age: u32,
 }
 
-/// Where copies of requests go.
+/// The destination for copies of requests.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mirror {
     /// The backend.

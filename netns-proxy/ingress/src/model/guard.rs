@@ -15,7 +15,7 @@ pub struct Guards {
     pub is_closed: bool,
     /// The only client addresses that may pass.
     pub allow: Option<Vec<IpNet>>,
-    /// Client addresses that may not.
+    /// Client addresses that are refused.
     pub deny: Vec<IpNet>,
     /// Limits for each client address, shared by the routes of one owner.
     pub rate_limits: RateLimits,
@@ -53,7 +53,7 @@ pub struct RateLimits {
 pub struct Rate {
     /// The average time between two requests.
     pub interval: Duration,
-    /// How many requests a client may be ahead of that.
+    /// How many requests a client may be ahead of the average rate.
     pub burst: u32,
 }
 
@@ -73,11 +73,11 @@ pub struct ExternalAuth {
     pub server: AuthServer,
     /// The subrequest's method.
     pub method: Method,
-    /// Its path and query.
+    /// The subrequest's path and query.
     pub target: Template,
-    /// Its `X-Auth-Request-Redirect`.
+    /// The subrequest's `X-Auth-Request-Redirect`.
     pub return_to: Template,
-    /// Where a 401 redirects to.
+    /// The URL to which a 401 redirects the client.
     pub sign_in: Option<Template>,
     /// Headers of the server's response that replace those of the request.
     pub response_headers: Vec<HeaderName>,
@@ -99,9 +99,9 @@ pub enum AuthServer {
         host: String,
         /// The port.
         port: u16,
-        /// The `Host` that it gets.
+        /// The `Host` that the server gets.
         authority: HeaderValue,
-        /// TLS to it.
+        /// The TLS settings for the server.
         tls: Option<BackendTls>,
     },
 }

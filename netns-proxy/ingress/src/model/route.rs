@@ -1,4 +1,4 @@
-//! Which requests a route matches, and what it does with them.
+//! Routes: the conditions that select requests, and the rules that handle them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -57,7 +57,7 @@ pub enum PathMatch {
     Default,
     /// In the Ingress table: the host's TLS connections, which the backend terminates.
     Passthrough,
-    /// In the Ingress table: no request. It marks a host whose owner has no route there, so that the owner's wildcard and hostless
+    /// In the Ingress table: matches no request, and marks a host whose owner has no route there, so that the owner's wildcard and hostless
     /// routes come before those of other namespaces.
     Reserved,
 }
@@ -65,9 +65,9 @@ pub enum PathMatch {
 /// A condition on a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ValueMatch {
-    /// These bytes.
+    /// The value equals these bytes.
     Exact(String),
-    /// A regular expression.
+    /// The value matches a regular expression.
     Pattern(Pattern),
 }
 
@@ -84,13 +84,13 @@ impl ValueMatch {
 /// most headers, the most query parameters, and the earlier route.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Conditions {
-    /// A second condition on the path of a [`PathMatch::Prefix`]. Outside of that, it competes only with routes of its own namespace.
+    /// A second condition on the path of a [`PathMatch::Prefix`]. Outside the prefix, the pattern competes only within its namespace.
     pub pattern: Option<Pattern>,
     /// The method.
     pub method: Option<Method>,
     /// Headers. Repeated ones are joined with commas.
     pub headers: Vec<(HeaderName, ValueMatch)>,
-    /// Query parameters, decoded. Of repeated ones, the first counts.
+    /// Decoded query parameters. Only the first value of a repeated parameter counts.
     pub query: Vec<(String, ValueMatch)>,
 }
 
@@ -99,9 +99,9 @@ pub struct Conditions {
 pub struct Route {
     /// The kind of the object that defines the route, such as `HTTPRoute`, for reports. `None` is an Ingress.
     pub kind: Option<&'static str>,
-    /// `namespace/name` of that object.
+    /// `namespace/name` of the object that defines the route.
     pub owner: String,
-    /// Its rights towards the routes of other namespaces.
+    /// The route's rights towards the routes of other namespaces.
     pub tenancy: Tenancy,
     /// Host condition.
     pub host: Host,
@@ -109,7 +109,7 @@ pub struct Route {
     pub path: PathMatch,
     /// Other conditions.
     pub conditions: Conditions,
-    /// What happens to the requests.
+    /// The rule that handles the matched requests.
     pub rule: Arc<Rule>,
 }
 
@@ -126,7 +126,7 @@ impl Route {
         self.owner.split('/').next().unwrap_or_default()
     }
 
-    /// Whether it is a default backend, or its prefix or pattern matches `/`.
+    /// Whether the route is a default backend, or its prefix or pattern matches `/`.
     pub(crate) fn is_catch_all(&self) -> bool {
         let is_broad = match &self.path {
             PathMatch::Prefix(prefix) => prefix.len() <= 1,
@@ -140,18 +140,18 @@ impl Route {
     }
 }
 
-/// What happens to a request. For a connection without HTTP, only the guards and the backends count.
+/// The handling of a matched request. For a connection without HTTP, only the guards and the backends count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rule {
     /// Access rules.
     pub guards: Option<Arc<Guards>>,
-    /// In order. Those that answer a request do so after the address rules and rate limits, and before authentication.
+    /// Filters, in order. A filter that answers a request does so after the address rules and rate limits, and before authentication.
     pub filters: Vec<Filter>,
-    /// Requests get 500 if their weights total zero, and connections are closed.
+    /// The weighted backends. If their weights total zero, requests get 500 and connections are closed.
     pub backends: Vec<BackendRef>,
-    /// Whether the first backend takes the share of one that has no ready endpoint, and never sleeps.
+    /// Whether the first backend takes the share of any backend that has no ready endpoint and never sleeps.
     pub falls_back: bool,
-    /// The first one that matches chooses the backend.
+    /// Overrides of the weights. The first that matches chooses the backend.
     pub overrides: Vec<Override>,
     /// Cookie affinity.
     pub affinity: Option<Affinity>,
@@ -161,31 +161,39 @@ pub struct Rule {
     pub retry: Option<Retry>,
 }
 
+impl Rule {
+    /// Returns the filters of the rule and of all its backends.
+    pub(crate) fn all_filters(&self) -> impl Iterator<Item = &Filter> {
+        let of_backends = self.backends.iter().flat_map(|backend| &backend.filters);
+        self.filters.iter().chain(of_backends)
+    }
+}
+
 /// The timeouts and sizes of a rule. A zero duration means no timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// The largest request body, in bytes.
     pub body_size: Option<u64>,
-    /// For one attempt to connect.
+    /// The timeout of one attempt to connect.
     pub connect: Option<Duration>,
-    /// For a backend that sends nothing: before the headers or in the body. Replaces the proxy's response timeout.
+    /// How long a backend may send nothing, before the headers or in the body. Replaces the proxy's response timeout.
     pub read: Option<Duration>,
-    /// For a backend that does not take the request body.
+    /// How long a backend may take none of the request body.
     pub send: Option<Duration>,
-    /// For a request with all its attempts, up to the end of the response. Replaces the proxy's response timeout.
+    /// The timeout of a request with all its attempts, up to the end of the response. Replaces the proxy's response timeout.
     pub request: Option<Duration>,
-    /// The same for one attempt.
+    /// The timeout of one attempt, up to the end of the response. Replaces the proxy's response timeout.
     pub attempt: Option<Duration>,
 }
 
-/// When to send a request again.
+/// The retry policy of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retry {
     /// The statuses to retry.
     pub codes: Vec<StatusCode>,
     /// Attempts after the first. At most ten are made.
     pub attempts: u32,
-    /// The pause before each.
+    /// The pause before each retry.
     pub backoff: Duration,
 }
 

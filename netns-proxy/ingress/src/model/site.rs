@@ -1,4 +1,4 @@
-//! What the proxy serves on a port besides Ingresses.
+//! Sites: the listeners that the proxy serves on a port besides Ingresses.
 
 use std::net::IpAddr;
 
@@ -11,15 +11,15 @@ use crate::{
 /// The listeners on one port. A connection finds its site by its local address.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// An address that belongs to this site alone. `None` stands for all others, where a port can be shared with the Ingress table.
+    /// An address that belongs to this site alone. `None` stands for all other addresses, where the Ingress table may share the port.
     pub address: Option<IpAddr>,
     /// The port.
     pub port: u16,
-    /// All `Http`, all with TLS, or one `Tcp`. Of two with one host, the earlier one wins.
+    /// The listeners: all `Http`, all with TLS, or one `Tcp`. Of two with the same host, the earlier one wins.
     pub listeners: Vec<SiteListener>,
 }
 
-/// Gets the traffic for the names that no more specific listener of its site matches.
+/// A listener of a site. It gets the traffic for the names that no more specific listener of the site matches.
 #[derive(Clone, Debug)]
 pub struct SiteListener {
     /// Condition on the SNI and on the host of requests. A request whose two names select different listeners gets 421.
@@ -37,18 +37,18 @@ pub enum Mode {
     Http,
     /// HTTP over TLS.
     Https(Termination),
-    /// Bytes over TLS, routed by SNI.
+    /// A byte stream over TLS, routed by SNI.
     Terminate(Termination),
     /// TLS that the backend terminates, routed by SNI.
     Passthrough,
-    /// Bytes, to the route for [`Host::Any`].
+    /// A byte stream, sent to the route for [`Host::Any`].
     Tcp,
 }
 
 /// How a listener terminates TLS.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Termination {
-    /// The first that suits the client and its SNI is served, else the first. With none, handshakes fail.
+    /// The certificates. The first that suits the client and its SNI is served, else the first of all. With none, handshakes fail.
     pub certificates: Vec<Certificate>,
     /// The check of client certificates.
     pub clients: Option<ClientValidation>,
@@ -57,7 +57,7 @@ pub struct Termination {
 /// The ports on which the Ingress table is served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IngressPorts {
-    /// The only local address to serve it on.
+    /// The only local address on which the Ingress table is served.
     pub address: Option<IpAddr>,
     /// The HTTP port.
     pub http: Option<u16>,

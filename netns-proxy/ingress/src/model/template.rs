@@ -1,6 +1,6 @@
 //! URLs with nginx's variables.
 
-/// Each variable can expand to a whole request target.
+/// The limit on variables in a template, each of which can expand to a whole request target.
 const MAX_VARIABLES: usize = 16;
 
 /// Text with `$name`, `${name}` and `$1` to `$9`.
@@ -24,16 +24,16 @@ pub(crate) enum Piece {
     Client,
 }
 
-/// Why text is no [`Template`].
+/// The reason why text is not a valid [`Template`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
-    /// It names a variable that is not implemented.
+    /// The text names a variable that is not implemented.
     #[error("the variable ${0} is not supported")]
     Variable(String),
-    /// It could not be part of a request line.
+    /// The text has a character that cannot be part of a request line.
     #[error("it contains a space or a control character")]
     Character,
-    /// It could expand to too much.
+    /// The text has so many variables that its expansion could be too large.
     #[error("it has more than {MAX_VARIABLES} variables")]
     TooMany,
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// How a route stands towards those of other namespaces.
+/// The rights of a route towards the routes of other namespaces.
 ///
 /// Each tenant of a host routes a request as if it were alone. If several have a route for it, the route that comes first in the table
 /// gets it. So nothing that a later tenant writes can change the outcome for an earlier one.
@@ -13,7 +13,7 @@ pub struct Tenancy {
     pub tenant: String,
     /// The other namespaces whose routes may answer this route's [`AuthServer::SameHost`](super::AuthServer::SameHost).
     pub shared_with: Namespaces,
-    /// For a route of a listener: the namespaces whose Ingresses had its host first, and keep it on a port that both use.
+    /// For a route of a listener: the namespaces whose Ingresses had the route's host first, and keep it on a port that both use.
     pub yields_to: Namespaces,
 }
 

@@ -11,13 +11,13 @@ pub(super) fn is_preflight(cors: &Cors, head: &Parts) -> bool {
     head.method == Method::OPTIONS && (cors.is_nginx || asks)
 }
 
-/// Removes what a backend allows by itself, so that the filter alone decides.
+/// Removes the CORS grants that a backend sent, so that the filter alone decides.
 pub(super) fn remove_grants(response: &mut HeaderMap) {
     response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
     response.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
 }
 
-/// Returns the headers of the response to a request.
+/// Returns the CORS headers for the response to a request.
 pub(super) fn headers(
     cors: &Cors,
     request: &HeaderMap,

@@ -1,4 +1,4 @@
-//! What a routed request holds until its response has ended, and its accounting.
+//! The state and accounting of a routed request, until its response has ended.
 
 use std::{sync::Arc, time::Instant};
 
@@ -25,7 +25,7 @@ pub(crate) struct Exchange {
     status: Option<StatusCode>,
     pub(super) held: Option<Held>,
     pub(super) caller: Caller,
-    /// Whether it is a monitor that found its Service asleep, which is no error of the route.
+    /// Whether the request is a monitor's that found its Service asleep, which is no error of the route.
     pub(super) is_turned_away: bool,
     pub(super) slot: Option<Slot>,
     pub(super) timer: Option<BodyTimer>,
@@ -87,12 +87,7 @@ impl Exchange {
             .worker()
             .call(&self.target.groups[index], upstream.tls.as_ref(), upstream.http2);
         Ok(Call {
-            connect_timeout: self
-                .rule()
-                .limits
-                .connect
-                .filter(|limit| !limit.is_zero())
-                .unwrap_or(call.connect_timeout),
+            connect_timeout: super::send::finite(self.rule().limits.connect).unwrap_or(call.connect_timeout),
             preferred: endpoint,
             stats: Some(self.stats()),
             ..call

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Returns the headers of the server's consent.
+/// Asks the authentication server about a request, and returns the headers of its response if it allows the request.
 pub(super) async fn ask(
     exchange: &mut Exchange,
     auth: &ExternalAuth,
@@ -63,7 +63,7 @@ fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Pa
     head.method = auth.method.clone();
     head.uri = url::target(url::expand(&auth.target, facts, None), None)?;
     head.headers = original.headers.clone();
-    // Servers made for Traefik would believe the last two, which a trusted proxy passes on from its client.
+    // Servers made for Traefik would believe the two `x-forwarded-` headers, which a trusted proxy passes on from its client.
     for name in [
         "content-length",
         "transfer-encoding",
@@ -126,19 +126,9 @@ async fn send(
             tls,
         } => {
             head.headers.insert(header::HOST, authority.clone());
-            (
-                timeout(
-                    TIMEOUT,
-                    worker
-                        .proxy
-                        .outside
-                        .resolve(exchange.target.route.namespace(), host, *port),
-                )
-                .await
-                .map_err(|_| Refusal::ConnectTimeout)?,
-                tls.clone(),
-                false,
-            )
+            let namespace = exchange.target.route.namespace();
+            let resolved = timeout(TIMEOUT, worker.proxy.outside.resolve(namespace, host, *port)).await;
+            (resolved.map_err(|_| Refusal::ConnectTimeout)?, tls.clone(), false)
         }
         AuthServer::SameHost => {
             let (target, _) = facts.route(exchange.request.client(), &head)?;
@@ -177,7 +167,7 @@ async fn send(
     fetch(&call, head, RequestBody::Empty, facts.caller(&group, original)).await
 }
 
-/// Sends a request whose response body is of no use.
+/// Sends a request, discards the response body, and returns the response head.
 pub(super) async fn fetch(
     call: &Call<'_>,
     mut head: Parts,

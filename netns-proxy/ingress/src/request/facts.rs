@@ -1,4 +1,4 @@
-//! A request as it arrived, whatever filters do to it.
+//! The properties of a request as it arrived, before any filter changes it.
 
 use std::borrow::Cow;
 
@@ -53,10 +53,7 @@ impl Facts {
 
     /// Routes `head` among the routes of this request's host and listener.
     pub fn route(&self, client: &Client, head: &Parts) -> Result<Routed, Refusal> {
-        client
-            .worker
-            .proxy
-            .ports
-            .route(client.peer.local, client.session.get(), &self.host(), head)
+        let ports = &client.proxy().ports;
+        ports.route(client.peer.local, client.session.get(), &self.host(), head)
     }
 }

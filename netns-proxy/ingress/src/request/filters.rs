@@ -15,7 +15,7 @@ use crate::{
     routing::{Choice, Target},
 };
 
-/// Returns the answer of the first filter that has one.
+/// Runs the filters that can answer a request, and returns the first answer as `Err`.
 pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Result<(), Answer> {
     let (route, client) = (&exchange.target.route, exchange.request.client());
     for filter in exchange.target.filters(exchange.choice) {
@@ -43,14 +43,8 @@ pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Re
             }
             Filter::RequireHttps if !facts.origin.is_https && !is_challenge(facts.uri.path()) => {
                 // A client that named another port came through a forwarded one.
-                let port = client
-                    .worker
-                    .proxy
-                    .ports
-                    .ingress_ports
-                    .load()
-                    .https
-                    .filter(|_| facts.named_port() == Some(facts.port));
+                let https_port = client.proxy().ports.ingress_ports.load().https;
+                let port = https_port.filter(|_| facts.named_port() == Some(facts.port));
                 (
                     StatusCode::PERMANENT_REDIRECT,
                     url::absolute(true, &facts.host(), port, facts.target()),

@@ -48,7 +48,8 @@ pub(super) fn admit(exchange: &mut Exchange, client: IpAddr) -> Result<bool, Ref
     Ok(must_authenticate)
 }
 
-/// Authenticates the client if it must. In any case, the backend gets no password, and identity headers only from the server.
+/// Authenticates the client if `is_due`. In any case, the backend gets no password, and identity headers only from the authentication
+/// server.
 pub(super) async fn authenticate(
     exchange: &mut Exchange,
     mut is_due: bool,

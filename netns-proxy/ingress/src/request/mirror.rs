@@ -1,4 +1,4 @@
-//! Copies of requests. A slow or broken mirror loses copies, and never affects the request.
+//! Mirroring of requests. A slow or broken mirror loses copies, and never affects the request.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -15,7 +15,7 @@ use crate::{Filter, backend::RequestBody, headers};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Copies in flight, each with a bounded buffer.
+/// Limits the copies in flight, each of which has a bounded buffer.
 static COPIES: LazyLock<Limiter> = LazyLock::new(|| {
     Limiter::new(Limits {
         total: 384,
@@ -24,19 +24,14 @@ static COPIES: LazyLock<Limiter> = LazyLock::new(|| {
 });
 
 pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut RequestBody) {
+    let budget = exchange.worker().proxy.config.budget;
     for filter in exchange.target.filters(exchange.choice) {
         if let Filter::Mirror(mirror) = filter
             && !facts.is_upgrade
             && rand::random::<f64>() < mirror.fraction
             && let Some(group) = exchange.target.side_group(&mirror.upstream).cloned()
             && let Some(turn) = COPIES.try_acquire(exchange.target.route.namespace())
-            && let Ok(descriptor) =
-                exchange
-                    .worker()
-                    .proxy
-                    .config
-                    .budget
-                    .take(Pool::Cache, Holder::Process, 1)
+            && let Ok(descriptor) = budget.take(Pool::Cache, Holder::Process, 1)
         {
             let (worker, upstream) = (Arc::clone(exchange.worker()), mirror.upstream.clone());
             let caller = facts.caller(&group, head);

@@ -37,7 +37,7 @@ use crate::{
     refusal::Refusal,
 };
 
-/// Where a certificate authority asks for HTTP-01 challenges (RFC 8555, section 8.3).
+/// The path prefix under which a certificate authority asks for HTTP-01 challenges (RFC 8555, section 8.3).
 const ACME_PREFIX: &str = "/.well-known/acme-challenge/";
 
 pub(crate) async fn handle(
@@ -50,12 +50,8 @@ pub(crate) async fn handle(
     let mut body = RequestBody::new(body, unread, started);
     let is_head = head.method == Method::HEAD;
     let client = open.client();
-    let mut log = client
-        .worker
-        .proxy
-        .access_log
-        .as_ref()
-        .map(|log| Entry::of_request(log, client.peer.ip, &head));
+    let access_log = client.proxy().access_log.as_ref();
+    let mut log = access_log.map(|log| Entry::of_request(log, client.peer.ip, &head));
     let routed = async {
         open.check_memory()?;
         let mut facts = prepare(client, &mut head, &body)?;
@@ -87,10 +83,11 @@ pub(crate) async fn handle(
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
     let mut exchange = Exchange::new(open, target, &head.headers, started, log);
     let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {
-        Ok(()) => send::send(&mut exchange, &facts, head, body)
-            .await
-            .inspect_err(|refusal| exchange.is_turned_away = *refusal == Refusal::Asleep)
-            .map_err(Answer::from),
+        Ok(()) => {
+            let sent = send::send(&mut exchange, &facts, head, body).await;
+            exchange.is_turned_away = matches!(sent, Err(Refusal::Asleep));
+            sent.map_err(Answer::from)
+        }
         Err(answer) => Err(answer),
     };
     let (mut response, mut rest) = match outcome.and_then(|response| accept(response, upgrade)) {
@@ -129,11 +126,8 @@ fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Fact
     let protocol = headers::requested_upgrade(head).filter(|_| body.is_end_stream());
     let is_upgrade = protocol.is_some();
     let had_length = head.headers.remove(CONTENT_LENGTH).is_some();
-    let origin = client.peer.rewrite(
-        &mut head.headers,
-        &authority,
-        &client.worker.proxy.config.trusted_proxies,
-    );
+    let trusted = &client.proxy().config.trusted_proxies;
+    let origin = client.peer.rewrite(&mut head.headers, &authority, trusted);
     headers::count_hop(&mut head.headers)?;
 
     // The framing is rebuilt from what hyper parsed, so that the backend cannot read it differently.
@@ -141,9 +135,8 @@ fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Fact
         Some(length) if had_length => _ = head.headers.insert(CONTENT_LENGTH, length.into()),
         Some(_) => {}
         None => {
-            _ = head
-                .headers
-                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"))
+            let chunked = HeaderValue::from_static("chunked");
+            head.headers.insert(TRANSFER_ENCODING, chunked);
         }
     }
     if std::mem::replace(&mut head.version, Version::HTTP_11) == Version::HTTP_2 {
@@ -190,12 +183,9 @@ async fn apply_rule(
     if let Some(bytes) = exchange.rule().limits.body_size {
         body.limit(bytes)?;
     }
-    exchange
-        .request
-        .reserve_backend()
-        .map_err(|_| Refusal::Overloaded)?;
+    exchange.request.reserve_backend()?;
     if exchange.rule().guards.is_some() {
-        // Boxed to keep the future of unguarded requests small.
+        // The future is boxed to keep that of unguarded requests small.
         Box::pin(guards::authenticate(
             exchange,
             must_authenticate,
@@ -210,7 +200,7 @@ async fn apply_rule(
     Ok(())
 }
 
-/// What follows the head of a response.
+/// The part of a response that follows its head.
 enum Rest {
     Nothing,
     Body(Incoming),

@@ -14,19 +14,20 @@ use skiff_socket::budget::Holder;
 
 use crate::{RateLimits, peer::is_in, refusal::Refusal};
 
-/// About 8 MiB. Beyond this, the quietest client of the namespace with the most clients starts afresh.
+/// The limit on buckets, about 8 MiB. Beyond it, the quietest client of the namespace with the most clients loses its bucket.
 const MAX_BUCKETS: usize = 100_000;
 
 type InFlight = Arc<Mutex<HashMap<u64, u32>>>;
 
-/// The state of all routes, by a keyed hash of owner and client. It outlives changes of the routes.
+/// The rate limit state of all routes, keyed by a hash of owner and client. The state outlives changes of the routes.
+#[derive(Default)]
 pub(crate) struct RateLimiter {
     keys: RandomState,
     buckets: Mutex<Buckets>,
     in_flight: InFlight,
 }
 
-/// When the next request of each client would be on schedule (the generic cell rate algorithm).
+/// The time at which the next request of each client would be on schedule (the generic cell rate algorithm).
 #[derive(Default)]
 struct Buckets {
     by_namespace: HashMap<Holder, LruCache<u64, Instant>>,
@@ -43,7 +44,9 @@ impl Buckets {
             .by_namespace
             .entry(namespace)
             .or_insert_with(LruCache::unbounded);
-        self.count += usize::from(own.put(key, due).is_none());
+        if own.put(key, due).is_none() {
+            self.count += 1;
+        }
         if self.count > MAX_BUCKETS
             && let Some(largest) = self.by_namespace.values_mut().max_by_key(|buckets| buckets.len())
         {
@@ -66,18 +69,8 @@ impl Drop for Slot {
     }
 }
 
-impl Default for RateLimiter {
-    fn default() -> Self {
-        Self {
-            keys: RandomState::new(),
-            buckets: Mutex::default(),
-            in_flight: Arc::default(),
-        }
-    }
-}
-
 impl RateLimiter {
-    /// Counts a request, unless it is refused. An IPv6 client is its /64.
+    /// Counts a request, unless it is refused. All IPv6 addresses of a /64 count as one client.
     pub(super) fn admit(
         &self,
         owner: &str,
@@ -89,10 +82,10 @@ impl RateLimiter {
             return Ok(None);
         }
         let key = self.keys.hash_one((owner, Holder::outside(client)));
-        let slot = limits
-            .concurrent
-            .map(|limit| self.enter(key, limit))
-            .transpose()?;
+        let slot = match limits.concurrent {
+            Some(limit) => Some(self.enter(key, limit)?),
+            None => None,
+        };
         let (mut buckets, namespace) = (self.buckets.lock(), Holder::namespace_of(owner));
         let advanced = limits.rates.iter().map(|rate| {
             let key = self.keys.hash_one((key, rate.interval));

@@ -1,4 +1,4 @@
-//! The proxy's own responses, and the bodies of all.
+//! The proxy's own responses, and the body type of every response.
 
 use std::{
     pin::Pin,
@@ -18,7 +18,7 @@ use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
 
 pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A response that no backend is asked for.
+/// A response that the proxy generates without a backend.
 pub(super) struct Answer {
     pub status: StatusCode,
     pub headers: Vec<(HeaderName, HeaderValue)>,

@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Exchange, Facts};
 use crate::{
     Limits, Rule, Timeouts,
-    backend::{Call, Caller, Held, Patience, RequestBody, copy_head, within},
+    backend::{Call, Caller, Held, RequestBody, StageTimeouts, copy_head, within},
     headers,
     refusal::Refusal,
 };
@@ -31,17 +31,17 @@ pub(super) async fn send(
     let is_grpc = !facts.is_upgrade && headers::is_grpc(&head.headers);
     call.spares_backend = is_grpc && !call.http2;
     call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
-    call.patience = patience(&rule.limits, exchange.worker().timeouts(), is_grpc);
+    call.timeouts = stage_timeouts(&rule.limits, exchange.worker().timeouts(), is_grpc);
     call.limit = finite(rule.limits.attempt);
     let mut caller = facts.caller(call.group, &head);
     call.adapt(&mut head)?;
     let request = Request::from_parts(head, body);
     let ((response, held), deadline) =
         if rule.retry.is_some() || rule.limits.request.or(rule.limits.attempt).is_some() {
-            // Boxed to keep the future of other requests small.
+            // The future is boxed to keep that of requests without retries or deadlines small.
             Box::pin(attempts(&call, rule, request, exchange.started, &mut caller)).await?
         } else {
-            // Authentication takes time that is not the backend's.
+            // The time that authentication took does not count against the backend.
             let now = if rule.guards.is_some() {
                 Instant::now()
             } else {
@@ -55,16 +55,18 @@ pub(super) async fn send(
     Ok(response)
 }
 
-fn finite(limit: Option<Duration>) -> Option<Duration> {
+/// Treats a zero timeout as no timeout.
+pub(super) fn finite(limit: Option<Duration>) -> Option<Duration> {
     limit.filter(|limit| !limit.is_zero())
 }
 
-/// A gRPC server may hold its headers until its first message, and the client enforces the call's own deadline.
-fn patience(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> Patience {
+/// Returns the stage timeouts of a request. gRPC gets no default response timeout: its server may hold the headers until the first message,
+/// and its client enforces the call's own deadline.
+fn stage_timeouts(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> StageTimeouts {
     let has_own = is_grpc || limits.request.or(limits.attempt).is_some();
     let read = finite(limits.read.or((!has_own).then_some(timeouts.response_header)));
     let client = finite(Some(timeouts.response_header)).unwrap_or(timeouts.idle);
-    Patience {
+    StageTimeouts {
         client: if is_grpc { read } else { read.max(Some(client)) },
         send: finite(limits.send.or(read)),
         read,
@@ -113,7 +115,7 @@ async fn attempts(
 /// The timeouts of a response body.
 pub(super) struct BodyTimer {
     deadline: Option<Instant>,
-    /// For a silent backend. The time that the client takes does not count.
+    /// How long the backend may be silent. The time that the client takes does not count.
     read: Option<Duration>,
     is_waiting: bool,
     sleep: Pin<Box<Sleep>>,
@@ -129,7 +131,7 @@ impl BodyTimer {
         })
     }
 
-    /// Called after each poll of the body, with whether that had a result.
+    /// Whether the body has timed out. Call it after each poll of the body, with whether that poll was ready.
     pub fn has_expired(&mut self, cx: &mut Context<'_>, was_ready: bool) -> bool {
         let was_waiting = std::mem::replace(&mut self.is_waiting, !was_ready);
         if was_ready {

@@ -33,7 +33,7 @@ pub(super) async fn tunnel(mut exchange: Box<Exchange>, client: OnUpgrade, backe
     }
 }
 
-/// Connects `stream` to a backend of `target`, which first gets the bytes that were `received` already. It counts as one request.
+/// Connects `stream` to a backend of `target`, which first gets the bytes already `received`. The stream counts as one request.
 pub(crate) async fn forward(
     open: OpenRequest,
     target: Arc<Target>,
@@ -43,15 +43,11 @@ pub(crate) async fn forward(
     let client = open.client();
     let address = client.peer.ip;
     client.activity.lock().must_reset = true;
-    let log = client
-        .worker
-        .proxy
-        .access_log
-        .as_ref()
-        .map(|log| Entry::new(log, address));
+    let access_log = client.proxy().access_log.as_ref();
+    let log = access_log.map(|log| Entry::new(log, address));
     let mut exchange = Exchange::new(open, target, &HeaderMap::new(), Instant::now(), log);
     let opening = async {
-        // Nobody can be asked for a password here.
+        // A stream cannot authenticate, so a route that requires authentication refuses it.
         if guards::admit(&mut exchange, address)? {
             return Err(Refusal::Forbidden);
         }
@@ -62,10 +58,7 @@ pub(crate) async fn forward(
         {
             return Err(Refusal::INVALID_RULE);
         }
-        exchange
-            .request
-            .reserve_backend()
-            .map_err(|_| Refusal::Overloaded)?;
+        exchange.request.reserve_backend()?;
         let call = exchange.call()?;
         let mut caller = Caller::enter(call.group, address, None);
         let opened = tokio::select! {
@@ -77,11 +70,10 @@ pub(crate) async fn forward(
     };
     let opened = opening.await;
     exchange.is_turned_away = matches!(opened, Err(Refusal::Asleep));
-    exchange.responded(
-        opened
-            .as_ref()
-            .map_or_else(|refusal| refusal.status(), |_| StatusCode::OK),
-    );
+    exchange.responded(match &opened {
+        Ok(_) => StatusCode::OK,
+        Err(refusal) => refusal.status(),
+    });
     let (mut backend, lease) = opened.map_err(io::Error::other)?;
     if let Some(entry) = &mut exchange.log {
         entry.endpoint = lease.as_ref().map(Lease::address);
@@ -95,7 +87,7 @@ pub(crate) async fn forward(
         .as_ref()
         .is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof);
     exchange.request.client().activity.lock().must_reset = is_broken;
-    if let (true, Either::Left(Either::Left(socket))) = (is_broken, &backend) {
+    if is_broken && let Either::Left(Either::Left(socket)) = &backend {
         abort(socket);
     }
     outcome

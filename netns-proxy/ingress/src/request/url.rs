@@ -13,7 +13,7 @@ use crate::{
     refusal::Refusal,
 };
 
-/// What would end a path. `%` is not among it, because the strict reading keeps `%25` and `%2F`.
+/// The characters to encode in a path. `%` is not among them, because the strict reading keeps `%25` and `%2F` encoded.
 const IN_PATH: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -100,7 +100,7 @@ pub(super) fn rewrite(rewrite: &PathRewrite, route: &Route, facts: &Facts) -> Re
         PathRewrite::Captures(pattern, template) => {
             match pattern.captures(&path::read(original, Reading::Strict), &Steps::default()) {
                 Some(captures) => expand(template, facts, Some(&captures)),
-                // Sending it on as it is would open the paths that the rewrite hides.
+                // Passing the path on unchanged would expose the paths that the rewrite hides.
                 None => return Err(Refusal::NoRoute),
             }
         }

@@ -1,4 +1,4 @@
-//! Values by host.
+//! A map from exact, wildcard and catch-all hosts to values.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use foldhash::fast::RandomState;
 
 use crate::Host;
 
-/// Keys are fixed when a map is built, so clients cannot make them collide.
+/// A map with a fast hasher. Keys are fixed when a map is built, so clients cannot make them collide.
 pub(super) type Map<K, V> = std::collections::HashMap<K, V, RandomState>;
 
 /// Returns a name as the maps know it: in lowercase, and without a trailing dot.
@@ -18,7 +18,7 @@ pub(crate) fn canonical_name(name: &str) -> Cow<'_, str> {
     name
 }
 
-/// Lookups take a [`canonical_name`].
+/// Values by host. Lookups by name take a [`canonical_name`].
 pub(super) struct HostMap<T> {
     exact: Map<String, T>,
     wildcard: Map<String, T>,

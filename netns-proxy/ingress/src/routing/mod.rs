@@ -32,7 +32,7 @@ use crate::{Host, Route, refusal::Refusal};
 #[derive(Clone)]
 pub struct Table {
     router: Arc<ArcSwap<Router>>,
-    /// Its lock also serializes updates.
+    /// The proxy's registry, whose lock also serializes updates of the table.
     registry: Arc<Mutex<Registry>>,
 }
 
@@ -43,9 +43,9 @@ impl std::fmt::Debug for Table {
 }
 
 impl Table {
-    pub(crate) fn new(registry: &Arc<Mutex<Registry>>, is_ingress: bool) -> Self {
+    pub(crate) fn new(registry: &Arc<Mutex<Registry>>, matching: HostMatching) -> Self {
         let router = Router {
-            is_ingress,
+            matching,
             hosts: Arc::default(),
             layout: Vec::new(),
             ordered: Vec::new(),
@@ -56,7 +56,7 @@ impl Table {
         }
     }
 
-    /// Replaces the routes. Those with the same labels keep their counters, and only the hosts that changed are indexed again.
+    /// Replaces the routes. Routes with unchanged labels keep their counters, and only the hosts that changed are indexed again.
     pub fn set(&self, routes: Vec<Arc<Route>>) {
         let mut registry = self.registry.lock();
         let old = self.router.load_full();
@@ -90,10 +90,16 @@ fn index(old: Option<&Arc<Tenants>>, routes: Vec<Arc<Route>>, registry: &mut Reg
 /// A request's route, and the path that replaces its own.
 pub(crate) type Routed = (Arc<Target>, Option<String>);
 
+/// The API by whose rules a table matches host names.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum HostMatching {
+    Ingress,
+    Gateway,
+}
+
 struct Router {
-    /// Whether hosts match as in an Ingress, not as in the Gateway API.
-    is_ingress: bool,
-    /// Indexes into `ordered`.
+    matching: HostMatching,
+    /// The position of each host in `ordered`.
     hosts: Arc<HostMap<usize>>,
     ordered: Vec<Arc<Tenants>>,
     /// The routes as they were given, each with the index of its host.
@@ -116,7 +122,8 @@ impl Router {
             .collect()
     }
 
-    /// Returns a router with the same map of hosts, which is the slow part of a large one.
+    /// Returns a router in which the `edited` hosts are indexed again. It shares the map of hosts, which is slow to build for a large
+    /// table.
     fn edit(&self, routes: Vec<Arc<Route>>, edited: Vec<usize>, registry: &mut Registry) -> Self {
         let layout: Vec<_> = routes
             .into_iter()
@@ -136,7 +143,7 @@ impl Router {
             ordered[position] = index(self.ordered.get(position), routes, registry);
         }
         Self {
-            is_ingress: self.is_ingress,
+            matching: self.matching,
             hosts: Arc::clone(&self.hosts),
             ordered,
             layout,
@@ -162,7 +169,7 @@ impl Router {
             .map(|routes| index(self.host(&routes[0].host), routes, registry))
             .collect();
         Self {
-            is_ingress: self.is_ingress,
+            matching: self.matching,
             hosts: Arc::new(hosts),
             ordered,
             layout,
@@ -209,7 +216,7 @@ impl Router {
     }
 
     fn route(&self, name: &str, head: &Parts) -> Result<Routed, Refusal> {
-        if !self.is_ingress {
+        if self.matching == HostMatching::Gateway {
             return View::new(self.covering(name)).route(head);
         }
         for host in self.nested(name) {
@@ -258,7 +265,7 @@ impl Router {
     }
 }
 
-/// Returns an outcome, unless it leaves the request to other routes.
+/// Returns `outcome`, or `None` if no route matched, which leaves the request to other routes.
 fn decided(outcome: Result<Routed, Refusal>) -> Option<Result<Routed, Refusal>> {
     match outcome {
         Err(Refusal::NoRoute) => None,

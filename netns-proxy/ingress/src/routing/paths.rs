@@ -89,7 +89,7 @@ fn unshadowed(candidates: &Candidates) -> &[Arc<Target>] {
 pub(super) struct Query<'a> {
     pub head: &'a Parts,
     pub steps: Steps,
-    /// Whether the headers and the query meet the conditions of a route, by its address. They are the same in every reading of the path.
+    /// Caches whether the headers and the query meet a route's conditions, by their address. The result is the same for every path reading.
     checked: RefCell<BTreeMap<usize, bool>>,
 }
 
@@ -116,9 +116,9 @@ impl<'a> Query<'a> {
 #[derive(Default)]
 pub(super) struct Paths {
     strict: Index,
-    /// Set only if it differs.
+    /// The index for the lenient reading, set only if it differs from the strict one.
     lenient: Option<Box<Index>>,
-    /// Set only if a route has access rules.
+    /// The index for the folded reading, set only if a route has access rules.
     folded: Option<Box<Index>>,
     patterns: Candidates,
     /// The prefixes that have a pattern.
@@ -181,7 +181,7 @@ impl Paths {
         !self.patterns.is_empty() || !self.confined.is_empty()
     }
 
-    /// Selects among all routes, or among those of one namespace.
+    /// Selects the route for `path` among all routes, or among those of `namespace`.
     pub fn select(
         &self,
         query: &Query<'_>,
@@ -245,7 +245,8 @@ impl Paths {
     }
 }
 
-/// ingress-nginx breaks a tie between patterns by their text, which puts `/docs` before `/(.*)`.
+/// Returns the precedence of a route; higher wins. ingress-nginx breaks a tie between patterns by their text, which puts `/docs` before
+/// `/(.*)`.
 fn rank(route: &Route) -> (usize, Option<&str>, bool, usize, usize) {
     let Conditions {
         method,
@@ -276,10 +277,7 @@ fn ignores_path(target: &Target) -> bool {
         PathMatch::Default | PathMatch::Passthrough | PathMatch::Reserved => true,
         PathMatch::Exact(_) | PathMatch::Pattern(_) => false,
     };
-    let mut filters = rule
-        .filters
-        .iter()
-        .chain(rule.backends.iter().flat_map(|backend| &backend.filters));
+    let mut filters = rule.all_filters();
     matches_all
         && conditions.pattern.is_none()
         && rule
@@ -290,7 +288,7 @@ fn ignores_path(target: &Target) -> bool {
 }
 
 impl Conditions {
-    /// Checks all but the pattern.
+    /// Whether a request meets all conditions other than the pattern.
     fn hold(&self, Query { head, steps, .. }: &Query<'_>) -> bool {
         self.method.as_ref().is_none_or(|method| *method == head.method)
             && self.headers.iter().all(|(name, wanted)| {

@@ -20,7 +20,10 @@ use crate::{
     refusal::Refusal, tls,
 };
 
-/// What a client speaks first.
+/// The ALPN protocols of an HTTPS listener, in order of preference.
+const HTTP_ALPN: &[&str] = &["h2", "http/1.1", "http/1.0"];
+
+/// The protocol that a client speaks first.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Transport {
     Http,
@@ -28,13 +31,13 @@ pub(crate) enum Transport {
     Tcp,
 }
 
-/// What a TLS handshake has established.
+/// The server name and client validation of a completed TLS handshake.
 pub(crate) struct Session {
     server_name: String,
     clients: Option<ClientValidation>,
 }
 
-/// How a connection goes on once its SNI is known.
+/// The way in which a connection continues once its SNI is known.
 pub(crate) enum Handshake {
     Https(Arc<ServerConfig>, Session),
     Terminate(Arc<ServerConfig>, Arc<Target>),
@@ -47,7 +50,10 @@ struct LazyConfig(OnceLock<Arc<ServerConfig>>);
 
 impl LazyConfig {
     fn get(&self, build: impl FnOnce() -> io::Result<Arc<ServerConfig>>) -> io::Result<Arc<ServerConfig>> {
-        let config = self.0.get().cloned().map_or_else(build, Ok)?;
+        if let Some(config) = self.0.get() {
+            return Ok(Arc::clone(config));
+        }
+        let config = build()?;
         Ok(Arc::clone(self.0.get_or_init(|| config)))
     }
 }
@@ -63,7 +69,7 @@ struct Sites {
     tables: Vec<Table>,
 }
 
-/// What serves one local address.
+/// The listeners and the Ingress table that serve one local address.
 struct Port<'a> {
     transport: Transport,
     listeners: Option<&'a HostMap<Listener>>,
@@ -202,7 +208,7 @@ impl Ports {
         self.port(&self.sites.load(), local).map(|port| port.transport)
     }
 
-    /// Decides on a connection that does not start with HTTP. The name is empty without SNI.
+    /// Decides how to serve a connection that does not start with HTTP. `server_name` is empty without SNI.
     pub fn handshake(&self, local: SocketAddr, server_name: &str) -> io::Result<Handshake> {
         let no_route = || io::Error::other(Refusal::NoRoute);
         let (sites, name) = (self.sites.load(), canonical_name(server_name));
@@ -228,9 +234,9 @@ impl Ports {
                 .find_map(|paths| paths.default_route().cloned())
                 .ok_or_else(no_route)
         };
-        let (termination, is_http) = match &spec.mode {
-            Mode::Https(termination) => (termination, true),
-            Mode::Terminate(termination) => (termination, false),
+        let (termination, alpn) = match &spec.mode {
+            Mode::Https(termination) => (termination, HTTP_ALPN),
+            Mode::Terminate(termination) => (termination, &[][..]),
             Mode::Passthrough | Mode::Tcp => return target().map(Handshake::Forward),
             Mode::Http => return Err(no_route()),
         };
@@ -239,32 +245,23 @@ impl Ports {
             tls::server::config(
                 move |hello| tls::server::choose(&certificates, hello),
                 termination.clients.as_ref(),
-                is_http,
+                alpn,
             )
         })?;
-        Ok(match is_http {
-            true => Handshake::Https(config, session(termination.clients.clone())),
-            false => Handshake::Terminate(config, target()?),
+        Ok(match spec.mode {
+            Mode::Https(_) => Handshake::Https(config, session(termination.clients.clone())),
+            _ => Handshake::Terminate(config, target()?),
         })
     }
 
     fn build_ingress_config(&self) -> io::Result<Arc<ServerConfig>> {
         let (certificates, fallback) = (Arc::clone(&self.certificates), Certificate::self_signed()?);
-        tls::server::config(
-            move |hello| {
-                let name = canonical_name(hello.server_name().unwrap_or_default());
-                Some(
-                    certificates
-                        .load()
-                        .nested(&name)
-                        .next()
-                        .unwrap_or(&fallback)
-                        .clone(),
-                )
-            },
-            None,
-            true,
-        )
+        let resolve = move |hello: &rustls::server::ClientHello<'_>| {
+            let name = canonical_name(hello.server_name().unwrap_or_default());
+            let certificates = certificates.load();
+            Some(certificates.nested(&name).next().unwrap_or(&fallback).clone())
+        };
+        tls::server::config(resolve, None, HTTP_ALPN)
     }
 
     /// Routes a request for the canonical `name`. Its connection must meet the listener's present TLS settings.

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{BackendGroup, Reach, backend::Group, report::RouteLabels, stats::RouteStats};
 
-/// Requests never use this.
+/// The backend groups and counters that tables share. Requests never use the registry.
 #[derive(Default)]
 pub(crate) struct Registry {
     configured: HashMap<String, Arc<Group>>,
@@ -39,7 +39,7 @@ impl Registry {
     }
 }
 
-/// Dead entries are swept whenever the map has doubled.
+/// A map of weak references. Dead entries are swept whenever the map has doubled.
 struct WeakMap<K, V> {
     entries: HashMap<K, Weak<V>>,
     sweep_at: usize,

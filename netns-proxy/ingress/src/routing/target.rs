@@ -13,11 +13,11 @@ use crate::{
 
 pub(crate) struct Target {
     pub route: Arc<Route>,
-    /// Set for an exact path or a prefix.
+    /// The index key, set for an exact path or a prefix.
     pub(super) key: Option<PathKey>,
-    /// One for each of the rule's backends.
+    /// The group of each of the rule's backends.
     pub groups: Vec<Arc<Group>>,
-    /// The same, or one if it has none.
+    /// The counters of each of the rule's backends, or one set if the rule has none.
     pub stats: Vec<Arc<RouteStats>>,
     /// The groups of mirrors and of the authentication server.
     side_groups: Vec<(String, Arc<Group>)>,
@@ -35,11 +35,7 @@ pub(crate) struct Choice {
 impl Target {
     pub(super) fn new(route: Arc<Route>, registry: &mut Registry) -> Self {
         let rule = &route.rule;
-        let filters = rule
-            .filters
-            .iter()
-            .chain(rule.backends.iter().flat_map(|backend| &backend.filters));
-        let mirrors = filters.filter_map(|filter| match filter {
+        let mirrors = rule.all_filters().filter_map(|filter| match filter {
             Filter::Mirror(mirror) => Some(&mirror.upstream),
             _ => None,
         });
@@ -89,7 +85,7 @@ impl Target {
         if rule.affinity.is_some() || rule.falls_back {
             for group in &self.groups {
                 if let Some(fetch) = group.fetch() {
-                    // Boxed to keep the future of every request small.
+                    // The wait is boxed to keep the future of every request small.
                     Box::pin(fetch.wait()).await;
                 }
             }

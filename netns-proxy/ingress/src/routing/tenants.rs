@@ -20,18 +20,18 @@ use crate::{
 pub(super) struct Tenants {
     /// All routes, in table order. There is at least one.
     pub targets: Vec<Arc<Target>>,
-    /// In the order of their first routes.
+    /// The tenants, in the order of their first routes.
     tenants: Vec<Tenant>,
-    /// The index of each target, by its address. It is empty unless there are several tenants.
+    /// The position of each route in `targets`, by its address. The map is empty unless there are several tenants.
     positions: Map<usize, usize>,
-    /// The index of the route that is [`PathMatch::Reserved`].
+    /// The position in `targets` of the route that is [`PathMatch::Reserved`].
     reservation: Option<usize>,
 }
 
 struct Tenant {
-    /// The index of its first route.
+    /// The position of the tenant's first route in [`Tenants::targets`].
     first: usize,
-    /// Sorted.
+    /// The namespaces of the tenant's routes, sorted.
     namespaces: Vec<String>,
     paths: Paths,
 }
@@ -68,12 +68,12 @@ impl Tenants {
         }
     }
 
-    /// Returns the index of each tenant.
+    /// Returns the path index of each tenant.
     pub fn all(&self) -> impl Iterator<Item = &Paths> + Clone {
         self.tenants.iter().map(|tenant| &tenant.paths)
     }
 
-    /// Returns the index of the tenant that `namespace` belongs to, if that has routes here.
+    /// Returns the path index of the tenant that `namespace` belongs to, if the namespace has routes on this host.
     pub fn of_namespace(&self, namespace: &str) -> Option<&Paths> {
         let has_routes = |tenant: &&Tenant| {
             let found = tenant
@@ -118,7 +118,7 @@ impl Tenants {
             if tenant.first > earliest {
                 break;
             }
-            // Each tenant has steps of its own, so that its expressions cannot use up those of another.
+            // Each tenant gets its own step budget, so that its regular expressions cannot use up that of another.
             let target = tenant
                 .paths
                 .select(&Query::new(head), &path, Reading::Strict, None);

@@ -20,17 +20,17 @@ const MAX_PATTERN_INPUT: usize = 8 * 1024;
 pub(super) struct View<'a, I> {
     /// The indexes that a request tries, in order.
     hosts: I,
-    /// Set to ignore the routes of the tenant's other namespaces.
+    /// If set, the routes of the tenant's other namespaces are ignored.
     pub namespace: Option<&'a str>,
     pub fallback: Option<Fallback<'a>>,
 }
 
-/// Where a request goes that the routes of its host do not match.
+/// The destination of a request that no route of its host matches.
 #[derive(Clone, Copy)]
 pub(super) struct Fallback<'a> {
     /// The default backend without a host.
     pub default: &'a Arc<Target>,
-    /// The routes of the same namespace that the host hides. Those with access rules still come before the default backend, which
+    /// The routes of the same namespace that the host hides. Hidden routes with access rules still come before the default backend, which
     /// may lead to the same application.
     pub hidden: [Option<&'a Paths>; 2],
 }

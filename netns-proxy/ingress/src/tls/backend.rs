@@ -31,7 +31,7 @@ use super::{Certificate, PROVIDER, Roots, verify_signatures};
 pub struct BackendTlsOptions {
     /// The SNI.
     pub server_name: Option<String>,
-    /// The authorities of the backend's certificate. With `None` it is not verified.
+    /// The authorities of the backend's certificate. With `None` the certificate is not verified.
     pub roots: Option<Roots>,
     /// The certificate must have one of these names. Default: `server_name`, or else the backend's address.
     pub subject_names: Vec<SubjectName>,

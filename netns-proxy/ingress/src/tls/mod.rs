@@ -13,7 +13,7 @@ pub use server::ClientValidation;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
-/// The methods that the verifiers of both sides share: whoever presents a certificate must hold its key.
+/// Generates the methods that client and server verifiers share: a peer that presents a certificate must hold its key.
 macro_rules! verify_signatures {
     () => {
         verify_signatures!(verify_tls12_signature);

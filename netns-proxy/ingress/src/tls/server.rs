@@ -24,7 +24,7 @@ pub struct ClientValidation {
 }
 
 impl ClientValidation {
-    /// Requires a certificate from one of `roots`. If it `is_optional`, clients pass without one, or with any other.
+    /// Requires a certificate from one of `roots`. With `is_optional`, clients also pass without a certificate, or with any other.
     pub fn new(roots: Roots, is_optional: bool) -> Self {
         Self { roots, is_optional }
     }
@@ -73,7 +73,7 @@ impl<F: Fn(&ClientHello<'_>) -> Option<Certificate> + Send + Sync> ResolvesServe
 pub(crate) fn config(
     resolve: impl Fn(&ClientHello<'_>) -> Option<Certificate> + Send + Sync + 'static,
     clients: Option<&ClientValidation>,
-    is_http: bool,
+    alpn: &[&str],
 ) -> io::Result<Arc<ServerConfig>> {
     let verifier = match clients {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -90,9 +90,7 @@ pub(crate) fn config(
         .map_err(io::Error::other)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(Resolver(resolve)));
-    if is_http {
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-    }
+    config.alpn_protocols = alpn.iter().copied().map(Vec::from).collect();
     config.ticketer = ring::Ticketer::new().map_err(io::Error::other)?;
     Ok(Arc::new(config))
 }

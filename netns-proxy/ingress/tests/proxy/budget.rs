@@ -56,7 +56,7 @@ async fn idle_connections_from_many_addresses_yield_to_a_new_client() {
     let all = || (1..100).map(|client| held(budget, client)).sum::<usize>();
     eventually(|| all() / 2 + counter(&fixture, "shed") + counter(&fixture, "evicted") == idle.len()).await;
     assert_eq!(all(), SIZE * 7 / 8);
-    // They become evictable after a second.
+    // The connections become evictable after a second.
     let (evicted, shed_at_first) = (counter(&fixture, "evicted"), counter(&fixture, "shed"));
     let mut admitted = None;
     soon(async {

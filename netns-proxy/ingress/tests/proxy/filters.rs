@@ -196,7 +196,7 @@ async fn overrides_then_cookies_then_weights_choose_the_backend() {
     for _ in 0..400 {
         answers.push(fixture.ask("GET /").await);
     }
-    // Seven standard deviations.
+    // The range allows seven standard deviations.
     assert!((40..160).contains(&answers.iter().filter(|answer| answer.contains("new GET")).count()));
     let answer = answers.iter().find(|answer| answer.contains("two GET")).unwrap();
     let sticky = format!(

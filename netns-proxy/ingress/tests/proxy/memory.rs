@@ -27,7 +27,7 @@ use crate::{
 const MEMORY: usize = 4 << 20;
 /// A lone client may hold a quarter of what it leaves free.
 const SHARE: usize = MEMORY / 5;
-/// Where requests wait: for an ACME challenge, an authentication server, and a backend. A wake is part of the last.
+/// The paths at which requests wait: for an ACME challenge, an authentication server, and a backend, which includes a wake.
 const WAITING_PATHS: [&str; 3] = ["/.well-known/acme-challenge/token", "/guarded", "/silent"];
 
 /// Counts the requests that have come to wait, and answers none.
