@@ -15,20 +15,20 @@ use std::{
 
 use libmimalloc_sys as mi;
 
-/// With the defaults, a server would keep most of a burst's memory.
+/// The options for mimalloc. With its defaults, a server would keep most of a burst's memory.
 const OPTIONS: [(mi::mi_option_t, c_long); 2] = [
-    // In KiB. By default only whole huge pages are returned.
+    // The size is in KiB. By default only whole huge pages are returned.
     (mi::mi_option_arena_purge_min_size, 64),
     // A page that an idle thread owns cannot be freed, so threads give up their full pages.
     (mi::mi_option_page_full_retain, 0),
 ];
 
-/// Never cleared, so a thread that has been handed a block of mimalloc sees it set.
+/// Whether [`use_mimalloc`] has run. The flag is never cleared, so a thread that has been handed a block of mimalloc sees it set.
 static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
 
 /// Serves the small allocations of this process from mimalloc from now on. Earlier ones stay valid.
 ///
-/// It also turns transparent huge pages off, which would keep freed memory resident. Child processes inherit that.
+/// This also turns transparent huge pages off, which would keep freed memory resident. Child processes inherit that setting.
 pub fn use_mimalloc() {
     static SWITCH: Once = Once::new();
     SWITCH.call_once(|| {
@@ -42,11 +42,11 @@ pub fn use_mimalloc() {
     });
 }
 
-/// Gives mimalloc's free pages back to the kernel. On its own it does so only while the process allocates. Other threads keep
-/// the pages that they allocate from.
+/// Gives mimalloc's free pages back to the kernel, which mimalloc itself does only while the process allocates. Other threads keep the
+/// pages that they allocate from.
 pub fn purge() {
     if USES_MIMALLOC.load(Ordering::Acquire) {
-        // SAFETY: it may be called on any thread at any time.
+        // SAFETY: `mi_collect` may be called on any thread at any time.
         unsafe { mi::mi_collect(true) };
     }
 }
@@ -58,7 +58,7 @@ fn is_for_mimalloc(size: usize, align: usize) -> bool {
 
 /// Whether a live block came from mimalloc. A small one may date from before the switch.
 fn is_from_mimalloc(block: *mut u8, layout: Layout) -> bool {
-    // SAFETY: it looks the address up in mimalloc's page map, and does not dereference it.
+    // SAFETY: `mi_any_heap_contains` looks the address up in mimalloc's page map, and does not dereference it.
     is_for_mimalloc(layout.size(), layout.align()) && unsafe { mi::mi_any_heap_contains(block.cast()) }
 }
 
@@ -93,7 +93,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if !is_from_mimalloc(block, layout) {
-            // SAFETY: the caller's guarantees are those that `System` needs, and it made the block.
+            // SAFETY: the caller's guarantees are those that `System` needs, and `System` made the block.
             return unsafe { System.realloc(block, layout, size) };
         }
         // SAFETY: the caller guarantees that `size` is not zero and makes a valid layout, and that the old block is live. The two
@@ -121,7 +121,7 @@ mod tests {
     }
 
     fn in_mimalloc(bytes: &[u8]) -> bool {
-        // SAFETY: it takes any address.
+        // SAFETY: `mi_any_heap_contains` takes any address.
         unsafe { mi::mi_any_heap_contains(bytes.as_ptr().cast()) }
     }
 

@@ -1,4 +1,4 @@
-//! A process of its own, because it measures resident memory.
+//! Tests `purge` in a process of its own, because the test measures resident memory.
 
 #[global_allocator]
 static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
@@ -16,7 +16,7 @@ fn another_thread_returns_the_memory_between_the_blocks_that_outlive_a_burst() {
     let blocks: Vec<_> = (0..200_000).map(|_| vec![1u8; 512]).collect();
     assert!(anonymous_mib() > before + 90);
     let release = move || {
-        // One in each megabyte.
+        // One block in each megabyte survives.
         let survivors: Vec<_> = blocks.into_iter().step_by(2000).collect();
         skiff_allocator::purge();
         survivors
