@@ -5,6 +5,8 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
 };
 
+use crate::check;
+
 /// One instruction. Source: Linux, `struct bpf_insn`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(C)]
@@ -79,7 +81,7 @@ pub fn device_filter_id(program: BorrowedFd<'_>) -> io::Result<u32> {
 /// if it differs, is gone, or may not be inspected.
 pub fn loaded_device_filter(id: u32, program: &[Instruction]) -> Option<OwnedFd> {
     let found = by_id(id).ok()?;
-    // This returns the program after verification, which does not change one without calls, maps or dead code.
+    // The kernel returns the program after verification, which does not change one without calls, maps or dead code.
     let nothing = Instruction {
         code: 0,
         registers: 0,
@@ -219,9 +221,5 @@ fn attached(cgroup: BorrowedFd<'_>) -> io::Result<Vec<u32>> {
 unsafe fn bpf<T>(command: libc::c_long, attributes: &mut T) -> io::Result<libc::c_long> {
     // SAFETY: guaranteed by the caller; the size is that of the live attributes.
     let done = unsafe { libc::syscall(libc::SYS_bpf, command, &raw mut *attributes, size_of::<T>()) };
-    if done == -1 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(done)
-    }
+    check(done)
 }

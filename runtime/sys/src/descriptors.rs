@@ -7,9 +7,9 @@ use std::{
 
 use libc::c_long;
 
-use crate::{net::check, process::thread_count};
+use crate::{check, process::thread_count};
 
-/// linux/kcmp.h.
+/// The comparison types of kcmp(2). Source: linux/kcmp.h.
 const KCMP_FILE: c_long = 0;
 const KCMP_EPOLL_TFD: c_long = 7;
 
@@ -33,7 +33,7 @@ pub fn watches(thread: i32, epoll: RawFd, fd: RawFd) -> bool {
 }
 
 /// Adds `file` to an epoll set with an `entry` of events and data, or without one removes it, as if it were the descriptor `number`.
-/// Entries are keyed by file and number, so this makes one that another process can change.
+/// Entries are keyed by file and number, so a process that has the file at `number` can change the entry.
 ///
 /// # Errors
 /// As epoll_ctl(2); `Other` if more than one thread runs.
@@ -64,7 +64,7 @@ pub fn watch_as(
     // SAFETY: the owner of `number` cannot run before it has its file back.
     check(unsafe { libc::dup2(copy.as_raw_fd(), number) })?;
     let done = control(epoll.as_raw_fd());
-    // SAFETY: gives the file back. Between open descriptors of a single thread, dup2 cannot fail.
+    // SAFETY: this call gives `number` its file back. Between open descriptors of a single thread, dup2 cannot fail.
     unsafe { libc::dup2(saved.as_raw_fd(), number) };
     rustix::io::fcntl_setfd(taken, flags)?;
     done

@@ -5,6 +5,8 @@ use std::{
     os::fd::{AsFd, AsRawFd},
 };
 
+use crate::check;
+
 /// Brings the loopback device of the calling thread's network namespace up. Idempotent.
 ///
 /// # Errors
@@ -29,9 +31,5 @@ pub fn loopback_up() -> io::Result<()> {
             &raw mut request,
         )
     };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }

@@ -35,8 +35,7 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Reads a small file. These files report no length, so a generic reader would stat them first and then start with reads of a few
-/// bytes.
+/// Reads a small file. Kernel files report no length, so a generic reader would stat them first and then start with reads of a few bytes.
 ///
 /// # Errors
 /// Any error from the kernel, and `InvalidData` if the content is not UTF-8.

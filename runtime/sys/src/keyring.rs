@@ -2,6 +2,8 @@
 
 use std::{ffi::CStr, io};
 
+use crate::check;
+
 // Operations of keyctl(2), which `libc` does not name.
 const JOIN_SESSION_KEYRING: libc::c_long = 1;
 const SETPERM: libc::c_long = 5;
@@ -17,9 +19,7 @@ const USER_SEARCH: u32 = 0x0008_0000;
 pub fn join_session(name: &CStr) -> io::Result<()> {
     // SAFETY: `name` is a live C string.
     let id = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, name.as_ptr()) };
-    if id == -1 {
-        return Err(io::Error::last_os_error());
-    }
+    check(id)?;
     let mut text = [0_u8; 256];
     // SAFETY: the buffer is live and of the length given.
     let len = unsafe { libc::syscall(libc::SYS_keyctl, DESCRIBE, id, text.as_mut_ptr(), text.len()) };
@@ -33,9 +33,5 @@ pub fn join_session(name: &CStr) -> io::Result<()> {
     };
     // SAFETY: the arguments are three integers.
     let done = unsafe { libc::syscall(libc::SYS_keyctl, SETPERM, id, permissions | USER_SEARCH) };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }

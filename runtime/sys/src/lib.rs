@@ -25,3 +25,11 @@ pub mod seccomp;
 pub mod sockopt;
 pub mod title;
 pub mod tree;
+
+/// Turns the -1 of a failed C call into the error in `errno`.
+fn check<T: PartialEq + From<i8>>(result: T) -> std::io::Result<T> {
+    if result == T::from(-1) {
+        return Err(std::io::Error::last_os_error());
+    }
+    Ok(result)
+}

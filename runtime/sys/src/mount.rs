@@ -11,6 +11,8 @@ pub use libc::{
     MOUNT_ATTR_STRICTATIME,
 };
 
+use crate::check;
+
 /// The changes that [`mount_setattr`] applies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MountAttr<'fd> {
@@ -69,11 +71,7 @@ fn setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Result<()> {
             size_of::<libc::mount_attr>(),
         )
     };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use std::{
     },
 };
 
+use crate::{check, sockopt};
+
 /// `TUNSETOFFLOAD` with `TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6` (linux/if_tun.h).
 const TUNSETOFFLOAD: libc::c_ulong = 0x4004_54d0;
 const OFFLOAD_CHECKSUM_AND_TCP: libc::c_ulong = 0x01 | 0x02 | 0x04;
@@ -66,18 +68,7 @@ pub fn peer_activity(socket: BorrowedFd<'_>) -> io::Result<PeerActivity> {
     const UNACKED: usize = 24;
     const SEGS_IN: usize = 140;
     const SND_WND: usize = 228;
-    let mut info = [0_u8; 256];
-    let mut length = info.len() as libc::socklen_t;
-    // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes, which live through the call.
-    check(unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &raw mut length,
-        )
-    })?;
+    let (info, length) = sockopt::get::<256>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?;
     let number = |at: usize| -> io::Result<u32> {
         let bytes = info[..length as usize].get(at..).and_then(<[u8]>::first_chunk);
         Ok(u32::from_ne_bytes(*bytes.ok_or(io::ErrorKind::Unsupported)?))
@@ -147,26 +138,8 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
 /// # Errors
 /// `ENOTCONN` for a socket that is not connected.
 pub fn path_mtu(socket: BorrowedFd<'_>) -> io::Result<u32> {
-    let mut mtu: libc::c_int = 0;
-    let mut length = mem::size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: both pointers are to live values, and the length is the size of the first.
-    check(unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_IP,
-            libc::IP_MTU,
-            (&raw mut mtu).cast(),
-            &raw mut length,
-        )
-    })?;
-    u32::try_from(mtu).map_err(io::Error::other)
-}
-
-pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(result)
+    let (mtu, _) = sockopt::get(socket, libc::IPPROTO_IP, libc::IP_MTU)?;
+    u32::try_from(libc::c_int::from_ne_bytes(mtu)).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd, RawFd},
 };
 
-use crate::net::check;
+use crate::check;
 
 /// `SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP` (linux/seccomp.h).
 const SYNC_WAKE_UP: u64 = 1;
 
-/// Has caller and listener wake each other on the same CPU.
+/// Makes caller and listener wake each other on the same CPU.
 ///
 /// # Errors
 /// `EINVAL` before Linux 6.6.
@@ -27,9 +27,9 @@ pub struct Call<'a> {
     id: u64,
     /// The calling thread, in the listener's PID namespace.
     pub thread: i32,
-    /// `SYS_*`.
+    /// The number of the call (`SYS_*`).
     pub number: libc::c_long,
-    /// Its registers.
+    /// The argument registers of the call.
     pub args: [u64; 6],
 }
 

@@ -84,7 +84,7 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
         done => return done,
     }
     let mut left: VecDeque<OsString> = names(path).collect();
-    // The prefix that exists, as an open directory inside the root.
+    // `done` is the prefix of the path that exists, and `parent` is that directory once it is open.
     let mut done = PathBuf::from("/");
     let mut parent = None;
     let mut links = 0;
@@ -134,7 +134,7 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
                     names(&target).rev().for_each(|name| left.push_front(name));
                     continue;
                 }
-                // Another process created it first; the final open shows what is there.
+                // Another process created the component first; the final open shows what is there.
             }
             Err(e) => return Err(e.into()),
         }

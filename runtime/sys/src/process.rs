@@ -11,6 +11,8 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use crate::check;
+
 /// The first descriptor that a program gets beside its standard streams. Source: sd_listen_fds(3), `SD_LISTEN_FDS_START`.
 const LISTEN_FDS_START: RawFd = 3;
 
@@ -59,7 +61,7 @@ pub struct Life {
 pub fn life(pid: u32) -> io::Result<Life> {
     let path = format!("/proc/{pid}/stat");
     let stat = crate::file::read(&path).map_err(|e| match e.raw_os_error() {
-        // It exited between the open and the read.
+        // The process exited between the open and the read.
         Some(libc::ESRCH) => io::ErrorKind::NotFound.into(),
         _ => e,
     })?;
@@ -113,9 +115,7 @@ pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::R
                 } else {
                     libc::dup2(from, to)
                 };
-                if done == -1 {
-                    return Err(io::Error::last_os_error());
-                }
+                check(done)?;
             }
             Ok(())
         });
@@ -190,8 +190,11 @@ fn clone3_with(
     match pid {
         -1 => Err(io::Error::last_os_error()),
         0 => Ok(Forked::Child),
-        // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-        pid => Ok(Forked::Parent(unsafe { wrap_child(pid, pidfd) })),
+        pid => Ok(Forked::Parent(Child {
+            pid: pid as u32,
+            // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
+            pidfd: unsafe { OwnedFd::from_raw_fd(pidfd) },
+        })),
     }
 }
 
@@ -229,19 +232,6 @@ fn clone_arguments(
     Ok(args)
 }
 
-/// Wraps a child that clone3 has just created.
-///
-/// # Safety
-/// `pidfd` must be open and have no other owner.
-unsafe fn wrap_child(pid: libc::c_long, pidfd: libc::c_int) -> Child {
-    // SAFETY: the caller guarantees that `pidfd` is open and has no other owner.
-    let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
-    Child {
-        pid: pid as u32,
-        pidfd,
-    }
-}
-
 /// `libc` has it as a c_int, which overflows.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
@@ -277,11 +267,7 @@ pub fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
             0,
         )
     };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }
 
 /// Closes all descriptors from 3 up except those in `keep`, for a newly forked process that needs no others. The values that owned the
@@ -406,11 +392,7 @@ pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
     };
     // SAFETY: `limit` is a live rlimit.
     let done = unsafe { libc::setrlimit(resource as _, &raw const limit) };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }
 
 /// Raises this process's file descriptor limit as far as allowed, and returns it.
@@ -437,9 +419,9 @@ pub fn trim_heap() {
     }
 }
 
-/// Drops the binary's clean pages (code, constants), which are faulted back in from the page cache, and the stack pages of earlier,
-/// deeper calls. All of these count towards the memory of a process that idles after heavy work. Call [`trim_heap`] after it, not
-/// before, because it reads a long text.
+/// Drops the binary's clean pages (code, constants), which are faulted back in from the page cache, and the stack pages of earlier, deeper
+/// calls. Both count towards the memory of a process that idles after heavy work. Call [`trim_heap`] afterwards, not before, because this
+/// function reads a long text into the heap.
 ///
 /// # Errors
 /// When `/proc/self/smaps` cannot be read.
@@ -504,11 +486,7 @@ fn mapping_range(line: &str) -> Option<(usize, usize)> {
 pub fn set_personality(domain: u64) -> io::Result<()> {
     // SAFETY: personality accepts any integer.
     let done = unsafe { libc::personality(domain) };
-    if done == -1 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
+    check(done).map(drop)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::check;
+
 /// The parameters of [`set_scheduler`]. Source: sched_setattr(2), `struct sched_attr`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scheduler {
@@ -49,7 +51,7 @@ pub fn set_scheduler(scheduler: &Scheduler) -> io::Result<()> {
     };
     // SAFETY: `attributes` is a live sched_attr (first version) that says its own size; 0 is the caller.
     let done = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-    result(done)
+    check(done).map(drop)
 }
 
 /// Sets the I/O priority of this process: class 1 to 3, level 0 to 7. Source: ioprio_set(2).
@@ -59,7 +61,7 @@ pub fn set_scheduler(scheduler: &Scheduler) -> io::Result<()> {
 pub fn set_io_priority(class: u32, level: u32) -> io::Result<()> {
     // SAFETY: the arguments are three integers; IOPRIO_WHO_PROCESS (1) with 0 is the caller.
     let done = unsafe { libc::syscall(libc::SYS_ioprio_set, 1, 0, (class << 13) | level) };
-    result(done)
+    check(done).map(drop)
 }
 
 /// Sets the memory policy of this process: `mode` is `MPOL_*` with `MPOL_F_*`, `nodes` the bits of the nodes.
@@ -81,13 +83,5 @@ pub fn set_memory_policy(mode: i32, nodes: &[u64]) -> io::Result<()> {
     };
     // SAFETY: the mask is null or points to live words with as many bits as are read (whole words of `bits - 1`).
     let done = unsafe { libc::syscall(libc::SYS_set_mempolicy, mode, mask, bits) };
-    result(done)
-}
-
-fn result(done: libc::c_long) -> io::Result<()> {
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    check(done).map(drop)
 }

@@ -7,7 +7,7 @@ use std::{
 
 use libc::*;
 
-use crate::net::check;
+use crate::check;
 
 /// The options that [`copy`] knows, by level. None holds a pointer or needs a capability.
 #[rustfmt::skip]
@@ -23,13 +23,13 @@ const COPIED: [(c_int, &[c_int]); 5] = [
 ];
 
 /// Returns an option's value and its length.
-fn get<const N: usize>(
+pub(crate) fn get<const N: usize>(
     socket: BorrowedFd<'_>,
     level: c_int,
     name: c_int,
 ) -> io::Result<([u8; N], socklen_t)> {
     let (mut value, mut length) = ([0; N], N as socklen_t);
-    // SAFETY: for the options of this module, the kernel writes at most `length` bytes, which live through the call.
+    // SAFETY: for the options that this crate reads, the kernel writes at most `length` bytes, which live through the call.
     check(unsafe {
         getsockopt(
             socket.as_raw_fd(),
@@ -42,7 +42,7 @@ fn get<const N: usize>(
     Ok((value, length))
 }
 
-/// Gives a new socket the options in which another of its kind differs, as far as it takes them. Equal ones are left alone, because
+/// Copies to the socket `to` the options in which `from` differs, as far as `to` accepts them. Equal options are left alone, because
 /// setting a buffer size ends its automatic tuning.
 pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     for (level, names) in COPIED {
