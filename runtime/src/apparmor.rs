@@ -16,7 +16,7 @@ pub const DEFAULT_TEXT: &str = include_str!("../../packaging/apparmor/skiff-defa
 /// The file from which the host loads the default profile at boot.
 pub const DEFAULT_FILE: &str = "/etc/apparmor.d/skiff-default";
 
-/// The kernel cuts a command off after one page.
+/// The longest profile name, because the kernel cuts a command off after one page.
 const MAX_NAME_BYTES: usize = 4000;
 
 /// Returns whether the kernel enforces AppArmor profiles.
@@ -39,7 +39,7 @@ pub fn check(name: &str) -> io::Result<()> {
         .write_all(format!("permprofile {name}").as_bytes())
 }
 
-/// Returns whether the kernel reads `name` as one profile. It also takes stacks, policy namespaces and every prefix of
+/// Returns whether the kernel reads `name` as one profile. The kernel also accepts stacks, policy namespaces and every prefix of
 /// `unconfined`, with which a pod could leave confinement although Pod Security forbids that.
 fn is_profile_name(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES

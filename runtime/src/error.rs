@@ -13,7 +13,7 @@ struct Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Includes the causes, because an io::Error prints only its own text and callers show it to users unchanged.
+        // The text includes the causes, because an io::Error prints only its own text and callers show it to users unchanged.
         write!(f, "{}: {}", self.what, self.source)
     }
 }
@@ -64,7 +64,6 @@ impl From<io::Error> for Failure {
             io::ErrorKind::InvalidInput => Some(libc::EINVAL),
             io::ErrorKind::AlreadyExists => Some(libc::EEXIST),
             io::ErrorKind::AddrInUse => Some(libc::EADDRINUSE),
-            io::ErrorKind::UnexpectedEof => None,
             _ => None,
         });
         Failure {

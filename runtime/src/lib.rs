@@ -1,9 +1,9 @@
 //! OCI runtime: from a bundle to namespaces, a cgroup and a process.
 //!
-//! It has two users. [`cli`] implements runc's command line, as `skiff oci` and as the binary `skiff-oci`; its main path starts
-//! at [`cli::main`] in `cli/mod.rs`. The node agent links this library and executes no program to start a container; its main
-//! path starts at [`spawner::Spawner::create_pod`] in `spawner/mod.rs`. Both paths lead to `create` in `container/create.rs`. For
-//! the agent, three processes work together:
+//! The crate has two users. [`cli`] implements runc's command line, as `skiff oci` and as the binary `skiff-oci`; its main path starts at
+//! [`cli::main`] in `cli/mod.rs`. The node agent links this library and executes no program to start a container; its main path starts at
+//! [`spawner::Spawner::create_pod`] in `spawner/mod.rs`. Both paths lead to `create` in `container/create.rs`. For the agent, three
+//! processes work together:
 //!
 //! ```text
 //! agent ──re-execute (or fork)────► spawner (single-threaded)
@@ -14,6 +14,13 @@
 //!
 //! Supervisors outlive the agent: a new agent finds them by their sockets ([`supervisor::Pod::adopt`]).
 //! This crate does not use tokio: spawner and supervisor stay tiny.
+//!
+//! # Terms
+//! - *Creator*: the process that clones a container's first process: a supervisor, or `skiff oci`.
+//! - *Gate*: the socket on which a created container waits for its start.
+//! - *Notes*: sentences on deviations from the configuration that still leave a working container.
+//! - *Spare*: a supervisor that has its namespaces and no pod yet.
+//! - *Redirector*: the process that gives a pod on the host's network sockets of another network namespace.
 //!
 //! # Examples
 //! Runs a container in a new pod and waits for its exit. It needs root, or root of a user namespace.

@@ -15,8 +15,8 @@ use crate::{
     supervisor::{ContainerState, Redirect, Sandbox},
 };
 
-/// Replaces the content of `path` (mode 0600). Not synced to disk: run directories do not survive a reboot, and nor do
-/// the processes they describe.
+/// Replaces the content of `path` (mode 0600). The file is not synced: run directories do not survive a reboot, and nor do the processes
+/// they describe.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     Draft::write(path, content)?.publish()
 }
@@ -52,7 +52,6 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// Writes a draft for `path`.
     pub fn write(path: &Path, content: &[u8]) -> io::Result<Self> {
         Self::write_with(path, content, 0o600)
     }
@@ -111,15 +110,12 @@ pub(crate) struct PodState {
     pub pid: u32,
     /// Its start time in clock ticks since boot.
     pub start_time: u64,
-    /// The sandbox as requested.
     pub sandbox: Sandbox,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
-    /// The pod's cgroup.
     pub cgroup: Option<Cgroup>,
     /// First process of the shared PID namespace, with its start time.
     pub pause: Option<(u32, u64)>,
-    /// Its containers.
     pub containers: Vec<SavedContainer>,
 }
 
@@ -135,7 +131,6 @@ pub(crate) struct SavedContainer {
     pub state: ContainerState,
     /// Start time of its first process.
     pub start_time: u64,
-    /// Its cgroup.
     pub cgroup: Option<Cgroup>,
 }
 

@@ -4,14 +4,20 @@
 use std::{
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    path::Path,
 };
 
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
+use rustix::{
+    fs::{Mode, OFlags},
+    net::{
+        AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+        SendAncillaryMessage, SendFlags, SocketAddrUnix, SocketFlags, SocketType,
+    },
 };
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::error::Context;
 
 /// Maximum message size; a container's configuration is some tens of kilobytes.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
@@ -21,15 +27,30 @@ const MAX_FDS: usize = 18;
 
 /// A connected pair of sockets, both close-on-exec.
 pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
+    let flags = SocketFlags::CLOEXEC;
     Ok(rustix::net::socketpair(
-        rustix::net::AddressFamily::UNIX,
-        rustix::net::SocketType::STREAM,
-        rustix::net::SocketFlags::CLOEXEC,
+        AddressFamily::UNIX,
+        SocketType::STREAM,
+        flags,
         None,
     )?)
 }
 
-/// Encodes a message.
+/// Creates an unconnected Unix stream socket, close-on-exec and with `flags`.
+pub(crate) fn socket(flags: SocketFlags) -> rustix::io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | flags;
+    rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)
+}
+
+/// Returns an address for the socket `name` in `dir` that fits `sun_path`, through a link that is valid while the returned directory
+/// is open.
+pub(crate) fn address_in(dir: &Path, name: &str) -> io::Result<(OwnedFd, SocketAddrUnix)> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let fd = rustix::fs::open(dir, flags, Mode::empty()).context(|| format!("open {dir:?}"))?;
+    let path = format!("/proc/self/fd/{}/{name}", fd.as_raw_fd());
+    Ok((fd, SocketAddrUnix::new(path)?))
+}
+
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; 4];
     serde_json::to_writer(&mut bytes, value)?;

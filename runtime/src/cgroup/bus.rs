@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, invalid};
 
-/// Generous, because the manager is busy at boot.
+/// The longest wait for a reply. It is generous, because the manager is busy at boot.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Far above the size of any reply that we request.
+/// The limit on a message, far above the size of any reply that we request.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
@@ -46,14 +46,13 @@ pub(super) enum Value {
     Bytes(Vec<u8>),
 }
 
-/// Properties of a unit.
 pub(super) type Properties<'a> = Vec<(&'a str, Value)>;
 
 /// The manager of the system or of a user.
 #[derive(Debug)]
 pub(super) struct Manager {
     stream: UnixStream,
-    /// A bus is shared, so we must subscribe to the signals that we want.
+    /// Whether the socket is a bus. A bus is shared, so we must subscribe to the signals that we want.
     is_bus: bool,
     serial: u32,
     /// Finished jobs and their results.
@@ -80,8 +79,8 @@ impl Manager {
     /// Authenticates on a connected socket.
     pub fn handshake(mut stream: UnixStream, is_bus: bool) -> io::Result<Self> {
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        // The socket's credentials identify us: inside a user namespace we know only the mapped UID. Sent in one write, because
-        // systemd would ignore a call that it reads together with the last of these lines.
+        // The socket's credentials identify us: inside a user namespace we know only the mapped UID. The lines go in one write, because
+        // systemd would ignore a call that it reads together with the last of them.
         stream.write_all(b"\0AUTH EXTERNAL\r\nDATA\r\nBEGIN\r\n")?;
         let mut answer = line(&mut stream)?;
         if answer.starts_with("DATA") {
@@ -122,7 +121,7 @@ impl Manager {
         body.text(unit);
         body.text("replace");
         body.properties(properties);
-        // No auxiliary units.
+        // The list of auxiliary units is empty.
         body.array(8, |_| ());
         self.job("StartTransientUnit", "ssa(sv)a(sa(sv))", body)
     }

@@ -221,7 +221,7 @@ fn decide(allow: bool) -> [Instruction; 2] {
     ]
 }
 
-/// Whether adjacent rules differ only in their minor numbers. Those share one test, which the kernel verifies in half the time.
+/// Whether adjacent rules differ only in their minor numbers. Such rules share one test, which the kernel verifies in half the time.
 fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
     let number = |n: Option<i64>| n.filter(|n| *n >= 0);
     let rest = |rule: &LinuxDeviceCgroup| {
@@ -262,10 +262,10 @@ fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
         block.push(instruction(MOVE_REGISTER, SCRATCH | ACCESS << 4, 0, 0));
         block.push(instruction(AND, SCRATCH, 0, access));
         block.push(if rule.allow() {
-            // Every requested access must be allowed,
+            // An allow rule matches if it covers every requested access.
             instruction(JUMP_NOT_EQUAL_REGISTER, SCRATCH | ACCESS << 4, 0, 0)
         } else {
-            // and none of them denied.
+            // A deny rule matches if it covers any requested access.
             instruction(JUMP_EQUAL, SCRATCH, 0, 0)
         });
     }
@@ -376,7 +376,7 @@ mod tests {
         assert!(!answer(&program, CHARACTER, READ, 8, 0));
         assert!(answer(&program, CHARACTER, READ, 10, 229));
         assert!(!answer(&program, CHARACTER, WRITE, 10, 229));
-        // The default rules.
+        // The default rules apply too.
         assert!(answer(&program, CHARACTER, READ | WRITE, 1, 3));
         assert!(answer(&program, CHARACTER, MKNOD, 77, 7));
         assert!(!answer(&program, CHARACTER, READ, 77, 7));

@@ -27,7 +27,7 @@ pub(crate) fn top() -> Option<BorrowedFd<'static>> {
 
 /// Splits a path into a directory file descriptor and a path relative to it.
 fn begin(path: &Path) -> (BorrowedFd<'static>, &Path) {
-    // Compares bytes: this runs about sixty times per container, and comparing components takes ten times as long.
+    // Compare bytes: this function runs about sixty times per container, and comparing components takes ten times as long.
     let below = match path.as_os_str().as_bytes().strip_prefix(TOP.as_bytes()) {
         Some([] | [b'/']) => Path::new("."),
         Some([b'/', below @ ..]) if !below.starts_with(b"/") => Path::new(OsStr::from_bytes(below)),

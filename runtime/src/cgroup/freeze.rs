@@ -11,23 +11,28 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{Cgroup, Version, files};
 use crate::error::Context;
 
-/// A process in the middle of a disk operation freezes only after it.
+/// The longest wait for a freeze or thaw. A process in the middle of a disk operation freezes only after it.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroup {
-    /// Freezes or thaws every process in this cgroup and its descendants, and waits for completion.
+    /// Freezes every process in this cgroup and its descendants, and waits for completion.
     ///
     /// # Errors
     /// `Unsupported` without a freezer. `TimedOut` if a process does not freeze; the cgroup is then thawed.
-    pub fn freeze(&self, frozen: bool) -> io::Result<()> {
-        let done = self.set_frozen(frozen, FREEZE_TIMEOUT);
-        if frozen && done.is_err() {
-            let _ = self.set_frozen(false, FREEZE_TIMEOUT);
+    pub fn freeze(&self) -> io::Result<()> {
+        let done = self.set_frozen(true, FREEZE_TIMEOUT);
+        if done.is_err() {
+            let _ = self.thaw();
         }
         done
     }
 
-    /// Like [`Cgroup::freeze`], but processes that have frozen stay frozen after `timeout`.
+    /// Undoes [`Cgroup::freeze`], and waits for completion.
+    pub fn thaw(&self) -> io::Result<()> {
+        self.set_frozen(false, FREEZE_TIMEOUT)
+    }
+
+    /// Freezes or thaws the cgroup, and waits up to `timeout`. Processes that have frozen by then stay frozen.
     pub(super) fn set_frozen(&self, frozen: bool, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         match self.version {

@@ -15,7 +15,6 @@ pub(crate) const TOP: &str = "/sys/fs/cgroup";
 /// One mounted hierarchy and the cgroup of this process in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hierarchy {
-    /// The mount point.
     pub mount: PathBuf,
     /// Controllers bound to it (v1); empty for v2 and `name=systemd` for a named one.
     pub controllers: Vec<String>,
@@ -35,10 +34,9 @@ impl Hierarchy {
     }
 }
 
-/// A mounted hierarchy.
 #[derive(Clone, Debug)]
 struct HierarchyMount {
-    /// Its controllers as /proc/self/cgroup names them: empty for v2, `cpu,cpuacct`, `name=systemd`.
+    /// The hierarchy's controllers as /proc/self/cgroup names them: empty for v2, `cpu,cpuacct`, `name=systemd`.
     names: String,
     mount: PathBuf,
     /// The root of the mount; inside a container, only a subtree of the hierarchy.
@@ -72,11 +70,11 @@ fn memberships(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the mounted hierarchies that this process is in; only v2 if that is mounted at [`TOP`].
 pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
-    /// Cached, because the lookup is slow with many mounts. Hierarchies do not move, even in a child's mount namespace.
+    /// Caches the mounts, whose lookup is slow if there are many. Hierarchies do not move, even in a child's mount namespace.
     static MOUNTED: OnceLock<Vec<HierarchyMount>> = OnceLock::new();
     let membership =
         skiff_sys::file::read("/proc/self/cgroup").context(|| "read /proc/self/cgroup".into())?;
-    // Avoids reading mountinfo, which is slow with many mounts.
+    // On a pure v2 host, avoid reading mountinfo, which is slow with many mounts.
     if MOUNTED.get().is_none()
         && files::is_whole_v2()
         && let Some(path) = membership.lines().find_map(|line| line.strip_prefix("0::/"))

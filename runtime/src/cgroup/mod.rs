@@ -80,10 +80,16 @@ struct Base {
 struct BaseLocation {
     /// First controller of the hierarchy, `""` for v2.
     controller: String,
-    /// Mount point.
     mount: PathBuf,
     /// The parent of our cgroups, relative to the mount.
     prefix: PathBuf,
+}
+
+/// The directory at which a cgroup path starts.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    Root,
+    Base,
 }
 
 static BASE: OnceLock<Base> = OnceLock::new();
@@ -104,7 +110,7 @@ fn base() -> &'static Base {
     })
 }
 
-/// Returns the cgroup support that is available to this process. The first call may move it into a leaf of its delegated cgroup.
+/// Returns the cgroup support that is available to this process. The first call may move the process into a leaf of its delegated cgroup.
 pub fn cgroups_available() -> Available {
     base().available.clone()
 }
@@ -143,9 +149,9 @@ fn can_limit(controller: &str) -> bool {
     !matches!(controller, "perf_event" | "misc") && !controller.contains('=')
 }
 
-/// Whether containers get their own cgroups in this v1 hierarchy. They do wherever there is a controller, even one that limits
-/// nothing. They also do in `name=systemd` if systemd runs, which would otherwise treat a container as part of the service that
-/// created it. Without systemd, named hierarchies are unused.
+/// Whether containers get their own cgroups in this v1 hierarchy. Containers get one wherever there is a controller, even one that limits
+/// nothing, and in `name=systemd` if systemd runs, which would otherwise treat a container as part of the service that created it. Without
+/// systemd, named hierarchies are unused.
 fn is_ours(hierarchy: &Hierarchy, systemd_runs: impl FnOnce() -> bool) -> bool {
     match hierarchy.controllers.first().map(String::as_str) {
         None => false,
@@ -309,11 +315,11 @@ pub(crate) struct Cgroup {
     pub version: Version,
     /// Controller (`""` for v2) and directory.
     directories: Vec<(String, PathBuf)>,
-    /// Relative to the mount point of each hierarchy.
+    /// The cgroup's path, relative to the mount point of each hierarchy.
     path: PathBuf,
     /// Number of leading components of `path` that must not be removed.
     keep: usize,
-    /// Set if systemd creates the cgroup.
+    /// The systemd unit, if systemd creates the cgroup.
     #[serde(default)]
     unit: Option<systemd::Unit>,
 }
@@ -335,7 +341,7 @@ impl Cgroup {
     /// # Errors
     /// As [`Cgroup::create`].
     pub fn ours(relative: &str) -> io::Result<Self> {
-        Self::plan(relative, false).map(Self::limiting)
+        Self::plan(relative, Origin::Base).map(Self::limiting)
     }
 
     fn limiting(mut self) -> Self {
@@ -349,7 +355,10 @@ impl Cgroup {
     /// # Errors
     /// As [`Cgroup::create`].
     pub fn at(path: &str) -> io::Result<Self> {
-        Self::plan(path, path.starts_with('/'))
+        match path.strip_prefix('/') {
+            Some(below) => Self::plan(below, Origin::Root),
+            None => Self::plan(path, Origin::Base),
+        }
     }
 
     /// Returns the cgroup that a configuration requests, managed by systemd or by us. `name` is the default.
@@ -361,7 +370,7 @@ impl Cgroup {
         let path = path.map(|path| path.to_string_lossy()).unwrap_or_default();
         match &*path {
             path if by_systemd => Self::of_systemd(path, id, spec.annotations().as_ref()),
-            // Directly under the root, to avoid creating and removing a parent each time.
+            // The default lies directly under the root, to avoid creating and removing a parent each time.
             "" => Self::at(&format!("/{name}")),
             path => Self::at(path),
         }
@@ -372,7 +381,8 @@ impl Cgroup {
         self.unit.is_some()
     }
 
-    fn plan(relative: &str, from_top: bool) -> io::Result<Self> {
+    fn plan(relative: &str, origin: Origin) -> io::Result<Self> {
+        let from_top = origin == Origin::Root;
         let relative = Path::new(relative.trim_start_matches('/'));
         // An empty path would name the root cgroup, and thus every process on the machine.
         if relative.as_os_str().is_empty()
@@ -530,8 +540,8 @@ impl Cgroup {
         opened.context(|| format!("open cgroup {dir:?}")).map(Some)
     }
 
-    /// Opens the files through which a process moves itself in with [`enter`]. Empty if it is cloned into the cgroup or must be moved
-    /// by another process.
+    /// Opens the files through which a process moves itself in with [`enter`]. Returns none if the process is cloned into the cgroup or
+    /// must be moved by another process.
     ///
     /// To move another process, the kernel blocks every fork and exit on the machine and waits for all CPUs: 4 to 20 ms after an idle
     /// period. A thread that moves itself avoids that, and a single-threaded process moves with it. v2 offers this only in threaded

@@ -14,7 +14,7 @@ use crate::error::Context;
 #[derive(Debug)]
 pub(crate) struct OomWatch<'a> {
     cgroup: &'a Cgroup,
-    /// v1: an eventfd the kernel writes to; v2: the events file, which signals changes with POLLPRI.
+    /// On v1, an eventfd that the kernel writes to; on v2, the events file, which signals changes with POLLPRI.
     fd: OwnedFd,
     /// v1: must stay open.
     _control: Option<fs::File>,

@@ -7,11 +7,11 @@ use std::{
 };
 
 use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
+    event::{PollFd, PollFlags, poll},
     process::{Pid, PidfdFlags},
 };
 
-use super::{Cgroup, Version, files};
+use super::{Cgroup, Version, files, freeze::timespec};
 use crate::error::Context;
 
 /// How long a killed process may take to vanish (it may be in the middle of a slow disk operation).
@@ -19,6 +19,13 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Typical upper bound for processes to freeze, thaw, or disappear after they exit.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The treatment of processes that are still in a cgroup at its removal.
+#[derive(Clone, Copy, PartialEq)]
+enum Remaining {
+    Kill,
+    Leave,
+}
 
 impl Cgroup {
     /// Kills every process in this cgroup and its descendants, including frozen ones and those forked meanwhile. Returns their number.
@@ -68,7 +75,7 @@ impl Cgroup {
     /// Processes whose parent is the caller must be reaped by it for the cgroup to become empty; `reap` is called for
     /// that while waiting.
     pub fn remove(&self, reap: impl FnMut()) -> io::Result<()> {
-        self.remove_with(true, reap)
+        self.remove_with(Remaining::Kill, reap)
     }
 
     /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes belong to another container
@@ -77,10 +84,10 @@ impl Cgroup {
     /// # Errors
     /// `ResourceBusy` if such processes exist.
     pub fn remove_ended(&self) -> io::Result<()> {
-        self.remove_with(false, || ())
+        self.remove_with(Remaining::Leave, || ())
     }
 
-    fn remove_with(&self, kill: bool, mut reap: impl FnMut()) -> io::Result<()> {
+    fn remove_with(&self, remaining: Remaining, mut reap: impl FnMut()) -> io::Result<()> {
         let begin = Instant::now();
         loop {
             let mut busy = None;
@@ -93,7 +100,7 @@ impl Cgroup {
                 }
             }
             let Some((dir, error)) = busy else { break };
-            let timeout = if kill || self.pids().is_empty() {
+            let timeout = if remaining == Remaining::Kill || self.pids().is_empty() {
                 KILL_TIMEOUT
             } else {
                 SETTLE_TIMEOUT
@@ -106,7 +113,7 @@ impl Cgroup {
                     )
                 });
             }
-            if kill {
+            if remaining == Remaining::Kill {
                 self.kill();
             }
             self.wait_for_one(begin + timeout);
@@ -132,11 +139,7 @@ impl Cgroup {
                 .saturating_duration_since(Instant::now())
                 .min(Duration::from_millis(100))
         };
-        let timeout = Timespec {
-            tv_sec: left.as_secs() as i64,
-            tv_nsec: left.subsec_nanos().into(),
-        };
-        let _ = poll(&mut polled, Some(&timeout));
+        let _ = poll(&mut polled, Some(&timespec(left)));
     }
 
     fn remove_empty_parents(&self) {

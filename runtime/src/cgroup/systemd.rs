@@ -28,7 +28,7 @@ const V1_CHILD_CGROUP: &str = "container";
 pub(super) struct Unit {
     slice: String,
     name: String,
-    /// Whether the system manager owns it, rather than the user's.
+    /// Whether the system manager owns the unit, rather than the user's manager.
     pub system: bool,
     /// Unit properties that the configuration requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -104,7 +104,10 @@ impl Cgroup {
         Ok(Cgroup {
             keep,
             unit: Some(unit),
-            ..Self::plan(&relative.join(V1_CHILD_CGROUP).to_string_lossy(), true)?
+            ..Self::plan(
+                &relative.join(V1_CHILD_CGROUP).to_string_lossy(),
+                super::Origin::Root,
+            )?
         })
     }
 
@@ -234,7 +237,7 @@ impl Unit {
                 ("IOAccounting", yes()),
                 ("MemoryAccounting", yes()),
                 ("TasksAccounting", yes()),
-                // Otherwise, after an OOM kill, the next container of this name would find the failed unit.
+                // Without this mode, the next container of this name would find the failed unit after an OOM kill.
                 ("CollectMode", Value::Text("inactive-or-failed".to_owned())),
             ];
             properties.extend(self.asked.iter().map(|(name, value)| (&**name, value.clone())));
@@ -264,7 +267,7 @@ impl Unit {
             manager.control_group()
         });
         told.context(|| format!("set the limits of systemd unit {}", self.name))?;
-        // systemd overwrites this file with the others, and accepts no property for it at this point.
+        // systemd overwrites `memory.oom.group` with the other files, and accepts no property for it at this point.
         if read(&group).is_ok_and(|now| now != kills_all) {
             std::fs::write(&group, &kills_all).context(|| format!("write {kills_all:?} to {group:?}"))?;
         }
@@ -311,7 +314,7 @@ pub(super) fn limits(dir: &Path) -> Properties<'static> {
         && let Some((quota, period)) = text.split_once(' ')
         && let (Some(quota), Some(period)) = (number(quota), number(period))
     {
-        // Per second. Rounded up, because the reverse conversion rounds down.
+        // systemd's quota is per second. Round it up, because the reverse conversion rounds down.
         let share = match quota {
             u64::MAX => quota,
             quota => (quota * 1_000_000).div_ceil(period.max(1)),

@@ -124,7 +124,7 @@ pub(super) struct Events {
     pub id: String,
 }
 
-/// Byte counts may end in k, m, g or t; -1 is no limit.
+/// The options of `update`. Byte counts may end in k, m, g or t; -1 is no limit.
 #[derive(Debug, Default)]
 pub(super) struct Update {
     pub resources: Option<PathBuf>,
@@ -635,7 +635,6 @@ impl Args {
             return Err(EarlyExit::Version);
         }
         if given.operands.is_empty() {
-            // List the available commands.
             return Err(EarlyExit::Help(MAIN.help(program) + &commands()));
         }
         let name = given.operand(0)?;

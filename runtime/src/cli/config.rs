@@ -592,7 +592,7 @@ mod tests {
                 v["hostname"] = "x".into();
                 v["linux"]["namespaces"].as_array_mut().unwrap().remove(1);
             }),
-            // No namespace is listed, so all are shared with the runtime.
+            // With no namespace listed, all are shared with the runtime.
             ("UTS", |v| {
                 v["hostname"] = "x".into();
                 v.as_object_mut().unwrap().remove("linux");
@@ -662,7 +662,7 @@ mod tests {
             refused(|v| {
                 v["somethingNew"] = json!({"a": 1});
                 v["linux"]["somethingNew"] = 1.into();
-                // A Windows field, and one that exists only in our types.
+                // The first field is for Windows, and the second exists only in our types.
                 v["process"]["user"]["username"] = "somebody".into();
                 v["uidMappings"] = json!([{"containerID": 0, "hostID": 0, "size": 1}]);
             }),

@@ -43,7 +43,7 @@ pub(super) struct RawModeGuard {
 }
 
 impl RawModeGuard {
-    /// Does nothing if stdin is not a terminal.
+    /// Switches the terminal on stdin to raw mode. Does nothing if stdin is not a terminal.
     pub fn new() -> Self {
         let stdin = io::stdin();
         let Ok(before) = termios::tcgetattr(&stdin) else {

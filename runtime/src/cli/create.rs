@@ -13,7 +13,8 @@ use skiff_sys::{path::straight_directory, process::Child};
 
 use super::{
     args::{Args, Create, Run},
-    config, console, foreground, lifecycle,
+    config, console, foreground,
+    lifecycle::{self, Gate},
     readiness::Readiness,
     shared_mounts::SharedMounts,
     store::{self, Entry, SavedState, Store},
@@ -38,10 +39,8 @@ struct CreatedContainer {
     saved: SavedState,
     spec: Arc<Spec>,
     child: Child,
-    /// The socket on which it waits, unless it listens at a gate for other commands.
-    gate: Option<OwnedFd>,
-    /// It has already been told to start, and its signals are being forwarded.
-    started: bool,
+    /// The connection on which the container waits, unless it listens at a gate for other commands.
+    gate: Gate,
     watch: Option<foreground::Watch>,
     console: Option<OwnedFd>,
 }
@@ -69,9 +68,9 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
         None if !args.detach => Some(foreground::Watch::new()?),
         watch => watch,
     };
-    let gate = made.gate.take();
+
     super::step(all, || "starting the container".into());
-    let relay = match lifecycle::begin(&made.entry, &made.saved, &made.spec, gate, made.started) {
+    let relay = match lifecycle::begin(&made.entry, &made.saved, &made.spec, made.gate) {
         Ok(relay) => relay,
         Err(e) => {
             creation::kill_and_reap(&made.child);
@@ -109,7 +108,7 @@ enum StartMode {
     Create,
     /// At once; its terminal goes to the console socket.
     RunDetached,
-    /// At once, with this process in the foreground.
+    /// The container starts at once, with this process in the foreground.
     Run,
 }
 
@@ -146,7 +145,9 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
     let keyring = keyring::unique_name(&args.id)?;
     let entry = store.make(&args.id)?;
     super::step(all, || format!("created state directory {:?}", entry.dir()));
-    if let Err(e) = cgroup.as_ref().map_or(Ok(()), check_vacant) {
+    if let Some(cgroup) = &cgroup
+        && let Err(e) = check_vacant(cgroup)
+    {
         entry.remove()?;
         return Err(e);
     }
@@ -166,7 +167,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
         all,
         preserve_fds: keep.count,
         started_later,
-        // In that case nothing has to happen before the start.
+        // The container can start by itself if nothing has to happen between its creation and its start.
         at_once: start_mode == StartMode::Run
             // Steps would be logged after the container's own output.
             && !all.debug
@@ -184,8 +185,11 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
             saved,
             spec,
             child: created.child,
-            gate: Some(created.gate),
-            started: created.started,
+            gate: if created.started {
+                Gate::Passed(created.gate)
+            } else {
+                Gate::Connected(created.gate)
+            },
             watch,
             console: created.console,
         }),
@@ -236,7 +240,7 @@ fn check_terminal(spec: &Spec, args: &Create, detached: bool) -> io::Result<()> 
 #[derive(Clone, Copy)]
 struct InheritedFds {
     count: u32,
-    /// The number of them that came from socket activation.
+    /// The number of inherited file descriptors that came from socket activation.
     listening: u32,
 }
 
@@ -256,7 +260,7 @@ impl InheritedFds {
 fn keep_descriptors(preserve: u32) -> io::Result<InheritedFds> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
     let listening = match (number("LISTEN_PID"), number("LISTEN_FDS")) {
-        // They are meant for another process.
+        // The listening sockets are meant for another process.
         (Some(pid), _) if pid != std::process::id() => 0,
         (_, count) => count.unwrap_or(0),
     };
@@ -275,7 +279,6 @@ pub(super) fn clamp_to_open_fds(count: u32) -> io::Result<u32> {
     Ok(count.min(numbers.max().unwrap_or(0).saturating_sub(2)))
 }
 
-/// The inputs for creating a container.
 struct CreateRequest<'a> {
     entry: &'a Entry,
     bundle: &'a Path,
@@ -286,7 +289,7 @@ struct CreateRequest<'a> {
     preserve_fds: u32,
     /// Another command starts it, not this one.
     started_later: bool,
-    /// It starts as soon as it is ready, without waiting for a start message.
+    /// Whether the container starts as soon as it is ready, without waiting for a start message.
     at_once: bool,
 }
 
@@ -358,17 +361,24 @@ impl CreateRequest<'_> {
             at_once && draft.is_some()
         })
         .map_err(attribute_to_init)
-        .context(|| "unable to start container process".into())
-        .inspect_err(|_| {
-            let _ = shared.as_ref().map(SharedMounts::undo);
-        });
+        .context(|| "unable to start container process".into());
+        if created.is_err()
+            && let Some(shared) = &shared
+        {
+            let _ = shared.undo();
+        }
         let mut created = created?;
         super::step(self.all, || "init process is ready to start".into());
         notes.append(&mut created.notes);
-        let finished = draft
-            .map_or_else(|| self.draft(&rootfs, shared.as_ref(), &created.child), Ok)
-            .and_then(|(saved, draft)| draft.publish().map(|()| saved))
-            .and_then(|saved| self.finish(&created).map(|()| saved));
+        let draft = match draft {
+            Some(draft) => Ok(draft),
+            None => self.draft(&rootfs, shared.as_ref(), &created.child),
+        };
+        let finished = draft.and_then(|(saved, draft)| {
+            draft.publish()?;
+            self.finish(&created)?;
+            Ok(saved)
+        });
         match finished {
             Ok(saved) => {
                 super::step(self.all, || "saved container state".into());
@@ -376,7 +386,9 @@ impl CreateRequest<'_> {
             }
             Err(e) => {
                 creation::kill_and_reap(&created.child);
-                let _ = shared.as_ref().map(SharedMounts::undo);
+                if let Some(shared) = &shared {
+                    let _ = shared.undo();
+                }
                 Err(e)
             }
         }
@@ -542,7 +554,7 @@ fn namespaces(linux: &Linux) -> io::Result<(u64, Vec<Join>)> {
                     fd: open_namespace(kind, path)?,
                 });
             }
-            // The process unshares these two itself, because their content depends on where it is by then.
+            // The process unshares the cgroup and time namespaces itself, because their content depends on where it is by then.
             None if matches!(kind, LinuxNamespaceType::Cgroup | LinuxNamespaceType::Time) => (),
             // The enum's discriminants are the kernel's flags.
             None => new |= kind as u64,
@@ -560,21 +572,11 @@ fn open_namespace(kind: LinuxNamespaceType, path: &Path) -> io::Result<OwnedFd> 
         "/proc/self/fd/{}",
         std::os::fd::AsRawFd::as_raw_fd(&fd.as_fd())
     ));
-    let wanted = match kind {
-        LinuxNamespaceType::Mount => "mnt",
-        LinuxNamespaceType::Network => "net",
-        LinuxNamespaceType::Cgroup => "cgroup",
-        LinuxNamespaceType::Uts => "uts",
-        LinuxNamespaceType::Ipc => "ipc",
-        LinuxNamespaceType::User => "user",
-        LinuxNamespaceType::Pid => "pid",
-        LinuxNamespaceType::Time => "time",
-    };
     let magic = rustix::fs::fstatfs(&fd)?.f_type;
     let name = name.unwrap_or_default();
     let name = name.to_string_lossy();
-    // A bind-mounted namespace shows its own path instead of such a name.
-    let other = name.contains(":[") && !name.starts_with(&format!("{wanted}:["));
+    // A bind-mounted namespace shows its own path instead of a name like `net:[…]`.
+    let other = name.contains(":[") && !name.starts_with(&format!("{kind}:["));
     if magic != NSFS_MAGIC || other {
         return Err(invalid(format!("{path:?} is not a {kind} namespace")));
     }

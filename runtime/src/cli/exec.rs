@@ -94,14 +94,14 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         die_with_parent: false,
         keyring: Some(keyring),
         preserve_fds,
-        keep_groups: container::keeps_groups(spec.annotations()),
+        groups: container::Groups::of(spec.annotations()),
         agent: Agent::of(&spec, state),
     })
     .context(|| "unable to start container process".into())?;
     super::notes(all, &running.notes);
     let pid = running.child.pid;
     if let Err(e) = announce(args, &running) {
-        // The caller would never learn of the process.
+        // Kill the process, because the caller would never learn of it.
         kill_and_reap(&running.child);
         return Err(e);
     }
@@ -122,7 +122,9 @@ fn announce(args: &args::Exec, running: &exec::Running) -> io::Result<()> {
     if let Some(socket) = &args.pidfd_socket {
         console::send_pidfd(socket, &running.child)?;
     }
-    if let (Some(socket), Some(console), true) = (&args.console_socket, &running.console, args.detach) {
+    if args.detach
+        && let (Some(socket), Some(console)) = (&args.console_socket, &running.console)
+    {
         console::send(socket, console)?;
     }
     Ok(())

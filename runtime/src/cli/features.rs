@@ -15,7 +15,7 @@ pub(super) fn version(name: &str) -> io::Result<i32> {
     if let Some(version) = libseccomp() {
         text.push_str(&format!("libseccomp: {version}\n"));
     }
-    // The feature list, in crun's format.
+    // The last line lists the features in crun's format.
     super::print_line(&(text + "+SYSTEMD +SELINUX +APPARMOR +CAP +SECCOMP +EBPF"))
 }
 

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::error::Context;
 
-/// Queues signals from its own creation on, for a process that may not exist yet.
+/// Queues signals from its own creation on, to forward them to a process that may not exist yet.
 #[derive(Debug)]
 pub(super) struct Watch {
     signals: SignalFd,
@@ -32,7 +32,7 @@ impl Watch {
     /// Blocks all signals that a process can forward.
     pub fn new() -> io::Result<Self> {
         let mut mask = SigSet::all();
-        // These report our own faults.
+        // These signals report our own faults, so they stay unblocked.
         for own in [
             Signal::SIGSEGV,
             Signal::SIGBUS,
@@ -52,13 +52,11 @@ impl Watch {
     /// Waits for `child` and forwards its readiness through `relay`. Returns its exit code, or 128 plus the signal that killed it.
     pub fn wait(&self, child: &Child, console: Option<OwnedFd>, mut relay: Option<Relay>) -> io::Result<i32> {
         let raw = console.as_ref().map(|_| RawModeGuard::new());
-        let screen = console
-            .as_ref()
-            .map(|console| {
-                console::copy_size(console);
-                connect(console, child)
-            })
-            .transpose()?;
+        let mut screen = None;
+        if let Some(console) = &console {
+            console::copy_size(console);
+            screen = Some(connect(console, child)?);
+        }
         let status = self.relay(child, console.as_ref(), &mut relay)?;
         if let Some(relay) = &relay {
             relay.pass_on_rest()?;
@@ -79,7 +77,7 @@ impl Watch {
         console: Option<&OwnedFd>,
         readiness: &mut Option<Relay>,
     ) -> io::Result<WaitStatus> {
-        // It may have exited before the watch was set up.
+        // The child may have exited before the watch was set up.
         if let Some(status) = reap(child) {
             return Ok(status);
         }
@@ -115,8 +113,8 @@ impl Watch {
                         return Ok(Some(status));
                     }
                 }
-                libc::SIGWINCH if console.is_some() => console.iter().for_each(|c| console::copy_size(c)),
-                // The kernel sends these for our own terminal.
+                libc::SIGWINCH if let Some(console) = console => console::copy_size(console),
+                // The kernel sends these signals for our own terminal, so they are not forwarded.
                 libc::SIGTTIN | libc::SIGTTOU | libc::SIGTSTP | libc::SIGURG => (),
                 signal => {
                     let _ = pidfd_signal(child.pidfd.as_fd(), signal);
@@ -162,7 +160,7 @@ fn copy(from: impl AsFd, to: impl AsFd) -> bool {
     let n = loop {
         match rustix::io::read(&from, &mut buffer) {
             Err(rustix::io::Errno::INTR) => (),
-            // Another process may have made it non-blocking.
+            // Another process may have made the descriptor non-blocking.
             Err(rustix::io::Errno::AGAIN) => drop(wait(from.as_fd(), PollFlags::IN)),
             // An error means a terminal whose other end is closed.
             Ok(0) | Err(_) => return false,

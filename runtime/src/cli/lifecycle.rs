@@ -30,13 +30,23 @@ const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Hard limit for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The gate of a created container.
+pub(super) enum Gate {
+    /// The container waits at the socket in its state directory.
+    InStore,
+    /// The container waits on this connection to its creator.
+    Connected(OwnedFd),
+    /// The container has already been told to start over this connection.
+    Passed(OwnedFd),
+}
+
 pub(super) fn start(store: &Store, id: &str) -> io::Result<i32> {
     let (entry, saved) = store.get(id)?;
     match entry.status(&saved) {
         "created" => (),
         status => return Err(unstartable(status)),
     }
-    if let Some(relay) = begin(&entry, &saved, &entry.spec()?, None, false)? {
+    if let Some(relay) = begin(&entry, &saved, &entry.spec()?, Gate::InStore)? {
         relay.wait(open(&saved)?)?;
     }
     Ok(0)
@@ -51,15 +61,8 @@ fn unstartable(status: &str) -> io::Error {
     }
 }
 
-/// Starts a created container, which waits at `gate` or else at its own gate, unless `let_go` says that it was already told to
-/// start. If a service manager expects readiness, returns a relay for the caller to wait on.
-pub(super) fn begin(
-    entry: &Entry,
-    saved: &SavedState,
-    spec: &Spec,
-    gate: Option<OwnedFd>,
-    let_go: bool,
-) -> io::Result<Option<Relay>> {
+/// Starts a created container. If a service manager expects readiness, returns a relay for the caller to wait on.
+pub(super) fn begin(entry: &Entry, saved: &SavedState, spec: &Spec, gate: Gate) -> io::Result<Option<Relay>> {
     let relay = match Readiness::wanted(entry.dir()).map(|readiness| readiness.listen(saved.pid)) {
         // Created without one.
         Some(Err(e)) if e.kind() == io::ErrorKind::NotFound => None,
@@ -68,17 +71,21 @@ pub(super) fn begin(
     let open_gate = || {
         entry.open_gate().map_err(|e| match entry.status(saved) {
             "created" => e,
-            // A concurrent command got there first.
+            // A concurrent command has changed the container's status first.
             status => unstartable(status),
         })
     };
-    let gate = gate.map_or_else(open_gate, Ok)?;
+    let is_passed = matches!(gate, Gate::Passed(_));
+    let gate = match gate {
+        Gate::InStore => open_gate()?,
+        Gate::Connected(socket) | Gate::Passed(socket) => socket,
+    };
     let annotations = spec.annotations();
     let state = |status| hooks::state(&saved.id, status, Some(saved.pid), &saved.bundle, annotations);
     // A container created by 0.1.0 sends its seccomp listener only now.
     let agent = Agent::of(spec, || state("created"));
     let agent = agent.as_ref().map(|agent| (agent, saved.pid));
-    if let_go {
+    if is_passed {
         container::started(&gate, agent)?;
     } else {
         container::start(&gate, agent)?;
@@ -126,7 +133,7 @@ pub(super) fn has_own_pid_namespace(spec: &Spec) -> bool {
 /// Thaws the cgroup if necessary: on v1, a frozen process exits only once it is thawed.
 fn wake(cgroup: &Cgroup, signal: i32) {
     if signal == libc::SIGKILL && cgroup.frozen() {
-        let _ = cgroup.freeze(false);
+        let _ = cgroup.thaw();
     }
 }
 
@@ -170,13 +177,13 @@ pub(super) fn parse_signal(text: &str) -> io::Result<i32> {
 pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<i32> {
     if !args.regex {
         match store.get(&args.id) {
-            // It was never created, or its state is lost: remove the leftovers.
+            // The container was never created, or its state is lost: remove the leftovers.
             Err(e) if args.force && e.kind() != io::ErrorKind::Unsupported => {
-                recover(store, &args.id, by_systemd)?
+                recover(store, args, by_systemd)?
             }
             found => {
                 let (entry, saved) = found?;
-                delete_one(&entry, &saved, args.force)?;
+                delete_one(&entry, &saved, args)?;
             }
         }
         return Ok(0);
@@ -187,7 +194,7 @@ pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Resu
         .iter()
         .filter(|(entry, _)| pattern.is_match(&entry.id))
     {
-        delete_one(entry, saved, args.force)?;
+        delete_one(entry, saved, args)?;
     }
     Ok(0)
 }
@@ -197,7 +204,8 @@ fn id_pattern(text: &str) -> io::Result<Regex> {
     Regex::new(text).map_err(|_| invalid(format!("{text:?} is not a regular expression")))
 }
 
-fn delete_one(entry: &Entry, saved: &SavedState, force: bool) -> io::Result<()> {
+fn delete_one(entry: &Entry, saved: &SavedState, args: &Delete) -> io::Result<()> {
+    let force = args.force;
     let mut status = entry.status(saved);
     // A process that was killed or has finished may still be exiting.
     if status == "running"
@@ -233,7 +241,7 @@ fn end(saved: &SavedState, pidfd: &OwnedFd) -> io::Result<()> {
     if ended_within(pidfd, SETTLE_TIMEOUT)? {
         return Ok(());
     }
-    // It may have been moved into a frozen v1 cgroup, where even killed processes stay. Move it back to its own, unfrozen one.
+    // The process may have been moved into a frozen v1 cgroup, where even killed processes stay. Move it back to its own, unfrozen one.
     if let Some(cgroup) = &saved.cgroup {
         cgroup.attach(saved.pid)?;
     }
@@ -246,10 +254,7 @@ fn end(saved: &SavedState, pidfd: &OwnedFd) -> io::Result<()> {
 
 /// Whether the process behind a pidfd exits within `limit`.
 fn ended_within(pidfd: &OwnedFd, limit: Duration) -> io::Result<bool> {
-    let timeout = Timespec {
-        tv_sec: limit.as_secs() as i64,
-        tv_nsec: limit.subsec_nanos().into(),
-    };
+    let timeout = Timespec::try_from(limit).map_err(io::Error::other)?;
     // A pidfd becomes readable on exit.
     let ready = poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&timeout));
     Ok(ready.context(|| "wait for the container".into())? > 0)
@@ -258,10 +263,11 @@ fn ended_within(pidfd: &OwnedFd, limit: Duration) -> io::Result<bool> {
 /// Cleans up after an interrupted creation or a damaged state file. The configuration is written before anything else is
 /// created and names the cgroup; `shared.json` records mounts in the shared namespace. An unpublished state may describe a
 /// running process.
-fn recover(store: &Store, id: &str, by_systemd: bool) -> io::Result<()> {
+fn recover(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<()> {
+    let id = &args.id;
     let entry = store.entry(id)?;
     if let Some(saved) = entry.unpublished()? {
-        return delete_one(&entry, &saved, true);
+        return delete_one(&entry, &saved, args);
     }
     if let Some(shared) = entry.shared() {
         shared.undo()?;
@@ -316,13 +322,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let entry = Store::new(Some(dir.path())).unwrap().make("a").unwrap();
         let pid = std::process::id();
-        // Its status was `created` when it was read, but its gate is gone.
+        // The container's status was `created` when it was read, but its gate is gone.
         let saved = serde_json::json!({
             "ociVersion": "1.2.0", "id": "a", "pid": pid, "startTime": exec::start_time(pid).unwrap(), "bundle": "/", "rootfs": "/",
             "created": "", "owner": 0,
         });
         let saved = serde_json::from_value(saved).unwrap();
-        let refused = begin(&entry, &saved, &Spec::default(), None, false).unwrap_err();
+        let refused = begin(&entry, &saved, &Spec::default(), Gate::InStore).unwrap_err();
         assert_eq!(refused.to_string(), "cannot start an already running container");
     }
 

@@ -1,6 +1,6 @@
 //! Parses a command line as runc's library does: options with one or two dashes, and values after `=` or in the next word.
 //!
-//! Hand-written because every invocation pays for it: a library that first builds a model of all commands took 0.2 ms and a
+//! The parser is hand-written because every invocation pays for it: a library that first builds a model of all commands took 0.2 ms and a
 //! sixth of the memory of a container start.
 
 use std::{
@@ -25,7 +25,7 @@ pub(super) struct CommandSpec {
     pub options: &'static [OptionSpec],
     /// The minimum and maximum number of operands.
     pub count: (usize, usize),
-    /// Options end at the first operand, because the rest may belong to another program.
+    /// Whether options end at the first operand, because the rest may belong to another program.
     pub in_order: bool,
 }
 
@@ -38,7 +38,6 @@ pub(super) enum EarlyExit {
     Usage(String),
     /// There is no such command.
     Unknown(String),
-    /// The version was asked for.
     Version,
 }
 
@@ -109,7 +108,7 @@ impl CommandSpec {
         if let Some(choice) = self.choice(name) {
             return given.take(choice, value.map(OsStr::from_bytes), words);
         }
-        // Bundled short options; the last may have its value attached.
+        // The word can only be bundled short options, of which the last may have its value attached.
         let unknown = || {
             let name = String::from_utf8_lossy(name);
             EarlyExit::Usage(format!("flag provided but not defined: -{name}"))

@@ -56,7 +56,7 @@ fn is_exposed() -> io::Result<bool> {
     is_writable()
 }
 
-/// Whether this process runs from a read-only mount or a sealed memfd. It inspects the file itself, which a caller cannot fake.
+/// Whether this process runs from a read-only mount or a sealed memfd. The check inspects the file itself, which a caller cannot fake.
 fn is_protected() -> io::Result<bool> {
     let place = rustix::fs::readlink(OWN_BINARY, Vec::new()).context(|| format!("read {OWN_BINARY}"))?;
     Ok(match place.to_bytes() {

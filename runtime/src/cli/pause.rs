@@ -12,7 +12,7 @@ pub(super) fn pause(store: &Store, id: &str) -> io::Result<i32> {
         "paused" => return Err(io::Error::other("container already paused")),
         _ => return Err(super::not_running()),
     }
-    cgroup(&saved)?.freeze(true).context(|| "pause".into())?;
+    cgroup(&saved)?.freeze().context(|| "pause".into())?;
     Ok(0)
 }
 
@@ -21,7 +21,7 @@ pub(super) fn resume(store: &Store, id: &str) -> io::Result<i32> {
     if entry.status(&saved) != "paused" {
         return Err(io::Error::other("container not paused"));
     }
-    cgroup(&saved)?.freeze(false).context(|| "resume".into())?;
+    cgroup(&saved)?.thaw().context(|| "resume".into())?;
     Ok(0)
 }
 

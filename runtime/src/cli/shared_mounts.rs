@@ -1,6 +1,6 @@
-//! The mounts of a container without its own mount namespace. They are visible throughout the creator's namespace and are
-//! removed with the container. All lie below one mount: the rootfs, bound onto itself. The prior state is recorded before
-//! anything is mounted, so that `delete --force` finds the mounts of an interrupted creation.
+//! The mounts of a container without its own mount namespace. These mounts are visible throughout the creator's namespace and are removed
+//! with the container. All lie below one mount: the rootfs, bound onto itself. The prior state is recorded before anything is mounted, so
+//! that `delete --force` finds the mounts of an interrupted creation.
 
 use std::{
     io,
@@ -28,12 +28,7 @@ pub(super) struct SharedMounts {
 impl SharedMounts {
     /// `None` for a container with a mount namespace.
     pub fn of(spec: &Spec, rootfs: &Path) -> io::Result<Option<Self>> {
-        let namespaces = spec.linux().as_ref().and_then(|l| l.namespaces().as_ref());
-        let own = namespaces
-            .into_iter()
-            .flatten()
-            .any(|n| n.typ() == LinuxNamespaceType::Mount);
-        if own {
+        if crate::container::listed_namespace(spec, LinuxNamespaceType::Mount).is_some() {
             return Ok(None);
         }
         Ok(Some(SharedMounts {

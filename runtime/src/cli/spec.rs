@@ -72,7 +72,7 @@ fn example(rootless: bool) -> io::Result<Spec> {
         && let Some(linux) = spec.linux_mut()
         && let Some(namespaces) = linux.namespaces_mut()
     {
-        // Omitted as in runc's example, to which users add it themselves.
+        // runc's example omits the cgroup namespace on v1 too, and users add it themselves.
         namespaces.retain(|namespace| namespace.typ() != LinuxNamespaceType::Cgroup);
     }
     Ok(spec)

@@ -3,15 +3,15 @@
 
 use std::{
     fs, io,
-    os::{
-        fd::{AsRawFd, OwnedFd},
-        unix::fs::DirBuilderExt,
-    },
+    os::{fd::OwnedFd, unix::fs::DirBuilderExt},
     path::{Path, PathBuf},
 };
 
 use oci_spec::runtime::Spec;
-use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::{
+    fs::{FlockOperation, Mode, OFlags},
+    net::SocketFlags,
+};
 use serde::{Deserialize, Serialize};
 
 use super::shared_mounts::SharedMounts;
@@ -20,7 +20,11 @@ use crate::{
     container::exec::alive,
     error::{Context, invalid},
     state::Draft,
+    wire,
 };
+
+/// The name of a container's gate in its state directory.
+const GATE: &str = "start.sock";
 
 /// All containers of one `--root`.
 #[derive(Debug)]
@@ -48,7 +52,7 @@ pub(super) struct SavedState {
     pub created: String,
     pub owner: u32,
     pub cgroup: Option<Cgroup>,
-    /// The parent of all its mounts, if it has no mount namespace of its own.
+    /// The id of the mount below which all the container's mounts lie, if it has no mount namespace of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_mount: Option<u64>,
     /// Name of the session keyring that `exec` joins. 0.1.0 wrote none.
@@ -124,8 +128,8 @@ impl Store {
         })
     }
 
-    /// Returns the default cgroup name of a container; equal ids in different stores get different names. It ends like a systemd scope
-    /// name, so that one pattern finds a container's cgroup with either cgroup driver.
+    /// Returns the default cgroup name of a container; equal ids in different stores get different names. The name ends like that of a
+    /// systemd scope, so that one pattern finds a container's cgroup with either cgroup driver.
     pub fn cgroup_name(&self, id: &str) -> String {
         if !self.is_custom_root {
             return format!("skiff-{id}.scope");
@@ -151,7 +155,7 @@ impl Store {
             .recursive(true)
             .create(&self.root)
             .context(|| format!("create {:?}", self.root))?;
-        // Under /tmp another user may have created it first.
+        // Under /tmp, another user may have created the root directory first.
         let owner = rustix::fs::lstat(&self.root)?.st_uid;
         if owner != rustix::process::geteuid().as_raw() {
             return Err(io::Error::new(
@@ -224,7 +228,6 @@ impl Entry {
         crate::state::write(&path, &serde_json::to_vec(spec)?).context(|| format!("write {path:?}"))
     }
 
-    /// Replaces the configuration.
     pub fn save_config(&self, spec: &Spec) -> io::Result<()> {
         crate::state::replace(&self.dir.join("config.json"), &serde_json::to_vec(spec)?)
     }
@@ -301,7 +304,6 @@ impl Entry {
         self.dir.with_file_name("@device-filters")
     }
 
-    /// Returns the container's state directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -311,22 +313,13 @@ impl Entry {
     }
 
     fn gate_path(&self) -> PathBuf {
-        self.dir.join("start.sock")
-    }
-
-    /// Returns a socket address that fits `sun_path`, through a link that is valid while the returned directory is open.
-    fn gate_address(&self) -> io::Result<(OwnedFd, rustix::net::SocketAddrUnix)> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir =
-            rustix::fs::open(&self.dir, flags, Mode::empty()).context(|| format!("open {:?}", self.dir))?;
-        let path = format!("/proc/self/fd/{}/start.sock", dir.as_raw_fd());
-        Ok((dir, rustix::net::SocketAddrUnix::new(path)?))
+        self.dir.join(GATE)
     }
 
     /// Creates the socket on which the new process waits for its start.
     pub fn make_gate(&self) -> io::Result<OwnedFd> {
-        let (_dir, address) = self.gate_address()?;
-        let socket = socket()?;
+        let (_dir, address) = wire::address_in(&self.dir, GATE)?;
+        let socket = wire::socket(SocketFlags::empty())?;
         rustix::net::bind(&socket, &address).context(|| format!("bind {:?}", self.gate_path()))?;
         rustix::net::listen(&socket, 4)?;
         Ok(socket)
@@ -334,8 +327,8 @@ impl Entry {
 
     /// Connects to the waiting process.
     pub fn connect_gate(&self) -> io::Result<OwnedFd> {
-        let (_dir, address) = self.gate_address()?;
-        let socket = socket()?;
+        let (_dir, address) = wire::address_in(&self.dir, GATE)?;
+        let socket = wire::socket(SocketFlags::empty())?;
         rustix::net::connect(&socket, &address).context(|| format!("connect to {:?}", self.gate_path()))?;
         Ok(socket)
     }
@@ -359,15 +352,6 @@ impl Entry {
             "running"
         }
     }
-}
-
-fn socket() -> io::Result<OwnedFd> {
-    Ok(rustix::net::socket_with(
-        rustix::net::AddressFamily::UNIX,
-        rustix::net::SocketType::STREAM,
-        rustix::net::SocketFlags::CLOEXEC,
-        None,
-    )?)
 }
 
 #[cfg(test)]

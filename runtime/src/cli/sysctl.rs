@@ -21,13 +21,7 @@ const IPC: &[&str] = &[
 /// Rejects sysctls that would change the host, in runc's wording.
 pub(super) fn check(spec: &Spec) -> io::Result<()> {
     let Some(linux) = spec.linux() else { return Ok(()) };
-    let listed = |kind| {
-        linux
-            .namespaces()
-            .iter()
-            .flatten()
-            .find(|namespace| namespace.typ() == kind)
-    };
+    let listed = |kind| crate::container::listed_namespace(spec, kind);
     for key in linux.sysctl().iter().flat_map(|map| map.keys()) {
         // Dots and slashes are interchangeable; whichever comes first is the separator.
         let name = match key.find(['.', '/']) {

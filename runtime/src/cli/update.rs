@@ -48,7 +48,7 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
         spelling::typed(change.clone(), b"").context(|| "read the resources".into())?;
     let spec = entry.spec()?;
     config::resolve_zero_pids(&mut resources, spec.version());
-    let notes = pause::cgroup(&saved)?.apply(&resources, false)?;
+    let notes = pause::cgroup(&saved)?.apply(&resources, None)?;
     super::notes(all, &notes);
     // Persist the new limits for later readers of the configuration.
     let mut spec = serde_json::to_value(spec)?;

@@ -27,7 +27,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A process that waits for its start.
 #[derive(Debug)]
 pub(crate) struct Created {
-    /// The process.
     pub child: Child,
     /// Its gate, for [`super::start`]; of no use when the plan had a gate of its own.
     pub gate: OwnedFd,
@@ -35,12 +34,12 @@ pub(crate) struct Created {
     pub console: Option<OwnedFd>,
     /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
-    /// It has already been told to start; [`super::started`] waits for the exec.
+    /// Whether the process has already been told to start; [`super::started`] waits for the exec.
     pub started: bool,
 }
 
-/// Creates a container up to the exec of its process. Calls `meanwhile` while the process sets up its mounts; it returns whether
-/// the process should start as soon as it is ready, without a start message.
+/// Creates a container up to the exec of its process. `meanwhile` is called while the process sets up its mounts, and returns whether the
+/// process should start as soon as it is ready, without a start message.
 ///
 /// # Errors
 /// Any failure in the creator or the new process. Only the cgroup is left behind.
@@ -96,8 +95,10 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
             notes,
         }),
         Err(e) => {
-            // Do this while their namespace still exists.
-            given.iter_mut().for_each(MovedDevices::take_back);
+            // Take the devices back before the kill, while their namespace still exists.
+            if let Some(given) = &mut given {
+                given.take_back();
+            }
             kill_and_reap(&child);
             Err(e)
         }
@@ -118,9 +119,8 @@ pub(crate) fn kill_and_reap(child: &Child) {
     );
 }
 
-/// Clones the child into its namespaces. Two kinds are joined before the clone: a user namespace, which must own the new ones,
-/// and a PID namespace, which only a child can enter. Namespaces over which the user namespace may have no privilege are joined
-/// before it.
+/// Clones the child into its namespaces. Two kinds are joined before the clone: a user namespace, which must own the new ones, and a PID
+/// namespace, which only a child can enter. Namespaces over which the user namespace may have no privilege are joined even earlier.
 fn make(plan: &Plan, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let find = |kind| plan.join.iter().find(|j| j.kind == kind);
     let early = [find(LinuxNamespaceType::User), find(LinuxNamespaceType::Pid)];
@@ -257,7 +257,7 @@ fn ready(
                 // All mounts are done, and hooks may take arbitrarily long.
                 rustix::net::sockopt::set_socket_timeout(socket, rustix::net::sockopt::Timeout::Recv, None)?;
                 if let Some(all) = plan.spec.hooks() {
-                    let state = creating(plan, child);
+                    let state = plan.state("creating", child.pid);
                     #[allow(deprecated, reason = "prestart hooks must still run")]
                     hooks::run("prestart", all.prestart(), &state)?;
                     hooks::run("createRuntime", all.create_runtime(), &state)?;
@@ -277,10 +277,13 @@ fn ready(
                 return Ok((console, notes));
             }
             FromChild::Failed(failure) => return Err(failure.into()),
-            FromChild::Listener => match (Agent::of(&plan.spec, || creating(plan, child)), fds.first()) {
-                (Some(agent), Some(listener)) => agent.send_listener(child.pid, listener)?,
-                _ => return Err(io::Error::other("there is no seccomp agent")),
-            },
+            FromChild::Listener => {
+                let agent = Agent::of(&plan.spec, || plan.state("creating", child.pid));
+                let (Some(agent), Some(listener)) = (agent, fds.first()) else {
+                    return Err(io::Error::other("there is no seccomp agent"));
+                };
+                agent.send_listener(child.pid, listener)?;
+            }
         }
     }
 }
@@ -317,7 +320,7 @@ fn place_in_cgroup(
 /// Sets the limits of a container. Returns notes on deviations from the configuration.
 fn limit(cgroup: &Cgroup, plan: &Plan) -> io::Result<Vec<String>> {
     match &plan.resources {
-        Some(resources) => cgroup.apply_with_filter_cache(resources, false, plan.device_filters.as_deref()),
+        Some(resources) => cgroup.apply(resources, plan.device_filters.as_deref()),
         None => Ok(Vec::new()),
     }
 }
@@ -326,11 +329,7 @@ fn limit(cgroup: &Cgroup, plan: &Plan) -> io::Result<Vec<String>> {
 fn network_namespace(plan: &Plan, child: &Child) -> io::Result<OwnedFd> {
     match plan.join.iter().find(|j| j.kind == LinuxNamespaceType::Network) {
         Some(join) => Ok(join.fd.try_clone()?),
-        None => {
-            let path = format!("/proc/{}/ns/net", child.pid);
-            let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC;
-            rustix::fs::open(&path, flags, rustix::fs::Mode::empty()).context(|| format!("open {path}"))
-        }
+        None => super::open_namespace(child.pid, "net"),
     }
 }
 
@@ -341,18 +340,13 @@ fn reason(socket: &OwnedFd) -> Option<io::Error> {
         tv_nsec: 100_000_000,
     };
     let flags = rustix::event::PollFlags::IN;
-    rustix::event::poll(&mut [rustix::event::PollFd::new(socket, flags)], Some(&soon))
-        .ok()
-        .filter(|ready| *ready > 0)?;
+    if rustix::event::poll(&mut [rustix::event::PollFd::new(socket, flags)], Some(&soon)).ok()? == 0 {
+        return None;
+    }
     match wire::receive::<FromChild>(socket) {
         Ok((FromChild::Failed(failure), _)) => Some(failure.into()),
         _ => None,
     }
-}
-
-fn creating(plan: &Plan, child: &Child) -> serde_json::Value {
-    let annotations = plan.spec.annotations();
-    hooks::state(&plan.id, "creating", Some(child.pid), &plan.bundle, annotations)
 }
 
 /// Sends a message to the child. A child that has failed and exited has left its error in the socket, which is read next.

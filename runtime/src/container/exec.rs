@@ -14,7 +14,7 @@ use rustix::{
 use skiff_sys::process::{Child, Forked, clone3};
 
 use super::{
-    Agent, FromChild, Stdio, ToChild,
+    Agent, FromChild, Groups, Stdio, ToChild,
     create::kill_and_reap,
     fork::fork_after,
     init, keyring, process,
@@ -27,35 +27,29 @@ use crate::{
     wire,
 };
 
-/// An exec request.
 #[derive(Debug)]
 pub(crate) struct Request {
     /// Process id of the container's first process.
     pub target: u32,
     /// Its start time in clock ticks since boot.
     pub target_started: u64,
-    /// Its namespaces, if it has sent them because it is non-dumpable.
+    /// The target's namespaces, if it has sent them because it is non-dumpable.
     pub namespaces: Vec<OwnedFd>,
-    /// The process to run.
     pub process: Process,
-    /// The container's cgroup.
     pub cgroup: Option<Cgroup>,
-    /// Use exactly this cgroup, with no fallback to the first process's if it accepts no more processes (v2).
+    /// Whether to use exactly `cgroup`, with no fallback to the first process's cgroup if `cgroup` accepts no more processes (v2).
     pub exact_cgroup: bool,
     /// Settings that all processes of the container share.
     pub domain: schedule::Domain,
-    /// The container's system call filter.
     pub seccomp: Option<Filter>,
-    /// Streams.
     pub stdio: Stdio,
     /// The process dies with its creator.
     pub die_with_parent: bool,
     /// Name of its session keyring; `None`: it keeps ours.
     pub keyring: Option<String>,
-    /// Number of our file descriptors, from 3 up, that it inherits.
+    /// Number of our file descriptors, from 3 up, that the process inherits.
     pub preserve_fds: u32,
-    /// It keeps our supplementary groups.
-    pub keep_groups: bool,
+    pub groups: Groups,
     /// The seccomp agent, if the filter notifies one.
     pub agent: Option<Agent>,
 }
@@ -106,7 +100,7 @@ impl Request {
             return rustix::thread::move_into_thread_name_spaces(target.as_fd(), flags);
         }
         let wanted = NAMESPACES.iter().filter(|(_, flag)| flags.contains(*flag));
-        // Look them up before `/proc` changes.
+        // Look the namespaces up before joining any, because `/proc` then changes.
         let wanted: Vec<_> = wanted.filter_map(|(kind, _)| self.shown(kind)).collect();
         wanted
             .iter()
@@ -137,8 +131,8 @@ fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
 /// Any failure, after which the process is gone. `NotFound` for a program that does not exist, with runc's text.
 pub(crate) fn exec(request: Request) -> io::Result<Running> {
     let foreign = foreign(&request)?;
-    // The order matters: opening the pidfd afterwards proves that they belong to the target, and joining by pidfd
-    // cannot reach another process.
+    // The order matters: opening the pidfd after reading the namespaces proves that they belong to the target, and joining by pidfd cannot
+    // reach another process.
     let target = open(request.target, request.target_started)?;
     let (ours, theirs) = wire::pair()?;
     // A missing cgroup is reported by the attempt to move the process.
@@ -213,7 +207,7 @@ fn prepare(
     if let Some(cgroup) = &request.cgroup
         && !cloned_into_cgroup
     {
-        // If they cannot be opened, the attempt to move the process reports the familiar error.
+        // If the files cannot be opened, the attempt to move the process reports the familiar error.
         tasks_files = cgroup.tasks_files().unwrap_or_default();
         if tasks_files.is_empty() {
             match cgroup.attach(child.pid) {
@@ -308,7 +302,7 @@ fn become_process(
             .context(|| format!("join the namespaces of process {}", request.target))?;
     }
     if foreign.iter().any(|(kind, _)| *kind == "user") {
-        init::become_root(Some(request.process.user()), request.keep_groups)?;
+        init::become_root(Some(request.process.user()), request.groups)?;
     }
     if let Some(root) = root {
         rustix::process::fchdir(&root)
@@ -330,14 +324,14 @@ fn become_process(
         _ => None,
     };
     let uid = request.process.user().uid();
-    process::streams(&request.stdio, console.as_ref(), uid, true)?;
+    process::streams(&request.stdio, console.as_ref(), uid, process::Dev::Own)?;
     drop(console);
     request.domain.enter()?;
     let setting = process::PrepareOptions {
         seccomp: request.seccomp.as_ref(),
         die_with_parent: request.die_with_parent,
         preserve_fds: request.preserve_fds,
-        keep_groups: request.keep_groups,
+        groups: request.groups,
         creator: socket.as_fd(),
         gate: None,
     };
@@ -367,11 +361,14 @@ pub(crate) fn open(pid: u32, started: u64) -> io::Result<OwnedFd> {
     let id = rustix::process::Pid::from_raw(pid as i32).ok_or_else(not_running)?;
     let fd = rustix::process::pidfd_open(id, rustix::process::PidfdFlags::empty())
         .context(|| "container not running".into())?;
-    // Check after the pidfd is open.
-    alive(pid, started).then_some(fd).ok_or_else(not_running)
+    // Check the start time only after the pidfd is open, so that both refer to the same process.
+    if !alive(pid, started) {
+        return Err(not_running());
+    }
+    Ok(fd)
 }
 
-/// Whether that process exists and is not a zombie.
+/// Whether the process with this PID and start time exists and is not a zombie.
 pub(crate) fn alive(pid: u32, started: u64) -> bool {
     skiff_sys::process::alive_since(pid) == Some(started)
 }
@@ -398,7 +395,7 @@ mod tests {
             die_with_parent: false,
             keyring: None,
             preserve_fds: 0,
-            keep_groups: false,
+            groups: Groups::Replace,
             agent: None,
         };
         request.process.set_args(Some(vec!["true".to_owned()]));

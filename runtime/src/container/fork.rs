@@ -6,10 +6,7 @@ use std::{
 };
 
 use oci_spec::runtime::Process;
-use rustix::{
-    fs::{Mode, OFlags},
-    process::{DumpableBehavior, dumpable_behavior, set_dumpable_behavior},
-};
+use rustix::process::{DumpableBehavior, dumpable_behavior, set_dumpable_behavior};
 use skiff_sys::{
     idmap::{IdRange, in_first_namespace, write_id_maps},
     process::{Child, Forked, clone3, clone3_sibling, exit, fork},
@@ -72,10 +69,7 @@ pub(crate) fn user_namespace<T>(
         write_id_maps(child.pid, uids, gids).context(|| "write the id maps of a user namespace".into())?;
         wire::send(&ours, &(), &[])?;
         wire::receive::<Result<(), Failure>>(&ours)?.0?;
-        let path = format!("/proc/{}/ns/user", child.pid);
-        let namespace = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-            .context(|| format!("open {path}"))?;
-        take(namespace, &child)
+        take(super::open_namespace(child.pid, "user")?, &child)
     };
     let taken = prepare();
     kill_and_reap(&child);
@@ -96,8 +90,10 @@ pub(crate) fn fork_after(
         drop(ours);
         let make = || {
             if may_hide(namespaces) {
-                // If this fails, the child reports it.
-                let _ = becomes.map_or(Ok(()), process::oom_score);
+                // If setting the OOM score fails, the child reports it.
+                if let Some(process) = becomes {
+                    let _ = process::oom_score(process);
+                }
                 hide()?;
             }
             enter()?;

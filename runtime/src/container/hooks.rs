@@ -42,7 +42,7 @@ pub(crate) fn state(
     state
 }
 
-/// Prepares hooks that run in the container. As in runc, those without an environment get the container's.
+/// Prepares hooks that run in the container. As in runc, a hook without an environment gets the container's.
 pub(crate) fn inside(hooks: &Option<Vec<Hook>>, environment: &[String]) -> Option<Vec<Hook>> {
     let mut hooks = hooks.clone();
     for hook in hooks.iter_mut().flatten().filter(|hook| hook.env().is_none()) {
@@ -93,8 +93,8 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
         command.env_clear();
         command.envs(env.iter().filter_map(|pair| pair.split_once('=')));
     }
-    // A file rather than a pipe, which a process that the hook leaves running may hold open. A seccomp filter may
-    // forbid creating it.
+    // The output goes to a file rather than a pipe, which a process that the hook leaves running may hold open. A seccomp filter may forbid
+    // creating the file.
     let said = rustix::fs::memfd_create("hook", rustix::fs::MemfdFlags::CLOEXEC)
         .ok()
         .map(File::from);
@@ -129,12 +129,7 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
-    let output_tail = said
-        .map(output_tail)
-        .transpose()
-        .ok()
-        .flatten()
-        .unwrap_or_default();
+    let output_tail = said.and_then(|said| output_tail(said).ok()).unwrap_or_default();
     Err(io::Error::other(describe_exit(status) + &output_tail))
 }
 

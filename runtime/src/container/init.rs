@@ -12,12 +12,14 @@ use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, User};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::{
-    FromChild, Join, Plan, Stdio, ToChild, exec, hooks, keyring, network, privileges, process, schedule,
+    FromChild, Groups, Join, Plan, Stdio, ToChild, exec, hooks, keyring, network, privileges,
+    process::{self, Dev},
+    schedule,
 };
 use crate::{
     cgroup::{self, hierarchy},
     error::{Context, Failure, invalid},
-    rootfs::{self, Cgroups, Membership, Root},
+    rootfs::{self, Cgroups, EnterOptions, Membership, Root},
     supervisor::RootFs,
     wire,
 };
@@ -25,9 +27,9 @@ use crate::{
 /// The conditions under which the new process was cloned.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloneInfo {
-    /// It was cloned into its cgroup.
+    /// Whether the process was cloned into its cgroup.
     pub in_cgroup: bool,
-    /// The creator creates the network namespace meanwhile, and sends it.
+    /// Whether the creator creates the network namespace concurrently, and sends it.
     pub awaits_network: bool,
 }
 
@@ -71,7 +73,7 @@ fn accept(gate: &OwnedFd) -> io::Result<OwnedFd> {
         };
         match wire::receive::<ToChild>(&starter) {
             Ok((ToChild::Start, _)) => return Ok(starter),
-            Ok((ToChild::Show, _)) => drop(show_namespaces(&starter)),
+            Ok((ToChild::Show, _)) => _ = show_namespaces(&starter),
             _ => (),
         }
     }
@@ -99,14 +101,7 @@ fn begin(plan: &Plan, program: process::Program, starter: &OwnedFd) -> io::Error
         return e;
     }
     if let Some(all) = plan.spec.hooks() {
-        let pid = rustix::process::getpid().as_raw_nonzero().get() as u32;
-        let state = hooks::state(
-            &plan.id,
-            "created",
-            Some(pid),
-            &plan.bundle,
-            plan.spec.annotations(),
-        );
+        let state = plan.state("created", std::process::id());
         let hooks = hooks::inside(all.start_container(), &program.environment());
         if let Err(e) = hooks::run("startContainer", &hooks, &state) {
             return e;
@@ -158,31 +153,24 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     process::early(process, &mut notes)?;
     let linux = crate::container::linux(spec);
     let propagation = linux.rootfs_propagation().as_deref();
-    let volatile = crate::rootfs::is_volatile(spec);
-    let keep_groups = super::keeps_groups(spec.annotations());
+    let groups = Groups::of(spec.annotations());
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let mut root = None;
     if plan.has_user_namespace() {
-        // The path may be accessible only to the host's root, which we still are.
+        // Mount the root before `become_root`: its path may be accessible only to the host's root, which we still are.
         if let Some(tree) = &plan.prepared_root {
             root = Some(Root::mount_prepared(tree, &plan.mountpoint)?);
         } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
-            root = Some(Root::mount(
-                &plan.rootfs,
-                &plan.mountpoint,
-                propagation,
-                mounts,
-                volatile,
-            )?);
+            root = Some(Root::mount(&plan.rootfs, &plan.mountpoint, Some(spec))?);
         }
-        become_root(Some(process.user()), keep_groups)?;
+        become_root(Some(process.user()), groups)?;
     }
     let _ = rustix::process::setsid();
     if let Some(name) = &plan.keyring {
         keyring::join(name, &mut notes)?;
     }
 
-    if plan.owns_uts() {
+    if plan.has_namespace(LinuxNamespaceType::Uts) {
         if let Some(name) = plan.spec.hostname() {
             nix::unistd::sethostname(name).context(|| format!("set the host name {name:?}"))?;
         }
@@ -193,7 +181,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     }
     let awaited = clone_info.awaits_network;
     let without_loopback = if awaited {
-        // The creator has brought it up, unless it has many v1 directories to create.
+        // The creator has brought loopback up, unless it has many v1 directories to create.
         !clone_info.in_cgroup
     } else {
         plan.new & libc::CLONE_NEWNET as u64 != 0
@@ -221,7 +209,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             end_with_creator(socket)?;
             Root::mount_shared(dir)?
         }
-        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, propagation, mounts, volatile)?,
+        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, Some(spec))?,
     };
     if awaited {
         root.enter_network_with(enter_network);
@@ -233,7 +221,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         .iter()
         .any(|mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2")));
     root.show_cgroups(Membership::new(move || {
-        // No earlier: the kernel memory for the mounts so far would be charged to the new cgroup, which takes time.
+        // Join no earlier: the kernel memory for the mounts so far would be charged to the new cgroup, which takes time.
         if !clone_info.in_cgroup {
             let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(socket)? else {
                 return Err(invalid("expected Go"));
@@ -247,7 +235,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             None => hierarchy::own(),
         };
         let hierarchies = seen.unwrap_or_default();
-        // Not created by the clone, because its root would be the creator's cgroup.
+        // The clone cannot create the cgroup namespace, because its root would be the creator's cgroup.
         if own_cgroup_namespace {
             nix::sched::unshare(CloneFlags::CLONE_NEWCGROUP)
                 .context(|| "unshare the cgroup namespace".into())?;
@@ -280,7 +268,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
     if process.cwd() != Path::new("/") {
         root.make_directory(process.cwd());
     }
-    // This must precede anything that the container runs.
+    // Entering the network namespace and the cgroup must precede anything that the container runs.
     root.enter_network()?;
     root.join_cgroup()?;
     let mut limits = Limits {
@@ -292,14 +280,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         limits.wait()?;
         wire::send(socket, &FromChild::NeedHooks, &[])?;
         expect(socket, &ToChild::HooksDone)?;
-        let pid = rustix::process::getpid().as_raw_nonzero().get() as u32;
-        let state = hooks::state(
-            &plan.id,
-            "creating",
-            Some(pid),
-            &plan.bundle,
-            plan.spec.annotations(),
-        );
+        let state = plan.state("creating", std::process::id());
         rustix::process::fchdir(root.as_fd()).context(|| "enter the root file system".into())?;
         let environment = process.env().as_deref().unwrap_or_default();
         let hooks = hooks::inside(all.create_container(), environment);
@@ -310,7 +291,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
             let (ours, theirs) = process::terminal(root.as_fd(), *size, *relayed, process.user().uid())?;
             wire::send(socket, &FromChild::Console, &[ours.as_fd()])?;
             let path = format!("/proc/self/fd/{}", theirs.as_raw_fd());
-            // It would replace the host's console for good.
+            // In a shared `/dev`, the bind would replace the host's console for good.
             if !rootfs::mounts::shares_dev(mounts) {
                 root.console(Path::new(&path))
                     .context(|| "bind the terminal to /dev/console".into())?;
@@ -329,17 +310,22 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         .as_ref()
         .and_then(|r| r.readonly())
         .unwrap_or(false);
-    notes.extend(root.enter(readonly, propagation, plan.no_pivot)?);
+    notes.extend(root.enter(EnterOptions {
+        readonly,
+        propagation,
+        no_pivot: plan.no_pivot,
+    })?);
 
     limits.wait()?;
-    process::streams(&plan.stdio, console.as_ref(), process.user().uid(), makes_devices)?;
+    let dev = if makes_devices { Dev::Own } else { Dev::Bound };
+    process::streams(&plan.stdio, console.as_ref(), process.user().uid(), dev)?;
     drop(console);
     schedule::Domain::of(&plan.spec).enter()?;
     let setting = process::PrepareOptions {
         seccomp: plan.seccomp.as_ref(),
         die_with_parent: plan.die_with_parent,
         preserve_fds: plan.preserve_fds,
-        keep_groups,
+        groups,
         creator: socket.as_fd(),
         gate: plan.gate.as_ref().map(AsFd::as_fd),
     };
@@ -388,19 +374,17 @@ impl Plan {
 
     /// Whether the container has a new or joined user namespace other than the creator's.
     pub(super) fn has_user_namespace(&self) -> bool {
-        self.new & libc::CLONE_NEWUSER as u64 != 0
-            || self.join.iter().any(|j| j.kind == LinuxNamespaceType::User)
+        self.has_namespace(LinuxNamespaceType::User)
     }
 
     /// Whether the container lacks its own mount namespace.
     fn shares_mounts(&self) -> bool {
-        self.new & libc::CLONE_NEWNS as u64 == 0
-            && !self.join.iter().any(|j| j.kind == LinuxNamespaceType::Mount)
+        !self.has_namespace(LinuxNamespaceType::Mount)
     }
 
-    fn owns_uts(&self) -> bool {
-        self.new & libc::CLONE_NEWUTS as u64 != 0
-            || self.join.iter().any(|j| j.kind == LinuxNamespaceType::Uts)
+    /// Whether the clone creates, or the process joins, a namespace of this kind. The enum's discriminants are the kernel's flags.
+    fn has_namespace(&self, kind: LinuxNamespaceType) -> bool {
+        self.new & kind as u64 != 0 || self.join.iter().any(|j| j.kind == kind)
     }
 }
 
@@ -415,23 +399,23 @@ fn enter_namespaces(plan: &Plan) -> io::Result<()> {
         rustix::thread::move_into_link_name_space(join.fd.as_fd(), None)
             .context(|| format!("join the {} namespace", join.kind))?;
     }
-    // Do this while we own our /proc files; after a user change they belong to the host's root.
+    // Create the time namespace while we own our /proc files; after a user change they belong to the host's root.
     if plan.wants(LinuxNamespaceType::Time) {
         time_namespace(&super::linux(&plan.spec))?;
     }
     Ok(())
 }
 
-/// Whether we are already in that namespace.
+/// Whether we are already in the namespace of `join`.
 fn is_ours(join: &Join) -> io::Result<bool> {
     let ours = rustix::fs::stat(format!("/proc/self/ns/{}", join.kind))?;
     let theirs = rustix::fs::fstat(&join.fd)?;
     Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }
 
-/// Switches to root of a new user namespace, or to `user` if root is not mapped; until then our ids are unmapped. Drops the
-/// supplementary groups unless `keep_groups` is set.
-pub(crate) fn become_root(user: Option<&User>, keep_groups: bool) -> io::Result<()> {
+/// Switches to root of a new user namespace, or to `user` if root is not mapped; until then our ids are unmapped. Drops the supplementary
+/// groups unless `groups` keeps them.
+pub(crate) fn become_root(user: Option<&User>, groups: Groups) -> io::Result<()> {
     use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
     let set_group = |gid: u32| setresgid(Gid::from_raw(gid), Gid::from_raw(gid), Gid::from_raw(gid));
     let set_user = |uid: u32| setresuid(Uid::from_raw(uid), Uid::from_raw(uid), Uid::from_raw(uid));
@@ -446,7 +430,7 @@ pub(crate) fn become_root(user: Option<&User>, keep_groups: bool) -> io::Result<
         (done, _) => done,
     }
     .context(|| "become user 0 of the user namespace".into())?;
-    if keep_groups {
+    if groups == Groups::Keep {
         return Ok(());
     }
     match setgroups(&[]) {
@@ -478,7 +462,8 @@ fn time_namespace(linux: &Linux) -> io::Result<()> {
 
 /// Sets one sysctl of the current namespaces; `key` with dots or slashes.
 pub(crate) fn set_sysctl(key: &str, value: &str) -> io::Result<()> {
-    // Whichever comes first is the separator, and the other is swapped with it (net/ipv4/conf/eth0.1/…, net.ipv4.conf.eth0/1.…).
+    // Of dot and slash, whichever comes first is the separator, and the other is swapped with it (net/ipv4/conf/eth0.1/…,
+    // net.ipv4.conf.eth0/1.…).
     let path: String = match key.find(['.', '/']) {
         Some(at) if key.as_bytes()[at] == b'.' => key
             .chars()

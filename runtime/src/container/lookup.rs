@@ -9,7 +9,6 @@ use std::{
 
 use rustix::fs::Stat;
 
-/// The runtime's own binary.
 const OWN_BINARY: &str = "/proc/self/exe";
 
 /// The search path for a process without `PATH`.
@@ -21,11 +20,9 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// `NotFound` and `PermissionDenied` with runc's text: `exec: "foo": executable file not found in $PATH`.
 pub(super) fn executable(name: &str, env: &[String], cwd: &Path) -> io::Result<PathBuf> {
     let refuse = |kind: io::ErrorKind, why: &str| io::Error::new(kind, format!("exec: {name:?}: {why}"));
+    let not_found = || refuse(io::ErrorKind::NotFound, "executable file not found in $PATH");
     if name.is_empty() {
-        return Err(refuse(
-            io::ErrorKind::NotFound,
-            "executable file not found in $PATH",
-        ));
+        return Err(not_found());
     }
     if name.contains('/') {
         let path = cwd.join(name);
@@ -53,10 +50,7 @@ pub(super) fn executable(name: &str, env: &[String], cwd: &Path) -> io::Result<P
     if denied {
         return Err(refuse(io::ErrorKind::PermissionDenied, "permission denied"));
     }
-    Err(refuse(
-        io::ErrorKind::NotFound,
-        "executable file not found in $PATH",
-    ))
+    Err(not_found())
 }
 
 fn check(path: &Path) -> io::Result<()> {

@@ -42,27 +42,32 @@ pub(crate) use self::{
 use std::{
     borrow::Cow,
     collections::HashMap,
+    fmt::Display,
     io,
     os::fd::{AsFd, OwnedFd},
     path::PathBuf,
     sync::Arc,
 };
 
-use oci_spec::runtime::{Linux, LinuxNamespaceType, LinuxResources, Spec};
+use oci_spec::runtime::{Linux, LinuxNamespace, LinuxNamespaceType, LinuxResources, Spec};
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::{cgroup::Cgroup, error::Failure, seccomp::Filter, supervisor::RootFs};
+use crate::{
+    cgroup::Cgroup,
+    error::{Context, Failure},
+    seccomp::Filter,
+    supervisor::RootFs,
+};
 
 /// Everything that is decided before a container's first process exists.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// Container id.
     pub id: String,
     /// The configuration, shared with the creator.
     pub spec: Arc<Spec>,
     /// The base of relative paths in the configuration.
     pub bundle: PathBuf,
-    /// Root file system.
     pub rootfs: RootFs,
     /// The root file system, if the creator has already mounted it.
     pub prepared_root: Option<OwnedFd>,
@@ -70,17 +75,12 @@ pub(crate) struct Plan {
     pub mountpoint: PathBuf,
     /// Namespaces to create (`CLONE_NEW*`).
     pub new: u64,
-    /// Namespaces to join.
     pub join: Vec<Join>,
     /// Its cgroup, which need not exist.
     pub cgroup: Option<Cgroup>,
-    /// The cgroup's limits.
     pub resources: Option<LinuxResources>,
-    /// The cache file of loaded device filters.
     pub device_filters: Option<PathBuf>,
-    /// Compiled system call filter.
     pub seccomp: Option<Filter>,
-    /// Streams of the process.
     pub stdio: Stdio,
     /// The process dies with its creator.
     pub die_with_parent: bool,
@@ -96,10 +96,16 @@ pub(crate) struct Plan {
     pub gate: Option<OwnedFd>,
 }
 
+impl Plan {
+    /// Returns the container's state for hooks and the seccomp agent.
+    fn state(&self, status: &str, pid: u32) -> serde_json::Value {
+        hooks::state(&self.id, status, Some(pid), &self.bundle, self.spec.annotations())
+    }
+}
+
 /// A namespace to join.
 #[derive(Debug)]
 pub(crate) struct Join {
-    /// The namespace type.
     pub kind: LinuxNamespaceType,
     /// An open `/proc/<pid>/ns/<kind>`.
     pub fd: OwnedFd,
@@ -117,14 +123,11 @@ pub(crate) enum Stdio {
     },
     /// Descriptors; a missing one is `/dev/null`.
     Files {
-        /// Read by the process.
         stdin: Option<OwnedFd>,
-        /// Written by it.
         stdout: Option<OwnedFd>,
-        /// Written by it.
         stderr: Option<OwnedFd>,
     },
-    /// Inherited from the creator.
+    /// The streams are inherited from the creator.
     Inherit,
 }
 
@@ -141,6 +144,12 @@ pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
 pub(crate) fn has_new_namespace(linux: &Linux, kind: LinuxNamespaceType) -> bool {
     let mut namespaces = linux.namespaces().iter().flatten();
     namespaces.any(|n| n.typ() == kind && n.path().is_none())
+}
+
+/// Returns the first entry of this kind in a configuration's list of namespaces.
+pub(crate) fn listed_namespace(spec: &Spec, kind: LinuxNamespaceType) -> Option<&LinuxNamespace> {
+    let namespaces = spec.linux().as_ref()?.namespaces().as_ref()?;
+    namespaces.iter().find(|namespace| namespace.typ() == kind)
 }
 
 /// A message from the new process to its creator.
@@ -167,12 +176,12 @@ enum ToChild {
     Mapped,
     /// Its network namespace is attached.
     Network,
-    /// Its cgroup is ready. The process is either in it or moves itself in through the attached files.
+    /// The cgroup is ready. The process is either in it or moves itself in through the attached files.
     Go,
     HooksDone,
     /// The creator has recorded enough to remove this process, which may go on to wait at its own gate.
     Kept,
-    /// Requests the file descriptors of its namespaces.
+    /// Requests the file descriptors of the process's namespaces.
     Show,
     Start,
 }
@@ -213,10 +222,27 @@ pub(crate) fn namespaces(gate: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     Ok(crate::wire::receive::<()>(&gate)?.1)
 }
 
-/// Whether crun's annotation is set with which engines let a container keep the caller's supplementary groups.
-pub(crate) fn keeps_groups(annotations: &Option<HashMap<String, String>>) -> bool {
-    let value = annotations
-        .as_ref()
-        .and_then(|all| all.get("run.oci.keep_original_groups"));
-    value.is_some_and(|value| value != "0")
+/// Opens `/proc/<process>/ns/<kind>`.
+pub(crate) fn open_namespace(process: impl Display, kind: &str) -> io::Result<OwnedFd> {
+    let path = format!("/proc/{process}/ns/{kind}");
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+    rustix::fs::open(&path, flags, Mode::empty()).context(|| format!("open {path}"))
+}
+
+/// The treatment of the creator's supplementary groups in a new process.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Groups {
+    Keep,
+    Replace,
+}
+
+impl Groups {
+    /// Reads crun's annotation with which engines let a container keep the caller's supplementary groups.
+    pub fn of(annotations: &Option<HashMap<String, String>>) -> Self {
+        let key = "run.oci.keep_original_groups";
+        match annotations.as_ref().and_then(|all| all.get(key)) {
+            Some(value) if value != "0" => Self::Keep,
+            _ => Self::Replace,
+        }
+    }
 }

@@ -1,8 +1,7 @@
 //! Moves host network devices into a container's network namespace, renames them, restores their addresses and sets them
 //! up. Source: OCI runtime-spec, config-linux.md, "Network Devices".
 //!
-//! The runtime does not move them back when the container exits: the kernel returns physical devices and deletes virtual
-//! ones.
+//! The runtime does not move the devices back when the container exits: the kernel returns physical devices and deletes virtual ones.
 
 use std::{
     collections::HashMap,
@@ -131,14 +130,7 @@ impl NetlinkNamespace {
         }
         let addresses = self.addresses(index)?;
         let before = to.links()?;
-        self.set(
-            index,
-            vec![
-                LinkAttribute::NetNsFd(to.namespace.as_fd().as_raw_fd()),
-                LinkAttribute::IfName(wanted.to_owned()),
-            ],
-            false,
-        )?;
+        self.move_link(index, to, wanted)?;
         let (index, new) = to
             .links()?
             .into_iter()
@@ -151,11 +143,7 @@ impl NetlinkNamespace {
             })
             .ok_or_else(|| io::Error::other("the device disappeared during the move"))?;
         if let Err(e) = to.settle(index, addresses) {
-            let back = vec![
-                LinkAttribute::NetNsFd(self.namespace.as_fd().as_raw_fd()),
-                LinkAttribute::IfName(name.to_owned()),
-            ];
-            let _ = to.set(index, back, false);
+            let _ = to.move_link(index, self, name);
             return Err(e);
         }
         Ok(new)
@@ -171,18 +159,24 @@ impl NetlinkNamespace {
             )
             .context(|| "restore its addresses".into())?;
         }
-        self.set(index, Vec::new(), true)
-            .context(|| "bring the device up".into())
+        let mut link = LinkMessage::default();
+        link.header.flags = LinkFlags::Up;
+        link.header.change_mask = LinkFlags::Up;
+        self.set(index, link).context(|| "bring the device up".into())
     }
 
-    fn set(&self, index: u32, attributes: Vec<LinkAttribute>, up: bool) -> io::Result<()> {
+    /// Moves a device into the namespace `to`, under the name `name`.
+    fn move_link(&self, index: u32, to: &NetlinkNamespace, name: &str) -> io::Result<()> {
         let mut link = LinkMessage::default();
+        link.attributes = vec![
+            LinkAttribute::NetNsFd(to.namespace.as_raw_fd()),
+            LinkAttribute::IfName(name.to_owned()),
+        ];
+        self.set(index, link)
+    }
+
+    fn set(&self, index: u32, mut link: LinkMessage) -> io::Result<()> {
         link.header.index = index;
-        link.attributes = attributes;
-        if up {
-            link.header.flags = LinkFlags::Up;
-            link.header.change_mask = LinkFlags::Up;
-        }
         self.ask(RouteNetlinkMessage::SetLink(link), NLM_F_ACK).map(drop)
     }
 

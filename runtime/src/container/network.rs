@@ -1,16 +1,13 @@
 //! Creates a container's network namespace concurrently with its process.
 //!
-//! Creating it takes as long as all other namespaces and half of the mounts together. So the creator, which would otherwise
-//! wait, creates it while the new process sets up the mounts that do not depend on it.
+//! Creating a network namespace takes as long as all other namespaces and half of the mounts together. So the creator, which would
+//! otherwise wait, creates it while the new process sets up the mounts that do not depend on it.
 
 use std::{io, os::fd::OwnedFd};
 
 use nix::sched::CloneFlags;
 use oci_spec::runtime::LinuxNamespaceType;
-use rustix::{
-    fs::{Mode, OFlags},
-    thread::{LinkNameSpaceType, move_into_link_name_space},
-};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::Plan;
 use crate::error::Context;
@@ -72,6 +69,5 @@ pub(super) fn enter(namespace: &OwnedFd) -> io::Result<()> {
 
 /// Opens the calling thread's network namespace.
 fn current() -> io::Result<OwnedFd> {
-    let path = "/proc/thread-self/ns/net";
-    rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).context(|| format!("open {path}"))
+    super::open_namespace("thread-self", "net")
 }

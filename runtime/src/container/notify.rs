@@ -54,12 +54,7 @@ impl Agent {
 /// Connects to a Unix socket and sends `text` with a descriptor.
 pub(crate) fn send_descriptor(path: &std::path::Path, text: &[u8], fd: &OwnedFd) -> io::Result<()> {
     let address = rustix::net::SocketAddrUnix::new(path)?;
-    let stream = rustix::net::socket_with(
-        rustix::net::AddressFamily::UNIX,
-        rustix::net::SocketType::STREAM,
-        rustix::net::SocketFlags::CLOEXEC,
-        None,
-    )?;
+    let stream = crate::wire::socket(rustix::net::SocketFlags::empty())?;
     rustix::net::connect(&stream, &address).context(|| format!("connect to {path:?}"))?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);

@@ -7,13 +7,17 @@ use oci_spec::runtime::{
 };
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
-use super::fork::hide;
-use crate::{error::Context, rootfs::Root, supervisor::RootFs};
+use super::{Groups, fork::hide};
+use crate::{
+    error::Context,
+    rootfs::{EnterOptions, Root},
+    supervisor::RootFs,
+};
 
 /// Sets resource limits. Without CAP_SYS_RESOURCE, a hard limit above ours is clamped to ours, with a note.
 pub(super) fn rlimits(limits: &[PosixRlimit], notes: &mut Vec<String>) -> io::Result<()> {
     for limit in limits {
-        let resource = resource(limit.typ());
+        let resource = nix_resource(limit.typ()) as u32;
         match skiff_sys::process::set_rlimit(resource, limit.soft(), limit.hard()) {
             Err(e) if e.raw_os_error() == Some(libc::EPERM) => {
                 let (_, hard) = nix::sys::resource::getrlimit(nix_resource(limit.typ()))?;
@@ -54,25 +58,22 @@ fn nix_resource(typ: PosixRlimitType) -> nix::sys::resource::Resource {
     }
 }
 
-fn resource(typ: PosixRlimitType) -> u32 {
-    nix_resource(typ) as u32
-}
-
 /// Changes to the user: groups (unless the creator's are kept), group, user. Capabilities are kept for
 /// [`capabilities`].
-pub(super) fn user(user: &User, keep_groups: bool) -> io::Result<()> {
+pub(super) fn user(user: &User, supplementary: Groups) -> io::Result<()> {
     use rustix::{
         process::{Gid, Uid},
         thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
     };
-    // This process has one thread. (The C library would look for others, and might find those of the creator.)
+    // The per-thread calls suffice, because this process has one thread. The C library would look for others, and might find those of the
+    // creator.
     let extra = user.additional_gids().iter().flatten();
     let groups: Vec<Gid> = extra.clone().map(|g| Gid::from_raw(*g)).collect();
-    match if keep_groups {
-        Ok(())
-    } else {
-        set_thread_groups(&groups)
-    } {
+    let applied = match supplementary {
+        Groups::Keep => Ok(()),
+        Groups::Replace => set_thread_groups(&groups),
+    };
+    match applied {
         // A user namespace made without privilege may not set groups at all.
         Err(rustix::io::Errno::PERM) if groups.is_empty() => (),
         done => done.context(|| {
@@ -99,7 +100,7 @@ pub(super) fn bounding(asked: Option<&LinuxCapabilities>) -> io::Result<()> {
         match rustix::thread::remove_capability_from_bounding_set(one) {
             // Past the last capability of this kernel.
             Err(rustix::io::Errno::INVAL) => break,
-            // We may not drop it, but it is not in the set anyway.
+            // We may not drop the capability, but it is not in the set anyway.
             Err(rustix::io::Errno::PERM)
                 if !rustix::thread::capability_is_in_bounding_set(one).unwrap_or(true) => {}
             done => done.context(|| format!("drop capability {bit} from the bounding set"))?,
@@ -142,7 +143,7 @@ pub(super) fn capabilities(
         effective: effective | besides,
         inheritable,
     };
-    // Enforce the kernel's rule ourselves: it would not apply it to the capabilities in `besides`.
+    // Effective capabilities must be permitted. Enforce that here, because the kernel would accept the capabilities in `besides`.
     let applied = if permitted.contains(effective) {
         rustix::thread::set_capabilities(None, sets)
     } else {
@@ -151,7 +152,8 @@ pub(super) fn capabilities(
     applied.context(|| "unable to apply caps".into())?;
     rustix::thread::clear_ambient_capability_set().context(|| "clear ambient capabilities".into())?;
     for one in wanted(LinuxCapabilities::ambient).intersection(have).iter() {
-        // The kernel's rule, in runc's wording. Otherwise the exec would pass on the capabilities in `besides`.
+        // Ambient capabilities must be permitted. Enforce that here, in runc's wording, or the exec would pass on the capabilities in
+        // `besides`.
         let raised = if permitted.contains(one) {
             rustix::thread::configure_capability_in_ambient_set(one, true)
         } else {
@@ -171,8 +173,11 @@ pub(crate) const AMBIENT_NOTE_PREFIX: &str = "can't raise ambient capability";
 /// right to trace every process on the host. The caller must be in its own mount namespace.
 pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
     hide()?;
-    Root::mount(&RootFs::Dir(root.to_owned()), root, None, &[], false)?.enter(true, None, false)?;
-    super::become_root(None, false)?;
+    Root::mount(&RootFs::Dir(root.to_owned()), root, None)?.enter(EnterOptions {
+        readonly: true,
+        ..Default::default()
+    })?;
+    super::become_root(None, Groups::Replace)?;
     bounding(None)?;
     capabilities(None, CapabilitySet::empty(), &mut Vec::new())
 }

@@ -15,7 +15,7 @@ use rustix::{
     thread::CapabilitySet,
 };
 
-use super::{FromChild, Stdio, fork::hide, lookup, privileges, schedule};
+use super::{FromChild, Groups, Stdio, fork::hide, lookup, privileges, schedule};
 use crate::{
     error::{Context, invalid},
     lsm, rootfs,
@@ -25,13 +25,20 @@ use crate::{
 
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 
+/// The origin of a container's `/dev`. One that is bound from elsewhere may lack the null device.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Dev {
+    Own,
+    Bound,
+}
+
 /// Sets `oomScoreAdj`, which children inherit.
 pub(super) fn oom_score(process: &Process) -> io::Result<()> {
     let Some(score) = process.oom_score_adj().map(|score| score.to_string()) else {
         return Ok(());
     };
     match fs::write(OOM_SCORE, &score) {
-        // A non-dumpable process cannot write it, but has inherited it.
+        // A non-dumpable process cannot write the score, but has inherited it.
         Err(_) if fs::read_to_string(OOM_SCORE).is_ok_and(|now| now.trim_end() == score) => Ok(()),
         done => done,
     }
@@ -78,15 +85,11 @@ fn label_next(files: &[&str], value: &str, module: &str, notes: &mut Vec<String>
 }
 
 /// Connects the standard streams of a process of user `uid`. With a terminal, `console` is the slave, which becomes the controlling
-/// terminal. Call it in the container's root; `has_null` is false if its `/dev` is bound from elsewhere.
-pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, has_null: bool) -> io::Result<()> {
+/// terminal. Call it in the container's root.
+pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, dev: Dev) -> io::Result<()> {
     if let Some(console) = console {
         rustix::process::ioctl_tiocsctty(console).context(|| "take the controlling terminal".into())?;
-        return connect([
-            Some(console.as_fd()),
-            Some(console.as_fd()),
-            Some(console.as_fd()),
-        ]);
+        return connect([Some(console.as_fd()); 3]);
     }
     let mut fds = match stdio {
         Stdio::Files {
@@ -100,11 +103,11 @@ pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, has_nu
     for fd in &mut fds {
         let Some(open) = *fd else { continue };
         let found = rustix::fs::fstat(open).context(|| "inspect the standard streams".into())?;
-        if has_null && rootfs::is_null(&found) {
+        if dev == Dev::Own && rootfs::is_null(&found) {
             // This is the host's /dev/null, whose mode and owner the container's root could change.
             *fd = None;
         } else if FileType::from_raw_mode(found.st_mode).is_fifo() && found.st_uid != uid {
-            // Only the owner can reopen it by name (/dev/stdout and so on). If the chown fails, the pipe is still usable.
+            // Only the owner can reopen a pipe by name (/dev/stdout and so on). If the chown fails, the pipe is still usable.
             let _ = rustix::fs::fchown(open, Some(Uid::from_raw(uid)), None);
         }
     }
@@ -157,17 +160,15 @@ pub(super) struct Program {
 /// The inputs of [`prepare`] besides the process itself.
 #[derive(Debug)]
 pub(super) struct PrepareOptions<'a> {
-    /// System call filter.
     pub seccomp: Option<&'a Filter>,
     /// The process dies with its creator.
     pub die_with_parent: bool,
-    /// Number of file descriptors, from 3 up, that it inherits.
+    /// Number of file descriptors, from 3 up, that the process inherits.
     pub preserve_fds: u32,
-    /// It keeps the supplementary groups of the creator.
-    pub keep_groups: bool,
+    pub groups: Groups,
     /// The socket on which the creator is notified of readiness.
     pub creator: BorrowedFd<'a>,
-    /// The socket on which it waits for its start, if that is not the creator's.
+    /// The socket on which the process waits for its start, if that is not the creator's.
     pub gate: Option<BorrowedFd<'a>>,
 }
 
@@ -205,7 +206,7 @@ pub(super) fn prepare(
     let keep: Vec<_> = [setting.creator].into_iter().chain(setting.gate).collect();
     skiff_sys::process::close_from(3 + setting.preserve_fds, &keep)?;
     privileges::bounding(process.capabilities().as_ref())?;
-    privileges::user(user, setting.keep_groups)?;
+    privileges::user(user, setting.groups)?;
     // The filter is loaded last, or it would have to allow our remaining calls. Without no_new_privs, loading needs a capability.
     let for_filter = if setting.seccomp.is_some() && !no_new_privs {
         CapabilitySet::SYS_ADMIN
@@ -301,7 +302,6 @@ impl Program {
         }
     }
 
-    /// Returns the program's environment.
     pub fn environment(&self) -> Vec<String> {
         let pairs = self.env.iter();
         pairs.map(|pair| pair.to_string_lossy().into_owned()).collect()
@@ -331,7 +331,7 @@ fn open_master(root: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let open = |path: &str, flags| skiff_sys::path::open_in_root(root, Path::new(path), flags, Mode::empty());
     let flags = OFlags::RDWR | OFlags::NOCTTY;
     let opened = open("/dev/pts/ptmx", flags);
-    // In the host's /dev that node has mode 0. Users open the device 5:2, which finds the devpts beside it.
+    // In the host's /dev, `pts/ptmx` has mode 0. Users open the device 5:2, which finds the devpts beside it.
     if opened
         .as_ref()
         .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)

@@ -12,7 +12,7 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 use skiff_sys::{descriptors, notify::Call};
 
 /// Bounds the search for a socket's duplicates and epoll sets, which costs two calls per descriptor because the kernel does not say who
-/// refers to a file. Between full searches it covers the likely numbers: the kernel always assigns the lowest free one.
+/// refers to a file. Between full searches, only the likely numbers are searched: the kernel always assigns the lowest free one.
 #[derive(Default)]
 pub(super) struct Search {
     next_full: Option<Instant>,
@@ -52,14 +52,14 @@ impl Caller {
     }
 
     pub fn file(&self, fd: RawFd) -> io::Result<OwnedFd> {
-        // rustix asserts this.
+        // rustix panics on a negative descriptor.
         if fd < 0 {
             return Err(rustix::io::Errno::BADF.into());
         }
         Ok(pidfd_getfd(&self.pidfd, fd, PidfdGetfdFlags::empty())?)
     }
 
-    /// Puts `new` wherever the caller has `old`, its descriptor `fd`. Returns the numbers of that and its duplicates.
+    /// Puts `new` wherever the caller has `old`, which is its descriptor `fd`. Returns the numbers of `fd` and its duplicates.
     pub fn replace(
         &self,
         call: &Call<'_>,
@@ -84,7 +84,7 @@ impl Caller {
                 Err(_) => (),
             }
         }
-        // Last, so that an interrupted call finds the old socket when it is restarted.
+        // `fd` is replaced last, so that an interrupted call finds the old socket when it is restarted.
         numbers.push(fd);
         let inode = rustix::fs::fstat(old)?.st_ino;
         for &number in &numbers {
@@ -101,7 +101,7 @@ impl Caller {
                 let set = self.file(set)?;
                 match descriptors::watch_as(set.as_fd(), new.as_fd(), number, Some(entry)) {
                     Ok(()) => sets.push(set),
-                    // The set has several descriptors.
+                    // The epoll set has several descriptors, and already got the entry through another one.
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (),
                     Err(error) => return Err(error),
                 }
@@ -140,7 +140,7 @@ fn read(path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the events and the data in a line about this descriptor.
+/// Returns the events and the data of an epoll set's fdinfo line, if the line is about this descriptor and inode.
 fn epoll_entry(line: &str, fd: RawFd, inode: u64) -> Option<(u32, u64)> {
     let (number, rest) = line.strip_prefix("tfd:")?.trim_ascii_start().split_once(' ')?;
     if number.parse() != Ok(fd) || field(rest, "ino:", 16)? != inode {

@@ -81,7 +81,11 @@ pub(super) fn read(thread: i32, base: usize, bytes: &mut [u8]) -> nix::Result<()
         &mut [IoSliceMut::new(bytes)],
         &[RemoteIoVec { base, len }],
     )?;
-    (got == len).then_some(()).ok_or(nix::Error::EFAULT)
+    if got == len {
+        Ok(())
+    } else {
+        Err(nix::Error::EFAULT)
+    }
 }
 
 /// Parses a `struct sockaddr`. A mapped address becomes IPv4.

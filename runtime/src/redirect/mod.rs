@@ -7,11 +7,12 @@
 //!   the kernel connects  ◄── continue ─────
 //! ```
 //!
-//! The supervisor loads the filter into itself, so containers and execs inherit it below any profile of their own. The redirector is
-//! a separate process, because either may block on a file system that the pod serves. It is the supervisor's sibling, because pausing a
-//! pod stops all descendants, and a caller cannot stop before it has its answer. Each exits with the other.
+//! The supervisor loads the filter into itself, so containers and execs inherit it below any profile of their own. The redirector is a
+//! separate process, because either may block on a file system that the pod serves. The redirector is the supervisor's sibling, because
+//! pausing a pod stops all descendants, and a caller cannot stop before it has its answer. Each of the two exits with the other.
 //!
-//! This is not access control. A caller that changes the address after it was read gains nothing: it may have sockets of both namespaces.
+//! Redirection is not access control. A caller that changes the address after it was read gains nothing: it may have sockets of both
+//! namespaces.
 
 mod caller;
 mod calls;
@@ -45,7 +46,8 @@ pub struct Redirect {
     pub namespace: PathBuf,
     /// A file with lines `host CIDR` and `cluster CIDR`. The first match decides, and the default is the host.
     pub routes: PathBuf,
-    /// Why the pod runs without redirection. The supervisor sets it if the kernel refuses, and does not try if it is set.
+    /// The reason why the pod runs without redirection. The supervisor sets it if the kernel refuses, and does not try if it is already
+    /// set.
     pub obstacle: Option<String>,
 }
 
@@ -81,7 +83,8 @@ impl Redirector {
         Ok(Self(ours))
     }
 
-    /// Answers a request for a socket of the host's namespace, to which the redirector cannot return. Fails if that has exited.
+    /// Answers the redirector's request for a socket of the host's namespace, to which it cannot return. Fails if the redirector has
+    /// exited.
     pub fn answer(&self) -> io::Result<()> {
         let (kind, reply) = wire::receive::<Kind>(&self.0)?;
         if let (Ok(socket), [reply]) = (kind.create(), &reply[..]) {
@@ -97,7 +100,7 @@ impl AsFd for Redirector {
     }
 }
 
-/// The redirector's process. It first tries on a `socket` of the supervisor what it will do to those of the pod.
+/// Runs the redirector's process, which first tries on a `socket` of the supervisor the calls that it will make on those of the pod.
 fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> io::Result<()> {
     process::close_inherited(&[link.as_fd()])?;
     skiff_sys::title::set(c"skiff-connect")?;

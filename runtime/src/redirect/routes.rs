@@ -17,7 +17,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Routes {
-    /// Each with whether it is the cluster's.
+    /// The address ranges in file order, each with whether it is the cluster's.
     ranges: Vec<(IpNet, bool)>,
     loaded: Option<Instant>,
     /// The cookie of the namespace.

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::wire;
 
-/// The supervisor may itself be waiting for a process of the pod.
+/// The longest wait for a socket from the supervisor, which may itself be waiting for a process of the pod.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Server<'a> {
@@ -38,7 +38,7 @@ struct Server<'a> {
     search: Search,
     /// The cookie of the host's namespace.
     host: u64,
-    /// The numbers at which any process got a socket. Calls on the others pass to the host without a look at the socket.
+    /// The descriptor numbers at which any process got a replacement. Calls on other numbers pass to the host without a look at the socket.
     replaced: BTreeSet<RawFd>,
 }
 
@@ -65,7 +65,7 @@ pub(super) fn serve(
         if !polled[0].revents().is_empty() || polled[1].revents().contains(PollFlags::HUP) {
             return Ok(());
         }
-        // This and the answer fail if the caller got a signal.
+        // Receiving and answering a call fail if the caller got a signal.
         let Ok(call) = Call::receive(listener.as_fd()) else {
             continue;
         };
@@ -85,7 +85,7 @@ impl Server<'_> {
         let (fd, ip) = (call.args[0] as RawFd, to.ip());
         let connects = call.number == libc::SYS_connect;
         let is_for_cluster = self.routes.is_cluster(ip);
-        // Other datagrams leave as a pod's do, so that a resolver can await several servers on one socket.
+        // Datagrams to other addresses leave as a pod's do, so that a resolver can await several servers on one socket.
         let needs_host = connects
             || ip.is_loopback()
             || ip.is_unspecified()
@@ -103,7 +103,7 @@ impl Server<'_> {
         let Some((caller, old)) = found else { return Ok(()) };
         call.check_waiting()?;
         if is_for_cluster && old.kind.is_udp && !connects && old.is_expected(to)? {
-            // Moving it would take a server off the host's network.
+            // Moving this socket would take a server off the host's network.
             return Err(Errno::NETUNREACH.into());
         }
         let new = if is_for_cluster {

@@ -1,4 +1,4 @@
-//! A socket of the pod, and the making of its equal in another namespace.
+//! Inspects a socket of the pod, and creates an equivalent one in another namespace.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ pub(super) struct Kind {
 }
 
 impl Kind {
-    /// Creates such a socket in this process's namespace.
+    /// Creates a socket of this kind in this process's namespace.
     pub fn create(self) -> io::Result<OwnedFd> {
         let family = if self.is_v6 {
             AddressFamily::INET6
@@ -66,8 +66,9 @@ impl Socket {
         })
     }
 
-    /// Whether others may expect this UDP socket, which is about to send `to`, where it is: it has received, has a peer, or has a port that
-    /// the program chose. If not, it may lose its port, because the kernel tells the two kinds of port apart only by what a disconnect keeps.
+    /// Whether peers may rely on this UDP socket, which is about to send `to`, staying in its namespace: it has received, has a peer, or
+    /// has a port that the program chose. The check may cost the socket an automatic port, because the kernel tells the two kinds of port
+    /// apart only by what a disconnect keeps.
     pub fn is_expected(&self, to: SocketAddr) -> io::Result<bool> {
         if net::getpeername(&self.file).is_ok() || sockopt::has_received(self.file.as_fd()) {
             return Ok(true);

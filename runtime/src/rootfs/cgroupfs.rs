@@ -13,7 +13,7 @@ use skiff_sys::{
     path::{Kind, make_in_root},
 };
 
-use super::{Cgroups, Root, fd_path, mounts, options::Options};
+use super::{Cgroups, Depth, Root, fd_path, mounts, options::Options};
 use crate::{
     cgroup::hierarchy::{Hierarchy, TOP},
     error::Context,
@@ -62,7 +62,7 @@ impl Root<'_> {
         } else {
             let tmpfs = Options {
                 data: vec!["mode=755".into()],
-                // Made read-only once it is populated.
+                // The tmpfs is made read-only once it is populated.
                 set: options.initial_attributes(),
                 ..Default::default()
             };
@@ -76,7 +76,7 @@ impl Root<'_> {
             let Some(name) = h.mount.file_name() else { continue };
             if let Err(e) = show(&h, &tree, name) {
                 let _ = rustix::fs::unlinkat(&tree, name, AtFlags::REMOVEDIR);
-                // It is mounted, but hidden by another mount.
+                // The hierarchy is mounted, but hidden by another mount.
                 if e.kind() == io::ErrorKind::NotFound {
                     continue;
                 }
@@ -95,7 +95,7 @@ impl Root<'_> {
             }
         }
         // Set the attributes of all hierarchies at once.
-        mounts::attributes(&tree, options.set, options.clear, true)
+        mounts::attributes(&tree, options.set, options.clear, Depth::Recursive)
             .context(|| "set mount attributes".into())?;
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Root<'_> {
     /// symlinks. Recreating those would take a file system and a dozen calls.
     fn host_names(&mut self, destination: &Path) -> io::Result<OwnedFd> {
         let target = make_in_root(self.fd.as_fd(), destination, Kind::Directory)?;
-        let tree = super::open_tree(Path::new(TOP), false)?;
+        let tree = super::open_tree(Path::new(TOP), Depth::Single)?;
         let alone = MountAttr {
             set: MOUNT_ATTR_RDONLY,
             propagation: libc::MS_PRIVATE,

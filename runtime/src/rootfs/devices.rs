@@ -8,12 +8,9 @@ use std::{
 
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType};
 use rustix::fs::{FileType, Mode, OFlags};
-use skiff_sys::{
-    mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr},
-    path::{Kind, make_in_root, open_in_root},
-};
+use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
-use super::{Root, options::Options};
+use super::{Depth, Root, options::Options, set_read_only};
 use crate::error::{Context, invalid};
 
 /// Devices every container gets. Source: OCI runtime-spec, config-linux.md, "Default Devices".
@@ -47,7 +44,7 @@ struct Device<'a> {
 impl Root<'_> {
     /// Creates the devices with mknod, or binds them from the host if that is denied (in a user namespace).
     pub fn devices(&mut self, asked: &[LinuxDevice]) -> io::Result<()> {
-        // Create the nodes with their exact modes.
+        // Clear the umask, to create the nodes with their exact modes.
         let umask = rustix::process::umask(Mode::empty());
         let made = self.make_devices(asked);
         rustix::process::umask(umask);
@@ -115,12 +112,8 @@ impl Root<'_> {
         if !self.readonly_dev {
             return Ok(());
         }
-        let readonly = MountAttr {
-            set: MOUNT_ATTR_RDONLY,
-            ..Default::default()
-        };
         let dev = open_in_root(self.fd.as_fd(), Path::new("/dev"), OFlags::PATH, Mode::empty())?;
-        mount_setattr(dev.as_fd(), &readonly).context(|| "make /dev read-only".into())
+        set_read_only(&dev, Depth::Single).context(|| "make /dev read-only".into())
     }
 
     fn device(&mut self, device: &Device<'_>, parent: &mut Option<(PathBuf, OwnedFd)>) -> io::Result<()> {
@@ -166,7 +159,7 @@ impl Root<'_> {
                 // A user namespace may make some nodes (0:0) and open none of them.
                 let _ = rustix::fs::unlinkat(parent, name, rustix::fs::AtFlags::empty());
             }
-            // These are also returned if the node already exists.
+            // The kernel also returns these errors if the node already exists.
             Err(rustix::io::Errno::PERM | rustix::io::Errno::EXIST | rustix::io::Errno::ROFS) => {
                 let found = self.existing(device.path)?;
                 let kind = found.map(|found| FileType::from_raw_mode(found.st_mode));
@@ -211,8 +204,7 @@ impl Root<'_> {
     }
 }
 
-/// Whether a node can be opened. One on a file system mounted `nodev` (every one made in a user namespace) exists but
-/// cannot be opened.
+/// Whether a node can be opened. A node on a file system mounted `nodev` (every one made in a user namespace) exists but cannot be opened.
 fn usable(parent: &OwnedFd, name: &std::ffi::OsStr, kind: FileType) -> bool {
     kind == FileType::Fifo
         || !matches!(

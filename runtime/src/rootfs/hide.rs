@@ -8,12 +8,9 @@ use std::{
 };
 
 use rustix::fs::{FileType, Mode, OFlags, Stat};
-use skiff_sys::{
-    mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr},
-    path::open_in_root,
-};
+use skiff_sys::path::open_in_root;
 
-use super::{Root, attach, copy_of, mounts, options::Options};
+use super::{Depth, Root, attach, copy_of, mounts, open_path, options::Options, set_read_only};
 use crate::error::{Context, invalid};
 
 /// Whether the file is the null device, whatever its name.
@@ -45,9 +42,8 @@ impl MaskSources {
         match &mut self.null {
             Some(null) => Ok(null),
             missing => {
-                let null = mounts::host("/dev/null")?;
-                // No container can have replaced the host's, but check anyway, in case the runtime itself uses a
-                // container's.
+                let null = open_path(Path::new("/dev/null"))?;
+                // No container can have replaced the host's /dev/null, but check anyway, in case the runtime itself uses a container's.
                 check_null(&null)?;
                 Ok(missing.insert(null))
             }
@@ -57,7 +53,7 @@ impl MaskSources {
     /// Returns a detached mount of an empty directory.
     fn empty(&mut self) -> io::Result<OwnedFd> {
         if let Some(empty) = &self.empty {
-            return copy_of(empty, false);
+            return copy_of(empty, Depth::Single);
         }
         let options = Options {
             data: vec!["mode=755".into(), "nr_inodes=2".into()],
@@ -65,11 +61,7 @@ impl MaskSources {
         };
         let tmpfs = mounts::new_file_system("tmpfs", Some(Path::new("tmpfs")), &options)
             .context(|| "mount an empty tmpfs".into())?;
-        let change = MountAttr {
-            set: MOUNT_ATTR_RDONLY,
-            ..Default::default()
-        };
-        mount_setattr(tmpfs.as_fd(), &change)?;
+        set_read_only(&tmpfs, Depth::Single)?;
         // Later masks are clones of the attached mount.
         self.empty = Some(tmpfs.try_clone()?);
         Ok(tmpfs)
@@ -95,7 +87,7 @@ impl Root<'_> {
             let cover = if FileType::from_raw_mode(rustix::fs::fstat(&target)?.st_mode).is_dir() {
                 self.covers.empty()?
             } else {
-                copy_of(self.covers.null()?, false)?
+                copy_of(self.covers.null()?, Depth::Single)?
             };
             attach(&cover, &target).context(|| format!("mask {path:?}"))?;
         }
@@ -106,15 +98,8 @@ impl Root<'_> {
         let Some(target) = self.open_if_there(path)? else {
             return Ok(());
         };
-        let copy = copy_of(&target, true)?;
-        mount_setattr(
-            copy.as_fd(),
-            &MountAttr {
-                set: MOUNT_ATTR_RDONLY,
-                recursive: true,
-                ..Default::default()
-            },
-        )?;
+        let copy = copy_of(&target, Depth::Recursive)?;
+        set_read_only(&copy, Depth::Recursive)?;
         attach(&copy, &target)
     }
 

@@ -24,6 +24,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use oci_spec::runtime::Spec;
 use rustix::{
     fs::{FileType, Mode, OFlags},
     mount::{MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags},
@@ -41,28 +42,51 @@ use crate::{
 const MAX_OPTIONS_BYTES: usize = 4000;
 
 /// A container's root while it is being assembled.
-#[derive(Debug)]
 pub(crate) struct Root<'a> {
     /// Its directory, on top of everything mounted there so far.
     fd: OwnedFd,
-    /// Whether the mount namespace is shared with other processes.
-    shared: bool,
+    /// The relation of the mount namespace to the creator's.
+    namespace: MountNamespace,
     /// Looks up our cgroups on first use.
     membership: Option<Membership<'a>>,
     /// Enters the network namespace when a mount first needs it.
-    network: Option<Enter<'a>>,
-    /// Whether changes to the other mounts of this namespace stay private to it.
-    apart: bool,
+    network: Option<Box<dyn FnOnce() -> io::Result<()> + 'a>>,
     /// Whether to make `/dev` read-only once the devices exist.
     readonly_dev: bool,
     /// The sources of binds that were copied in advance, by their index in the mount list.
     sources: std::collections::HashMap<usize, OwnedFd>,
     /// Whether device nodes that this process creates are usable (false in a user namespace).
     own_devices: bool,
-    /// Sources for masking paths.
     covers: hide::MaskSources,
     /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum MountNamespace {
+    /// The creator's own namespace, which other processes use too.
+    Shared,
+    /// A new namespace in which other mounts stay peers of the host's, so that changes to them propagate.
+    Peer,
+    /// A new namespace in which changes to other mounts stay private.
+    Isolated,
+}
+
+/// Whether an operation covers one mount, or all mounts below it too.
+#[derive(Clone, Copy, PartialEq)]
+enum Depth {
+    Single,
+    Recursive,
+}
+
+/// The settings of [`Root::enter`].
+#[derive(Default)]
+pub(crate) struct EnterOptions<'a> {
+    pub readonly: bool,
+    /// The configuration's `rootfsPropagation`.
+    pub propagation: Option<&'a str>,
+    /// Whether to move the root instead of pivoting.
+    pub no_pivot: bool,
 }
 
 /// Our cgroups, known only after the creator has moved us into them. That takes milliseconds, during which the other mounts are set
@@ -75,7 +99,7 @@ pub(crate) struct Membership<'a> {
 /// The cgroups this process is in.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cgroups {
-    /// With their paths on the host.
+    /// The hierarchies, with the cgroups' paths on the host.
     pub hierarchies: Vec<Hierarchy>,
     /// This process is the root of a cgroup namespace.
     pub own_namespace: bool,
@@ -85,7 +109,7 @@ pub(crate) struct Cgroups {
 }
 
 impl<'a> Membership<'a> {
-    /// `join` waits for the move and returns the cgroups.
+    /// Defers `join`, which waits for the move and returns the cgroups, to the first use.
     pub fn new(join: impl FnOnce() -> io::Result<Cgroups> + 'a) -> Self {
         Membership {
             join: Some(Box::new(join)),
@@ -101,42 +125,21 @@ impl<'a> Membership<'a> {
     }
 }
 
-struct Enter<'a>(Box<dyn FnOnce() -> io::Result<()> + 'a>);
-
-impl std::fmt::Debug for Enter<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Enter")
-    }
-}
-
-impl std::fmt::Debug for Membership<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Membership")
-            .field("known", &self.known)
-            .finish_non_exhaustive()
-    }
-}
-
 impl<'a> Root<'a> {
     /// Binds the root file system onto itself in the caller's shared mount namespace. Mounts below it are removed with it and
     /// propagate nowhere else.
     pub fn mount_shared(dir: &Path) -> io::Result<Self> {
-        let tree = open_tree(dir, true).context(|| format!("open the root file system {dir:?}"))?;
-        let private = MountAttr {
-            propagation: libc::MS_PRIVATE,
-            recursive: true,
-            ..Default::default()
-        };
-        mount_setattr(tree.as_fd(), &private).context(|| "make the root file system private".into())?;
+        let tree = open_rootfs(dir)?;
+        set_tree_propagation(&tree, libc::MS_PRIVATE)
+            .context(|| "make the root file system private".into())?;
         attach(&tree, &open_path(dir)?).context(|| format!("mount the root file system {dir:?}"))?;
-        Ok(Self::at(tree, true, false))
+        Ok(Self::at(tree, MountNamespace::Shared))
     }
 
-    fn at(fd: OwnedFd, shared: bool, apart: bool) -> Self {
+    fn at(fd: OwnedFd, namespace: MountNamespace) -> Self {
         Root {
             fd,
-            shared,
-            apart,
+            namespace,
             membership: None,
             network: None,
             readonly_dev: false,
@@ -148,23 +151,19 @@ impl<'a> Root<'a> {
     }
 
     /// Mounts the root file system. `at` is an existing directory, used as the mount point of an overlay.
-    pub fn mount(
-        rootfs: &RootFs,
-        at: &Path,
-        propagation: Option<&str>,
-        mounts: &[oci_spec::runtime::Mount],
-        volatile: bool,
-    ) -> io::Result<Self> {
+    pub fn mount(rootfs: &RootFs, at: &Path, spec: Option<&Spec>) -> io::Result<Self> {
+        let propagation = spec.and_then(|spec| spec.linux().as_ref()?.rootfs_propagation().as_deref());
+        let mounts = spec.and_then(|spec| spec.mounts().as_deref()).unwrap_or_default();
         let path = match rootfs {
             RootFs::Dir(dir) => dir.clone(),
             RootFs::Overlay { .. } => at.to_owned(),
         };
         let sources = propagation::propagating_sources(mounts, &path, propagation);
-        let apart = propagation::isolate(&path, propagation)?;
+        let namespace = propagation::isolate(&path, propagation)?;
         match rootfs {
             RootFs::Dir(dir) => {
-                let tree = open_tree(dir, true).context(|| format!("open the root file system {dir:?}"))?;
-                if !apart {
+                let tree = open_rootfs(dir)?;
+                if namespace == MountNamespace::Peer {
                     propagation::isolate_tree(&tree)?;
                 }
                 attach(&tree, &open_path(dir)?).context(|| format!("mount the root file system {dir:?}"))?;
@@ -175,12 +174,12 @@ impl<'a> Root<'a> {
                 work,
                 userxattr,
             } => {
-                mount_overlay_with(at, lower, upper, work, *userxattr, volatile)?;
+                mount_overlay_with(at, lower, upper, work, *userxattr, spec)?;
             }
         }
         Ok(Self {
             sources,
-            ..Self::at(open_path(&path)?, false, apart)
+            ..Self::at(open_path(&path)?, namespace)
         })
     }
 
@@ -189,7 +188,7 @@ impl<'a> Root<'a> {
         attach(tree, open_path(at)?).context(|| format!("mount the root file system at {at:?}"))?;
         let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
         rustix::mount::mount_change("/", slave).context(|| "set the propagation of /".into())?;
-        Ok(Self::at(open_path(at)?, false, true))
+        Ok(Self::at(open_path(at)?, MountNamespace::Isolated))
     }
 
     /// Sets the lookup of the cgroups that a mount of type `cgroup` shows.
@@ -199,17 +198,23 @@ impl<'a> Root<'a> {
 
     /// Sets the callback that enters the network namespace, which is still being created and determines what some mounts show.
     pub fn enter_network_with(&mut self, enter: impl FnOnce() -> io::Result<()> + 'a) {
-        self.network = Some(Enter(Box::new(enter)));
+        self.network = Some(Box::new(enter));
     }
 
     /// Enters the network namespace, unless a mount has done so.
     pub fn enter_network(&mut self) -> io::Result<()> {
-        self.network.take().map_or(Ok(()), |enter| enter.0())
+        match self.network.take() {
+            Some(enter) => enter(),
+            None => Ok(()),
+        }
     }
 
     /// Waits until this process is in its cgroup, unless a mount has done so.
     pub fn join_cgroup(&mut self) -> io::Result<()> {
-        self.membership.as_mut().map_or(Ok(()), |m| m.known().map(drop))
+        if let Some(membership) = &mut self.membership {
+            membership.known()?;
+        }
+        Ok(())
     }
 
     /// The root's directory.
@@ -244,7 +249,7 @@ impl<'a> Root<'a> {
         let root = std::fs::read_link(fd_path(&self.fd))?;
         let mounts =
             std::fs::read_to_string("/proc/self/mountinfo").context(|| "read the mount table".into())?;
-        // Submounts first. Source: proc_pid_mountinfo(5).
+        // The reverse order puts submounts first. Source: proc_pid_mountinfo(5).
         for line in mounts.lines().rev() {
             let kind = line.split(" - ").nth(1).and_then(|rest| rest.split(' ').next());
             let Some(at) = line.split(' ').nth(4).map(unescape) else {
@@ -254,14 +259,16 @@ impl<'a> Root<'a> {
                 continue;
             }
             // The host keeps it. An unmount propagates through the parent mount.
-            if let (false, Some(parent)) = (self.apart, at.parent()) {
+            if self.namespace != MountNamespace::Isolated
+                && let Some(parent) = at.parent()
+            {
                 propagation::change_containing_mount(parent, MountPropagationFlags::DOWNSTREAM)?;
             }
             let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
             let taken = rustix::mount::mount_change(&at, slave)
                 .and_then(|()| rustix::mount::unmount(&at, UnmountFlags::DETACH));
             match taken {
-                // Already unmounted with its parent, or hidden by another mount.
+                // NOENT means that the mount was unmounted with its parent, or is hidden by another mount.
                 Ok(()) | Err(rustix::io::Errno::NOENT) => (),
                 // A user namespace cannot unmount its parent's mounts, so cover this one.
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::PERM) => {
@@ -276,19 +283,19 @@ impl<'a> Root<'a> {
     }
 
     /// Makes the root the calling process's `/` and detaches everything else.
-    pub fn enter(self, readonly: bool, propagation: Option<&str>, no_pivot: bool) -> io::Result<Vec<String>> {
+    pub fn enter(self, options: EnterOptions<'_>) -> io::Result<Vec<String>> {
         self.protect_dev()?;
-        if no_pivot && !self.shared {
+        if options.no_pivot && self.namespace != MountNamespace::Shared {
             self.unmount_host_proc_and_sys()?;
         }
         let old = open_path(Path::new("/"))?;
         rustix::process::fchdir(&self.fd).context(|| "enter the root file system".into())?;
-        if self.shared {
+        if self.namespace == MountNamespace::Shared {
             // The other mounts are not ours to unmount.
             rustix::process::chroot(".").context(|| "chroot".into())?;
-        } else if no_pivot {
+        } else if options.no_pivot {
             // On an initramfs there is no old root that pivot_root could move away.
-            if !self.apart {
+            if self.namespace == MountNamespace::Peer {
                 // Moved onto a shared mount, it would cover the host's root too.
                 propagation::change_containing_mount(Path::new("/"), MountPropagationFlags::DOWNSTREAM)?;
             }
@@ -299,7 +306,7 @@ impl<'a> Root<'a> {
             // unmounting it is seen nowhere else, and that is unmounted.
             rustix::process::pivot_root(".", ".").context(|| "pivot_root".into())?;
             rustix::process::fchdir(&old).context(|| "enter the old root".into())?;
-            if !self.apart {
+            if self.namespace == MountNamespace::Peer {
                 let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
                 rustix::mount::mount_change(".", slave).context(|| "make the old root a slave".into())?;
             }
@@ -307,14 +314,10 @@ impl<'a> Root<'a> {
         }
         rustix::process::chdir("/").context(|| "chdir to /".into())?;
         let root = open_path(Path::new("/"))?;
-        if readonly {
-            let change = MountAttr {
-                set: skiff_sys::mount::MOUNT_ATTR_RDONLY,
-                ..Default::default()
-            };
-            mount_setattr(root.as_fd(), &change).context(|| "make the root file system read-only".into())?;
+        if options.readonly {
+            set_read_only(&root, Depth::Single).context(|| "make the root file system read-only".into())?;
         }
-        if let Some(word) = propagation.and_then(Propagation::parse) {
+        if let Some(word) = options.propagation.and_then(Propagation::parse) {
             rustix::mount::mount_change("/", word.flags()).context(|| "set the propagation of /".into())?;
         }
         Ok(self.notes)
@@ -331,28 +334,47 @@ fn fd_path(fd: &OwnedFd) -> PathBuf {
 }
 
 /// A detached copy of the mount at `source`.
-pub(crate) fn open_tree(source: &Path, recursive: bool) -> io::Result<OwnedFd> {
+fn open_tree(source: &Path, depth: Depth) -> io::Result<OwnedFd> {
     let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
+    flags.set(OpenTreeFlags::AT_RECURSIVE, depth == Depth::Recursive);
     Ok(rustix::mount::open_tree(rustix::fs::CWD, source, flags)?)
+}
+
+fn open_rootfs(dir: &Path) -> io::Result<OwnedFd> {
+    open_tree(dir, Depth::Recursive).context(|| format!("open the root file system {dir:?}"))
 }
 
 /// A detached read-only mount of `path`: through it, neither the contents nor the mode can be changed.
 pub(crate) fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
-    let mount = open_tree(path, false)?;
-    let read_only = MountAttr {
-        set: skiff_sys::mount::MOUNT_ATTR_RDONLY,
-        ..Default::default()
-    };
-    mount_setattr(mount.as_fd(), &read_only)?;
+    let mount = open_tree(path, Depth::Single)?;
+    set_read_only(&mount, Depth::Single)?;
     Ok(mount)
 }
 
+fn set_read_only(mount: &OwnedFd, depth: Depth) -> io::Result<()> {
+    let change = MountAttr {
+        set: skiff_sys::mount::MOUNT_ATTR_RDONLY,
+        recursive: depth == Depth::Recursive,
+        ..Default::default()
+    };
+    mount_setattr(mount.as_fd(), &change)
+}
+
+/// Sets the propagation type (`MS_PRIVATE`, `MS_SLAVE`) of a mount and of all mounts below it.
+fn set_tree_propagation(tree: &OwnedFd, propagation: u64) -> io::Result<()> {
+    let change = MountAttr {
+        propagation,
+        recursive: true,
+        ..Default::default()
+    };
+    mount_setattr(tree.as_fd(), &change)
+}
+
 /// Returns a detached bind mount of an open file.
-fn copy_of(file: &OwnedFd, recursive: bool) -> io::Result<OwnedFd> {
+fn copy_of(file: &OwnedFd, depth: Depth) -> io::Result<OwnedFd> {
     let mut flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
-    flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
+    flags.set(OpenTreeFlags::AT_RECURSIVE, depth == Depth::Recursive);
     Ok(rustix::mount::open_tree(file, "", flags)?)
 }
 
@@ -383,15 +405,14 @@ pub fn mount_overlay(
     work: &Path,
     userxattr: bool,
 ) -> io::Result<()> {
-    mount_overlay_with(at, lower, upper, work, userxattr, false)
+    mount_overlay_with(at, lower, upper, work, userxattr, None)
 }
 
-/// The annotation that, if `true`, mounts a container's overlay `volatile`, for a writable layer that ends with the container. Nothing
-/// on it is ever synced, and its work directory cannot be used again. Otherwise the unmount syncs the layer's whole file system.
+/// The annotation that, if `true`, mounts a container's overlay `volatile`, for a writable layer that ends with the container. Nothing on a
+/// volatile overlay is ever synced, and its work directory cannot be used again. Otherwise the unmount syncs the layer's whole file system.
 pub const VOLATILE_ROOT: &str = "dev.skiff.volatile-root";
 
-/// Reads [`VOLATILE_ROOT`].
-pub(crate) fn is_volatile(spec: &oci_spec::runtime::Spec) -> bool {
+fn is_volatile(spec: &Spec) -> bool {
     let value = spec.annotations().as_ref().and_then(|all| all.get(VOLATILE_ROOT));
     value.is_some_and(|value| value == "true")
 }
@@ -402,9 +423,10 @@ fn mount_overlay_with(
     upper: &Path,
     work: &Path,
     userxattr: bool,
-    volatile: bool,
+    spec: Option<&Spec>,
 ) -> io::Result<()> {
-    let volatile = if volatile { ",volatile" } else { "" };
+    let is_volatile = spec.is_some_and(is_volatile);
+    let volatile = if is_volatile { ",volatile" } else { "" };
     let by_path = overlay_options(
         lower.iter().map(|p| escape(p)),
         &escape(upper),

@@ -20,9 +20,10 @@ use skiff_sys::{
 };
 
 use super::{
-    Root, attach, fd_path, open_path, open_tree,
+    Depth, Root, attach, fd_path, open_tree,
     options::{Options, SUPERBLOCK},
     procfs::is_procfs,
+    set_read_only, set_tree_propagation,
 };
 use crate::{
     error::{Context, invalid},
@@ -192,16 +193,11 @@ impl Root<'_> {
         }
     }
 
-    /// Attaches a mount that the creator has prepared. Created outside, it is a peer of its source, so it is made a slave like the
-    /// binds that are created here.
+    /// Attaches a mount that the creator has prepared. Such a mount is a peer of its source, so it is made a slave like the binds that are
+    /// created here.
     fn prepared(&mut self, tree: &OwnedFd, mount: &Mount) -> io::Result<()> {
         let mut options = Options::parse(mount.options().as_deref().unwrap_or_default());
-        let slave = MountAttr {
-            propagation: libc::MS_SLAVE,
-            recursive: true,
-            ..Default::default()
-        };
-        mount_setattr(tree.as_fd(), &slave).context(|| "set mount propagation".into())?;
+        set_tree_propagation(tree, libc::MS_SLAVE).context(|| "set mount propagation".into())?;
         if !self.own_devices {
             // Keep the source's restrictions: the kernel would let us clear them, because the mount was created in the parent user
             // namespace.
@@ -218,7 +214,7 @@ impl Root<'_> {
     /// Attaches a mount of a directory or file, with the attributes asked for.
     fn place(&mut self, tree: &OwnedFd, destination: &Path, options: &Options) -> io::Result<()> {
         if !options.data.is_empty() {
-            // Not an error: engines leave their own options in the list (`z`, `nocopy`, `volume-opt=…`).
+            // File system options are no error here, because engines leave their own in the list (`z`, `nocopy`, `volume-opt=…`).
             self.notes.push(format!(
                 "ignored for {destination:?}, whose file system is mounted elsewhere: {}",
                 options.data.join(", ")
@@ -232,12 +228,7 @@ impl Root<'_> {
         }
         if destination == Path::new("/sys") && options.set & MOUNT_ATTR_RDONLY != 0 {
             // This is the host's /sys, whose submounts (the cgroups) must be read-only too.
-            let all = MountAttr {
-                set: MOUNT_ATTR_RDONLY,
-                recursive: true,
-                ..Default::default()
-            };
-            mount_setattr(tree.as_fd(), &all).context(|| "make all of /sys read-only".into())?;
+            set_read_only(tree, Depth::Recursive).context(|| "make all of /sys read-only".into())?;
         }
         let kind = if directory { Kind::Directory } else { Kind::File };
         let target = self
@@ -287,7 +278,7 @@ impl Root<'_> {
         }
         let mut options = options.clone();
         if is_dev(mount) && options.set & MOUNT_ATTR_RDONLY != 0 {
-            // The devices have to be created first.
+            // `/dev` becomes read-only later, because the devices have to be created first.
             options.set &= !MOUNT_ATTR_RDONLY;
             self.readonly_dev = true;
         }
@@ -352,10 +343,10 @@ fn present_attributes(tree: &OwnedFd) -> io::Result<u64> {
 
 /// Returns a detached copy of a bind source.
 pub(super) fn bind_source(source: &Path, options: &Options) -> io::Result<OwnedFd> {
-    match open_tree(source, options.bind_recursive) {
+    match open_tree(source, options.bind_depth()) {
         // In a user namespace, submounts are locked to their parent, so it can only be copied recursively.
         Err(e) if e.raw_os_error() == Some(libc::EINVAL) && !options.bind_recursive => {
-            open_tree(source, true)
+            open_tree(source, Depth::Recursive)
         }
         done => done,
     }
@@ -373,9 +364,10 @@ pub(super) fn mount_in_one(
     target: &OwnedFd,
 ) -> io::Result<()> {
     let is_escaped = |word: &String| word.contains('\\');
-    let (Some(flags), false) = (options.as_flags(), options.data.iter().any(is_escaped)) else {
+    if options.data.iter().any(is_escaped) {
         return Err(io::ErrorKind::Unsupported.into());
-    };
+    }
+    let flags = options.as_flags().ok_or(io::ErrorKind::Unsupported)?;
     // The kernel copies a whole page, whatever the length. On the heap, much of that would be untouched memory.
     let mut page = [0; 4096];
     let mut rest = &mut page[..4095];
@@ -447,9 +439,14 @@ fn refused(e: io::Error, fs_type: &str, word: &str) -> io::Error {
 
 /// Applies attributes and propagation to a mount.
 pub(super) fn change(mount: &OwnedFd, options: &Options) -> io::Result<()> {
-    attributes(mount, options.set, options.clear, false).context(|| "set mount attributes".into())?;
-    attributes(mount, options.set_recursive, options.clear_recursive, true)
-        .context(|| "set mount attributes recursively".into())?;
+    attributes(mount, options.set, options.clear, Depth::Single).context(|| "set mount attributes".into())?;
+    attributes(
+        mount,
+        options.set_recursive,
+        options.clear_recursive,
+        Depth::Recursive,
+    )
+    .context(|| "set mount attributes recursively".into())?;
     for p in &options.propagation {
         let propagate = MountAttr {
             propagation: p.kind,
@@ -462,7 +459,8 @@ pub(super) fn change(mount: &OwnedFd, options: &Options) -> io::Result<()> {
 }
 
 /// Sets and clears attributes of a mount, and of all below it.
-pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, recursive: bool) -> io::Result<()> {
+pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, depth: Depth) -> io::Result<()> {
+    let recursive = depth == Depth::Recursive;
     if set | clear == 0 {
         return Ok(());
     }
@@ -519,7 +517,7 @@ fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
             done => done?,
         }
         if kind != FileType::Symlink {
-            // After the chown, which clears set-user-ID bits.
+            // The chmod comes after the chown, which clears set-user-ID bits.
             rustix::fs::chmodat(to, &name, mode, AtFlags::empty())?;
         }
     }
@@ -534,9 +532,4 @@ fn same_pid_namespace() -> bool {
         (Ok(own), Ok(first)) => own == first,
         _ => rustix::process::getpid().as_raw_nonzero().get() != 1,
     }
-}
-
-/// Opens a path of the host for a bind mount that must not follow a final symlink.
-pub(super) fn host(path: &str) -> io::Result<OwnedFd> {
-    open_path(Path::new(path))
 }

@@ -78,13 +78,13 @@ pub(crate) struct Options {
     pub bind: bool,
     /// `rbind`.
     pub bind_recursive: bool,
-    /// Change an existing mount.
+    /// Whether to change an existing mount.
     pub remount: bool,
     /// Mount attributes to set on this mount.
     pub set: u64,
     /// Mount attributes to clear on it.
     pub clear: u64,
-    /// An option selects an atime mode (`atime` and the like only undo such an option).
+    /// Whether an option selects an atime mode (`atime` and the like only undo such an option).
     pub atime_chosen: bool,
     /// Mount attributes to set on it and all below.
     pub set_recursive: u64,
@@ -104,7 +104,6 @@ pub(crate) struct Options {
     pub idmap_recursive: bool,
 }
 
-/// A mount propagation type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Propagation {
     /// `MS_SHARED`, `MS_SLAVE`, `MS_PRIVATE`, `MS_UNBINDABLE`.
@@ -207,7 +206,7 @@ impl Options {
 
     /// Returns the options of a new mount as mount(2) flags; `None` if flags cannot express them.
     pub fn as_flags(&self) -> Option<MountFlags> {
-        // The flag would make the superblock read-only, not only this mount.
+        // The read-only flag of mount(2) would make the superblock read-only, not only this mount.
         let rest = self.set_recursive | self.clear_recursive | (self.set & attr::MOUNT_ATTR_RDONLY);
         if rest != 0 || !self.propagation.is_empty() || self.copy_up {
             return None;
@@ -262,6 +261,15 @@ impl Options {
         })
     }
 
+    /// Returns how much of its source a bind mount covers.
+    pub(super) fn bind_depth(&self) -> super::Depth {
+        if self.bind_recursive {
+            super::Depth::Recursive
+        } else {
+            super::Depth::Single
+        }
+    }
+
     fn add(&mut self, word: &str) {
         if let Some((set, clear)) = attribute(word) {
             self.atime_chosen |= matches!(word, "relatime" | "noatime" | "strictatime" | "nodiratime");
@@ -295,7 +303,7 @@ impl Options {
             "idmap" => self.idmap = true,
             "ridmap" => (self.idmap, self.idmap_recursive) = (true, true),
             "tmpcopyup" => self.copy_up = true,
-            // mount(8) options that mean nothing to the kernel.
+            // These options of mount(8) mean nothing to the kernel.
             "defaults" | "nofail" | "auto" | "noauto" | "user" | "nouser" | "_netdev" | "" => (),
             data => self.data.push(data.to_owned()),
         }

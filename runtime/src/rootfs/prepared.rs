@@ -20,11 +20,12 @@ use skiff_sys::{
     process::{Forked, fork},
 };
 
-use super::{attach, mount_overlay_with, mounts::bind_source, open_path, open_tree, options::Options};
+use super::{Depth, attach, mount_overlay_with, mounts::bind_source, open_path, open_tree, options::Options};
 use crate::{
     container::{
         create::{kill_and_reap, ranges},
         fork::user_namespace,
+        listed_namespace, open_namespace,
     },
     error::{Context, Failure, invalid},
     supervisor::RootFs,
@@ -51,11 +52,11 @@ pub(crate) fn mounts(
         if !is_prepared(spec, mount, &options) {
             continue;
         }
-        let tree = match source.as_ref().is_some_and(within) {
-            true => None,
-            false => Some(tree(mount, &options, spec, bundle)?),
-        };
-        prepared.insert(at, tree);
+        if source.as_ref().is_some_and(within) {
+            prepared.insert(at, None);
+        } else {
+            prepared.insert(at, Some(tree(mount, &options, spec, bundle)?));
+        }
     }
     Ok(prepared)
 }
@@ -64,9 +65,7 @@ pub(crate) fn mounts(
 pub(crate) fn late(spec: &Spec, bundle: &Path, at: usize, pid: u32) -> io::Result<OwnedFd> {
     let mount = spec.mounts().iter().flatten().nth(at);
     let mount = mount.ok_or_else(|| invalid("no such mount"))?;
-    let namespace = format!("/proc/{pid}/ns/mnt");
-    let namespace = rustix::fs::open(&namespace, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-        .context(|| format!("open {namespace}"))?;
+    let namespace = open_namespace(pid, "mnt")?;
     mount_in_helper(|| {
         let options = Options::parse(mount.options().as_deref().unwrap_or_default());
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
@@ -85,7 +84,7 @@ pub(crate) fn root(
     at: &Path,
     users: &OwnedFd,
     owner: u32,
-    volatile: bool,
+    spec: &Spec,
 ) -> io::Result<OwnedFd> {
     let (lower, upper, work, userxattr) = match rootfs {
         RootFs::Dir(dir) => return mapped(dir, &Options::default(), users),
@@ -96,7 +95,7 @@ pub(crate) fn root(
             userxattr,
         } => (lower, upper, work, *userxattr),
     };
-    // Files written there belong to these users only, and are removed before the ids are released.
+    // Files written to the upper layer belong to the pod's users only, and are removed before the ids are released.
     rustix::fs::chown(upper, Some(Uid::from_raw(owner)), Some(Gid::from_raw(owner)))
         .context(|| format!("change the owner of {upper:?}"))?;
     mount_in_helper(|| {
@@ -108,8 +107,8 @@ pub(crate) fn root(
             attach(mapped(layer, &Options::default(), users)?, open_path(layer)?)
                 .context(|| format!("mount {layer:?}"))?;
         }
-        mount_overlay_with(at, lower, upper, work, userxattr, volatile)?;
-        open_tree(at, false).context(|| format!("open {at:?}"))
+        mount_overlay_with(at, lower, upper, work, userxattr, Some(spec))?;
+        open_tree(at, Depth::Single).context(|| format!("open {at:?}"))
     })
 }
 
@@ -140,11 +139,7 @@ fn is_prepared(spec: &Spec, mount: &Mount, options: &Options) -> bool {
     if options.idmap || mapped(mount.uid_mappings()) || mapped(mount.gid_mappings()) {
         return true;
     }
-    let namespaces = spec.linux().as_ref().and_then(|l| l.namespaces().as_ref());
-    let user = namespaces
-        .into_iter()
-        .flatten()
-        .any(|n| n.typ() == LinuxNamespaceType::User);
+    let user = listed_namespace(spec, LinuxNamespaceType::User).is_some();
     let bind = options.bind || mount.typ().as_deref() == Some("bind");
     // The users of the container's user namespace may be unable to reach the source. A rootless container can reach whatever its user
     // can.
@@ -192,7 +187,7 @@ fn one(
 
 /// Returns a detached copy of the mount at `source`, id-mapped through `namespace`.
 fn mapped(source: &Path, options: &Options, namespace: &OwnedFd) -> io::Result<OwnedFd> {
-    let tree = open_tree(source, options.bind_recursive).context(|| format!("open {source:?}"))?;
+    let tree = open_tree(source, options.bind_depth()).context(|| format!("open {source:?}"))?;
     let change = MountAttr {
         set: MOUNT_ATTR_IDMAP,
         user_namespace: Some(namespace.as_fd()),
@@ -212,12 +207,7 @@ fn container_namespace(spec: &Spec) -> io::Result<OwnedFd> {
         )
     };
     let linux = spec.linux().as_ref().ok_or_else(none)?;
-    let user = linux
-        .namespaces()
-        .iter()
-        .flatten()
-        .find(|n| n.typ() == LinuxNamespaceType::User)
-        .ok_or_else(none)?;
+    let user = listed_namespace(spec, LinuxNamespaceType::User).ok_or_else(none)?;
     match user.path() {
         Some(path) => rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
             .context(|| format!("open the user namespace {path:?}")),

@@ -31,7 +31,6 @@ const MOUNTABLE_PROC_FILES: &[&str] = &[
     "uptime",
 ];
 
-/// Whether the file is on procfs.
 pub(crate) fn is_procfs(fd: impl AsFd) -> io::Result<bool> {
     Ok(rustix::fs::fstatfs(fd)?.f_type as i64 == PROC_SUPER_MAGIC)
 }
@@ -40,7 +39,7 @@ pub(crate) fn is_procfs(fd: impl AsFd) -> io::Result<bool> {
 #[derive(Debug)]
 pub(super) struct Target {
     pub fd: OwnedFd,
-    /// Its path, if that is known because it contains no symlink.
+    /// The mount point's path, if that is known because it contains no symlink.
     place: Option<PathBuf>,
 }
 

@@ -4,30 +4,26 @@
 //! root, which [`Root::enter`](super::Root::enter) sets last. Applying it to the old `/` is not enough: the non-recursive values would
 //! leave the mount under the root file system shared. Source: mount_namespaces(7), "Shared subtrees".
 
-use std::{
-    collections::HashMap,
-    io,
-    os::fd::{AsFd, OwnedFd},
-    path::Path,
-};
+use std::{collections::HashMap, io, os::fd::OwnedFd, path::Path};
 
 use oci_spec::runtime::Mount;
 use rustix::{
     io::Errno,
     mount::{MountPropagationFlags as Flags, mount_change},
 };
-use skiff_sys::mount::{MountAttr, mount_setattr};
 
 use super::{
+    MountNamespace,
     mounts::bind_source,
     options::{Options, Propagation},
+    set_tree_propagation,
 };
 use crate::error::{Context, invalid};
 
 /// Prepares the current mount namespace for a root file system at `rootfs`. Call it before mounting anything.
 ///
-/// Returns false for `shared` and `rshared`, where other mounts stay peers of the host's so that volumes can propagate both ways.
-pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<bool> {
+/// Returns `Peer` for `shared` and `rshared`, where other mounts stay peers of the host's so that volumes can propagate both ways.
+pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<MountNamespace> {
     let word = word.filter(|word| !word.is_empty()).unwrap_or("rslave");
     let asked = Propagation::parse(word)
         .ok_or_else(|| invalid(format!("rootfsPropagation {word:?} is not known")))?;
@@ -37,7 +33,7 @@ pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<bool> {
         // pivot_root also refuses a root whose parent mount is shared.
         let rootfs = rootfs.canonicalize().context(|| format!("resolve {rootfs:?}"))?;
         change_containing_mount(&rootfs, Flags::PRIVATE)?;
-        return Ok(false);
+        return Ok(MountNamespace::Peer);
     }
     change_root(Flags::DOWNSTREAM | Flags::REC)?;
     if asked.kind != libc::MS_SLAVE {
@@ -45,7 +41,7 @@ pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<bool> {
         let kind = libc::MS_PRIVATE;
         change_root(Propagation { kind, ..asked }.flags())?;
     }
-    Ok(true)
+    Ok(MountNamespace::Isolated)
 }
 
 /// Copies the sources of the binds that ask for propagation, by their index. Call it before [`isolate`], which for a shared root makes
@@ -66,20 +62,17 @@ pub(crate) fn propagating_sources(
             .source()
             .as_deref()
             .filter(|source| source.is_absolute() && !source.starts_with(rootfs))?;
-        let tree = (options.bind && !options.remount && propagates).then(|| bind_source(source, &options))?;
-        Some((at, tree.ok()?))
+        if !options.bind || options.remount || !propagates {
+            return None;
+        }
+        Some((at, bind_source(source, &options).ok()?))
     };
     mounts.iter().enumerate().filter_map(open).collect()
 }
 
 /// Stops a copy of the root file system from propagating to its source, which may contain shared mounts.
 pub(super) fn isolate_tree(tree: &OwnedFd) -> io::Result<()> {
-    let slave = MountAttr {
-        propagation: libc::MS_SLAVE,
-        recursive: true,
-        ..Default::default()
-    };
-    mount_setattr(tree.as_fd(), &slave).context(|| "make the root file system a slave mount".into())
+    set_tree_propagation(tree, libc::MS_SLAVE).context(|| "make the root file system a slave mount".into())
 }
 
 /// Changes the propagation type of the mount that contains `path`, which must be canonical.

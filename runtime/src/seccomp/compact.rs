@@ -12,7 +12,7 @@ use super::program::{
 
 /// Returns the shortened filter; `None` if it does something that this module does not understand.
 pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
-    // Every comparison has the same result for all numbers between two adjacent ones of these.
+    // `numbers` holds the boundaries: every comparison has the same result for all call numbers between two adjacent ones.
     let mut numbers: Vec<u32> = filter
         .iter()
         .flat_map(|i| [i.value, i.value.wrapping_add(1)])
@@ -50,7 +50,7 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
         all.extend(section);
     }
     all.push(Instruction::plain(RETURN, others));
-    // The offset of the rest is known only at this point.
+    // The offset of the argument-dependent rest of the filter is known only at this point.
     let rest = all.len();
     for (at, i) in all.iter_mut().enumerate().filter(|(_, i)| i.code == TO_THE_REST) {
         *i = Instruction::plain(JUMP, (rest - at - 1) as u32);
@@ -205,7 +205,7 @@ impl Search {
         }
         let mut search = Self { steps: Vec::new() };
         search.add(ranges)?;
-        // The steps, and then each verdict once.
+        // The program has the steps first, and then each verdict once.
         let place = |next| match next {
             Next::Step(at) => Some(at),
             Next::Verdict(answer) => {
@@ -303,7 +303,7 @@ mod tests {
             (data[0], data[1], data[4], data[5]) = (number, architecture, family, high);
             run(&filter, &data) == Some(ALLOW)
         };
-        // socket(2) of x86-64, x32 and x86.
+        // The numbers are those of socket(2) on x86-64, x32 and x86.
         for (architecture, number) in [(X86_64, 41), (X86_64, 0x4000_0029), (X86, 359)] {
             let refused = (0..46).filter(|family| !allows(architecture, number, *family, 0));
             assert_eq!(refused.collect::<Vec<_>>(), [38, 40]);
@@ -323,11 +323,11 @@ mod tests {
             (data[0], data[1]) = (number, ARM);
             run(&filter, &data)
         };
-        // arm_fadvise64_64, sync_file_range2, breakpoint, cacheflush and set_tls.
+        // The calls are arm_fadvise64_64, sync_file_range2, breakpoint, cacheflush and set_tls.
         for number in [270, 341, 0xf_0001, 0xf_0002, 0xf_0005] {
             assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ALLOW), "{number:#x}");
         }
-        // usr26, and a call of a future kernel.
+        // The calls are usr26 and one of a future kernel.
         for (number, errno) in [(0xf_0003, libc::EPERM), (999, libc::ENOSYS)] {
             assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ERRNO | errno as u32));
         }

@@ -1,7 +1,7 @@
 //! The default profile: calls an ordinary application needs, and with a capability those it unlocks.
 //!
-//! An allow list, so that a call a new kernel brings is refused until it has been reviewed. It follows what Docker,
-//! containerd and Podman allow, so that images behave as they do there.
+//! The profile is an allow list, so that a call that a new kernel brings is refused until it has been reviewed. The list follows what
+//! Docker, containerd and Podman allow, so that images behave as they do there.
 
 use oci_spec::runtime::{
     Arch, Capabilities, Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg,
@@ -395,7 +395,7 @@ const ALLOWED: &[&str] = &[
     "shutdown",
     "socketcall",
     "socketpair",
-    // Only 32-bit ARM has these.
+    // Only 32-bit ARM has these calls.
     "arm_fadvise64_64",
     "arm_sync_file_range",
     "breakpoint",
@@ -474,7 +474,7 @@ const CLONE_NAMESPACES: u64 = 0x7e02_0000;
 
 /// The kernel's crypto API, through which an unpatched kernel lets any process write to the page cache (CVE-2026-31431).
 const AF_ALG: u64 = 38;
-/// Not bound to a network namespace.
+/// The family of virtual machine sockets, which is not bound to a network namespace.
 const AF_VSOCK: u64 = 40;
 /// The first address family that Linux does not have.
 const AF_MAX: u64 = 46;

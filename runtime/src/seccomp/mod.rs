@@ -55,7 +55,9 @@ impl Filter {
                 let bpf = bpf(profile)?;
                 if let Some(path) = &path {
                     // Best effort: without the cache, the next container compiles again.
-                    let _ = path.parent().map(fs::create_dir_all);
+                    if let Some(dir) = path.parent() {
+                        let _ = fs::create_dir_all(dir);
+                    }
                     let _ = crate::state::replace(path, &[&text[..], &bpf].concat());
                 }
                 bpf

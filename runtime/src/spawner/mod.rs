@@ -29,7 +29,7 @@ use crate::{
 /// The spawner's name and whole command line.
 const TITLE: &CStr = c"skiff-spawner";
 
-/// The agent's handle on the spawner. It is not `Clone`; share it behind an `Arc`. All calls block for milliseconds at most.
+/// The agent's handle on the spawner, to be shared behind an `Arc`. All calls block for milliseconds at most.
 #[derive(Debug)]
 pub struct Spawner {
     socket: Mutex<OwnedFd>,
@@ -221,7 +221,10 @@ fn spawn(
     // With a user namespace, the supervisor creates the other namespaces together with it, so that it owns them.
     let wanted = sandbox.users.map_or_else(|| namespaces(sandbox), |_| 0);
     let fits = spare.take_if(|spare| wanted == DEFAULT_NAMESPACES && is_alive(&spare.child));
-    let chosen = fits.map_or_else(|| Supervisor::make(wanted), Ok)?;
+    let chosen = match fits {
+        Some(spare) => spare,
+        None => Supervisor::make(wanted)?,
+    };
     match supervisor::prepared(&chosen.socket, sandbox, redirect) {
         Ok((hello, mut fds)) => {
             fds.push(chosen.child.pidfd);

@@ -15,7 +15,6 @@ use crate::error::Context;
 /// Longer lines are split, as containerd does.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
-/// A container's log file.
 #[derive(Debug)]
 pub(crate) struct Log {
     path: PathBuf,

@@ -178,7 +178,7 @@ pub enum Event {
     ExecExited {
         /// As returned by [`Pod::exec`].
         exec: u64,
-        /// Its exit status.
+        /// The process's exit status.
         exit: Exit,
     },
 }

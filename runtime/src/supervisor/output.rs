@@ -16,20 +16,26 @@ const MAX_BACKLOG_BYTES: usize = 256 * 1024;
 pub(super) struct Stream {
     /// The read end; for a terminal, its master.
     pub fd: OwnedFd,
-    /// stderr rather than stdout.
-    pub stderr: bool,
+    pub channel: Channel,
     lines: Lines,
+}
+
+/// One of the two output streams of a process.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Channel {
+    Stdout,
+    Stderr,
 }
 
 impl Stream {
     /// Takes over the reading end of a stream.
-    pub fn new(fd: OwnedFd, stderr: bool) -> io::Result<Self> {
+    pub fn new(fd: OwnedFd, channel: Channel) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&fd, true)?;
-        Ok(Stream {
-            fd,
-            stderr,
-            lines: Lines::new(if stderr { "stderr" } else { "stdout" }),
-        })
+        let lines = match channel {
+            Channel::Stdout => Lines::new("stdout"),
+            Channel::Stderr => Lines::new("stderr"),
+        };
+        Ok(Stream { fd, channel, lines })
     }
 }
 
@@ -38,20 +44,20 @@ impl Stream {
 pub(super) struct Sink {
     /// The write end.
     pub fd: OwnedFd,
-    /// Whether it receives stderr rather than stdout.
-    pub stderr: bool,
-    /// Its epoll token.
+    /// The stream that the client receives.
+    pub channel: Channel,
+    /// The epoll token of `fd`.
     pub token: u64,
     waiting: Vec<u8>,
 }
 
 impl Sink {
     /// Takes over a writing end.
-    pub fn new(fd: OwnedFd, stderr: bool, token: u64) -> io::Result<Self> {
+    pub fn new(fd: OwnedFd, channel: Channel, token: u64) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&fd, true)?;
         Ok(Sink {
             fd,
-            stderr,
+            channel,
             token,
             waiting: Vec::new(),
         })
@@ -93,7 +99,6 @@ impl Sink {
 pub(super) enum Read {
     /// Nothing more for now.
     Empty,
-    /// The stream has ended.
     End,
     /// More data is available, but other streams get their turn first.
     More,
@@ -111,24 +116,20 @@ pub(super) fn pump(
     let mut result = Read::More;
     for _ in 0..rounds {
         match rustix::io::read(&stream.fd, &mut *buffer) {
-            // A terminal whose last slave is closed gives EIO.
-            Ok(0) | Err(rustix::io::Errno::IO) => {
-                result = Read::End;
-                break;
-            }
-            Ok(n) => {
+            Ok(n @ 1..) => {
                 let bytes = &buffer[..n];
                 if log.is_some() {
                     stream.lines.feed(bytes, &super::log::now(), &mut entries);
                 }
-                sinks.retain_mut(|sink| sink.stderr != stream.stderr || sink.write(bytes));
+                sinks.retain_mut(|sink| sink.channel != stream.channel || sink.write(bytes));
             }
             Err(rustix::io::Errno::INTR) => (),
             Err(rustix::io::Errno::AGAIN) => {
                 result = Read::Empty;
                 break;
             }
-            Err(_) => {
+            // A terminal whose last slave is closed gives EIO.
+            Ok(_) | Err(_) => {
                 result = Read::End;
                 break;
             }
@@ -148,7 +149,6 @@ pub(super) fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?)
 }
 
-/// Duplicates a file descriptor.
 pub(super) fn duplicate(fd: impl AsFd) -> io::Result<OwnedFd> {
     Ok(rustix::io::fcntl_dupfd_cloexec(fd, 3)?)
 }
@@ -164,8 +164,8 @@ mod tests {
         let mut log = Some(Log::open(&path, 0, 1).unwrap());
         let (read, write) = pipe().unwrap();
         let (_idle, sink) = pipe().unwrap();
-        let mut sinks = vec![Sink::new(sink, false, 1).unwrap()];
-        let mut stream = Stream::new(read, false).unwrap();
+        let mut sinks = vec![Sink::new(sink, Channel::Stdout, 1).unwrap()];
+        let mut stream = Stream::new(read, Channel::Stdout).unwrap();
         let line = [b"z".repeat(4095), b"\n".to_vec()].concat();
         let mut buffer = vec![0; 16 * 1024];
         let mut written = 0;

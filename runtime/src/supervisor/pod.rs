@@ -4,11 +4,10 @@ use std::{
     fs, io,
     os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use rustix::{
-    fs::{Mode, OFlags},
     net::{RecvFlags, SocketFlags},
     process::{Pid, PidfdFlags},
 };
@@ -18,7 +17,11 @@ use super::{
     protocol::{self, Hello, Reply, Request, SOCKET, STATE, StreamKinds},
     saved::{self, StateFile},
 };
-use crate::{container::exec, error::Context, wire};
+use crate::{
+    container::{exec, open_namespace},
+    error::Context,
+    wire,
+};
 
 /// The agent's handle on a pod's supervisor. Calls block for milliseconds at most (create and start for as long as
 /// the kernel takes) and may be made from any thread.
@@ -33,26 +36,13 @@ pub struct Pod {
     events: Mutex<OwnedFd>,
 }
 
-/// Returns a socket address that fits `sun_path`, through a link that is valid while the returned directory is open.
-pub(super) fn socket_address(dir: &Path) -> io::Result<(OwnedFd, rustix::net::SocketAddrUnix)> {
-    let fd = rustix::fs::open(
-        dir,
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )
-    .context(|| format!("open {dir:?}"))?;
-    let path = format!("/proc/self/fd/{}/{SOCKET}", std::os::fd::AsRawFd::as_raw_fd(&fd));
-    Ok((fd, rustix::net::SocketAddrUnix::new(path)?))
+fn lock(socket: &Mutex<OwnedFd>) -> MutexGuard<'_, OwnedFd> {
+    socket.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn connect(dir: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {
-    let (_open, address) = socket_address(dir)?;
-    let socket = rustix::net::socket_with(
-        rustix::net::AddressFamily::UNIX,
-        rustix::net::SocketType::STREAM,
-        SocketFlags::CLOEXEC | flags,
-        None,
-    )?;
+    let (_open, address) = wire::address_in(dir, SOCKET)?;
+    let socket = wire::socket(flags)?;
     rustix::net::connect(&socket, &address).context(|| format!("connect to the supervisor in {dir:?}"))?;
     Ok(socket)
 }
@@ -145,10 +135,7 @@ impl Pod {
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
-        let socket = self
-            .requests
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let socket = lock(&self.requests);
         ask(&*socket, request)
     }
 
@@ -178,9 +165,7 @@ impl Pod {
 
     /// The pod's network namespace.
     pub fn netns(&self) -> io::Result<OwnedFd> {
-        let path = format!("/proc/{}/ns/net", self.pid);
-        let ns = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-            .context(|| format!("open {path}"))?;
+        let ns = open_namespace(self.pid, "net")?;
         // The PID may have been reused just before the open, so check that the supervisor is still alive.
         skiff_sys::process::pidfd_signal(self.pidfd.as_fd(), 0)
             .context(|| "the supervisor is gone".into())?;
@@ -283,10 +268,7 @@ impl Pod {
 
     /// Returns a file descriptor that becomes readable when [`Pod::next_event`] has an event (for epoll).
     pub fn events(&self) -> io::Result<OwnedFd> {
-        let events = self
-            .events
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let events = lock(&self.events);
         Ok(rustix::io::fcntl_dupfd_cloexec(&*events, 3)?)
     }
 
@@ -296,10 +278,7 @@ impl Pod {
     /// `UnexpectedEof` if the supervisor is gone, or has hung up because too many events were unread. [`Pod::adopt`]
     /// distinguishes the two, and [`Pod::list`] then has the state.
     pub fn next_event(&self) -> io::Result<Option<Event>> {
-        let events = self
-            .events
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let events = lock(&self.events);
         let mut header = [0; 4];
         let peek = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         match rustix::net::recv(&*events, &mut header[..], peek) {

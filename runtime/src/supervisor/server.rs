@@ -17,7 +17,7 @@ use rustix::{
 
 use super::{
     Event, Redirect, Sandbox,
-    pod::{remove_files, socket_address},
+    pod::remove_files,
     protocol::{Hello, Reply, Request},
     tasks::{MOUNTPOINT, Tasks},
     users,
@@ -67,12 +67,16 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
         Err(_) => return Ok(()),
     };
     skiff_sys::title::set(c"skiff-pod")?;
-    let (users, listener) = prepare(&sandbox).inspect_err(|error| {
-        // If a live supervisor has the directory, leave its files alone: without its state it could not be found again.
-        if error.kind() != io::ErrorKind::AddrInUse {
-            remove_files(&sandbox.dir);
+    let (users, listener) = match prepare(&sandbox) {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            // If a live supervisor has the directory, leave its files alone: without its state it could not be found again.
+            if error.kind() != io::ErrorKind::AddrInUse {
+                remove_files(&sandbox.dir);
+            }
+            return Err(error);
         }
-    })?;
+    };
     let mut server = match Server::new(&sandbox, users, listener, redirect) {
         Ok(server) => server,
         Err(e) => {
@@ -80,7 +84,8 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
             return Err(e);
         }
     };
-    let (requests, events) = (server.connection(false)?, server.connection(true)?);
+    let requests = server.connection(Role::Requester)?;
+    let events = server.connection(Role::Subscriber)?;
     let hello = Hello::new(server.pid, server.start_time);
     let fds = [requests.as_fd(), events.as_fd()];
     wire::send(spawner, &Ok::<_, Failure>(hello), &fds)?;
@@ -136,13 +141,8 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     };
     let mountpoint = sandbox.dir.join(MOUNTPOINT);
     fs::create_dir_all(&mountpoint).context(|| format!("create {mountpoint:?}"))?;
-    let (_open, address) = socket_address(&sandbox.dir)?;
-    let listener = rustix::net::socket_with(
-        rustix::net::AddressFamily::UNIX,
-        rustix::net::SocketType::STREAM,
-        rustix::net::SocketFlags::CLOEXEC | rustix::net::SocketFlags::NONBLOCK,
-        None,
-    )?;
+    let (_open, address) = wire::address_in(&sandbox.dir, super::protocol::SOCKET)?;
+    let listener = wire::socket(rustix::net::SocketFlags::NONBLOCK)?;
     // A dead supervisor's socket refuses connections; only a living one keeps us from taking its place.
     if let Err(rustix::io::Errno::ADDRINUSE) = rustix::net::bind(&listener, &address) {
         let probe = rustix::net::socket(
@@ -229,7 +229,14 @@ impl Poll {
 struct Client {
     socket: OwnedFd,
     input: Vec<u8>,
-    subscribed: bool,
+    role: Role,
+}
+
+/// Whether a client only sends requests, or also receives events.
+#[derive(Debug, PartialEq)]
+enum Role {
+    Requester,
+    Subscriber,
 }
 
 /// The action to take on a client after its request.
@@ -252,7 +259,7 @@ struct Server<'a> {
     start_time: u64,
     /// Whether work was done since memory was last released.
     worked: bool,
-    /// The spawner, which waits until we have served our first request.
+    /// The socket of the spawner, which waits until we have served our first request.
     spawner: Option<&'a OwnedFd>,
 }
 
@@ -331,8 +338,12 @@ impl<'a> Server<'a> {
                 match source {
                     Source::Listener => self.accept(),
                     Source::Signals => self.reap(),
-                    // Without it the pod cannot connect anywhere, so exit and let the agent start the pod again.
-                    Source::Redirector => self.redirector.iter().try_for_each(Redirector::answer)?,
+                    // Without its redirector the pod cannot connect anywhere, so on an error exit and let the agent start the pod again.
+                    Source::Redirector => {
+                        if let Some(redirector) = &self.redirector {
+                            redirector.answer()?;
+                        }
+                    }
                     Source::Client => match self.client(token) {
                         ClientAction::Keep => (),
                         ClientAction::Hang => self.hang_up(token),
@@ -349,24 +360,24 @@ impl<'a> Server<'a> {
     fn accept(&mut self) {
         let flags = rustix::net::SocketFlags::CLOEXEC;
         while let Ok(socket) = rustix::net::accept_with(&self.listener, flags) {
-            let _ = self.add_client(socket, false);
+            let _ = self.add_client(socket, Role::Requester);
         }
     }
 
     /// Registers a new client connection without an accept, and returns the client's end.
-    fn connection(&mut self, subscribed: bool) -> io::Result<OwnedFd> {
+    fn connection(&mut self, role: Role) -> io::Result<OwnedFd> {
         let (ours, theirs) = wire::pair()?;
-        self.add_client(ours, subscribed)?;
+        self.add_client(ours, role)?;
         Ok(theirs)
     }
 
-    fn add_client(&mut self, socket: OwnedFd, subscribed: bool) -> io::Result<()> {
+    fn add_client(&mut self, socket: OwnedFd, role: Role) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::RDHUP;
         let token = self.poll.add(&socket, Source::Client, flags)?;
         let client = Client {
             socket,
             input: Vec::new(),
-            subscribed,
+            role,
         };
         self.clients.insert(token, client);
         Ok(())
@@ -409,7 +420,7 @@ impl<'a> Server<'a> {
             let (reply, fds) = match parsed {
                 Err(e) => (Reply::Failed(io::Error::from(e).into()), Vec::new()),
                 Ok(Request::Subscribe) => {
-                    client.subscribed = true;
+                    client.role = Role::Subscriber;
                     (Reply::Done, Vec::new())
                 }
                 Ok(request) => {
@@ -520,9 +531,8 @@ impl<'a> Server<'a> {
         let behind: Vec<u64> = self
             .clients
             .iter()
-            .filter(|(_, client)| client.subscribed)
-            // A subscriber that does not read its events is disconnected. It notices, and requests the state when it
-            // reconnects.
+            .filter(|(_, client)| client.role == Role::Subscriber)
+            // A subscriber that does not read its events is disconnected, and requests the state when it reconnects.
             .filter(|(_, client)| rustix::net::send(&client.socket, &bytes, flags) != Ok(bytes.len()))
             .map(|(token, _)| *token)
             .collect();

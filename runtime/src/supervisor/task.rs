@@ -15,7 +15,7 @@ use skiff_sys::process::Child;
 use super::{
     ContainerState,
     log::Log,
-    output::{Read, Sink, Stream, duplicate, pipe, pump},
+    output::{Channel, Read, Sink, Stream, duplicate, pipe, pump},
     protocol::StreamKinds,
     server::{Poll, Source},
 };
@@ -26,14 +26,13 @@ use crate::{
     seccomp::Filter,
 };
 
-/// One container.
 pub(super) struct Task {
     pub state: ContainerState,
     pub start_time: u64,
     pub child: Option<Child>,
     /// Set until it is started.
     pub gate: Option<OwnedFd>,
-    /// It was told to start at once, and so does not wait at the gate.
+    /// Whether the container was told to start at once, and so does not wait at the gate.
     pub started_at_once: bool,
     pub cgroup: Option<Cgroup>,
     pub seccomp: Option<Filter>,
@@ -59,25 +58,17 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Reads a stream.
     pub fn read(&mut self, poll: &mut Poll, token: u64, buffer: &mut [u8], rounds: usize) {
         let Some(at) = self.streams.iter().position(|(t, _)| *t == token) else {
             return;
         };
         let known: Vec<u64> = self.sinks.iter().map(|s| s.token).collect();
-        let stderr = self.streams[at].1.stderr;
-        if pump(
-            &mut self.streams[at].1,
-            &mut self.log,
-            &mut self.sinks,
-            buffer,
-            rounds,
-        ) == Read::End
-        {
+        let stream = &mut self.streams[at].1;
+        if pump(stream, &mut self.log, &mut self.sinks, buffer, rounds) == Read::End {
             let (token, stream) = self.streams.remove(at);
             poll.remove(stream.fd.as_fd(), token);
             self.sinks.retain(|sink| {
-                let keep = sink.stderr != stderr || sink.is_behind();
+                let keep = sink.channel != stream.channel || sink.is_behind();
                 if !keep {
                     poll.remove(sink.fd.as_fd(), sink.token);
                 }
@@ -102,7 +93,7 @@ impl Task {
         };
         while !self.typed.is_empty() {
             match rustix::io::write(&stream.fd, &self.typed) {
-                Ok(n) => drop(self.typed.drain(..n)),
+                Ok(n) => _ = self.typed.drain(..n),
                 Err(rustix::io::Errno::INTR) => (),
                 Err(rustix::io::Errno::AGAIN) => break,
                 Err(_) => self.typed.clear(),
@@ -132,33 +123,27 @@ impl Task {
         }
     }
 
-    /// Attaches a client.
     pub fn attach(&mut self, poll: &mut Poll) -> io::Result<(StreamKinds, Vec<OwnedFd>)> {
         let id = self.state.id.clone();
         if self.child.is_none() {
             return Err(invalid(format!("container {id:?} has exited")));
         }
-        let name = id;
+
         if self.terminal {
             // One socket carries both directions: we read input from it and write the terminal's output to it.
             let (ours, theirs) = crate::wire::pair()?;
             let input = duplicate(&ours)?;
             rustix::io::ioctl_fionbio(&input, true)?;
-            let token = poll.add(
-                &input,
-                Source::Input(name.clone()),
-                EventFlags::IN | EventFlags::RDHUP,
-            )?;
+            let flags = EventFlags::IN | EventFlags::RDHUP;
+            let token = poll.add(&input, Source::Input(id.clone()), flags)?;
             self.inputs.insert(token, input);
-            let token = poll.add(&ours, Source::Sink(name), EventFlags::empty())?;
-            self.sinks.push(Sink::new(ours, false, token)?);
-            return Ok((
-                StreamKinds {
-                    stdout: true,
-                    ..Default::default()
-                },
-                vec![theirs],
-            ));
+            let token = poll.add(&ours, Source::Sink(id), EventFlags::empty())?;
+            self.sinks.push(Sink::new(ours, Channel::Stdout, token)?);
+            let kinds = StreamKinds {
+                stdout: true,
+                ..Default::default()
+            };
+            return Ok((kinds, vec![theirs]));
         }
         let mut kinds = StreamKinds::default();
         let mut fds = Vec::new();
@@ -170,11 +155,11 @@ impl Task {
             // From here on, only attached clients hold stdin open.
             self.stdin = None;
         }
-        for stderr in [false, true] {
+        for channel in [Channel::Stdout, Channel::Stderr] {
             let (read, write) = pipe()?;
             // Wait only for the reader to close (EPOLLERR, which is always reported).
-            let token = poll.add(&write, Source::Sink(name.clone()), EventFlags::empty())?;
-            self.sinks.push(Sink::new(write, stderr, token)?);
+            let token = poll.add(&write, Source::Sink(id.clone()), EventFlags::empty())?;
+            self.sinks.push(Sink::new(write, channel, token)?);
             fds.push(read);
         }
         (kinds.stdout, kinds.stderr) = (true, true);
@@ -188,7 +173,7 @@ impl Task {
         };
         let gone = flags.intersects(EventFlags::ERR | EventFlags::HUP) || !self.sinks[at].flush();
         let sink = &self.sinks[at];
-        let ended = self.child.is_none() || !self.streams.iter().any(|(_, s)| s.stderr == sink.stderr);
+        let ended = self.child.is_none() || !self.streams.iter().any(|(_, s)| s.channel == sink.channel);
         if gone || (ended && !sink.is_behind()) {
             let sink = self.sinks.remove(at);
             poll.remove(sink.fd.as_fd(), token);
@@ -232,34 +217,38 @@ impl Task {
 }
 
 /// Our ends of a process's streams.
+#[derive(Default)]
 pub(super) struct SupervisorEnds {
     pub stdin: Option<OwnedFd>,
     pub stdout: Option<OwnedFd>,
     pub stderr: Option<OwnedFd>,
 }
 
+/// The standard input of a process without a terminal.
+#[derive(PartialEq)]
+pub(super) enum Stdin {
+    Pipe,
+    Null,
+}
+
 /// Creates the streams of a new process: its ends and ours. `owner` is the host UID of the pod's root, which must own them in order to
 /// chown them to other users.
 pub(super) fn streams(
-    terminal: bool,
-    stdin: bool,
-    size: Option<oci_spec::runtime::Box>,
+    process: &oci_spec::runtime::Process,
+    stdin: Stdin,
     owner: Option<u32>,
 ) -> io::Result<(Stdio, SupervisorEnds)> {
-    if terminal {
-        let size = size
+    if process.terminal().unwrap_or(false) {
+        let size = process
+            .console_size()
             .map(|s| (s.width() as u16, s.height() as u16))
             .filter(|s| *s != (0, 0));
         return Ok((
             Stdio::Terminal { size, relayed: false },
-            SupervisorEnds {
-                stdin: None,
-                stdout: None,
-                stderr: None,
-            },
+            SupervisorEnds::default(),
         ));
     }
-    let (theirs_in, ours_in) = if stdin {
+    let (theirs_in, ours_in) = if stdin == Stdin::Pipe {
         let (read, write) = pipe()?;
         (Some(read), Some(write))
     } else {

@@ -13,7 +13,7 @@ use skiff_sys::idmap::IdRange;
 
 use super::{Sandbox, USERS, server::set_up};
 use crate::{
-    container::{become_root, fork::user_namespace},
+    container::{Groups, become_root, fork::user_namespace},
     error::Context,
     spawner::namespaces,
 };
@@ -27,7 +27,7 @@ pub(super) fn enter(sandbox: &Sandbox, first: u32) -> io::Result<OwnedFd> {
         size: USERS,
     }];
     let work = || {
-        become_root(None, false)?;
+        become_root(None, Groups::Replace)?;
         if sandbox.net {
             skiff_sys::device::loopback_up().context(|| "bring up the loopback device".into())?;
         }

@@ -51,7 +51,7 @@ fn nested_cgroups(world: &World) -> Outcome {
         !done.status.success() && text.contains("unable to remove container's cgroup"),
         "{text}"
     );
-    // It stays listed, and is deleted once that is possible.
+    // The container stays listed, and is deleted once that is possible.
     detached(&mut world.oci(&["delete", "a"]))?;
     Ok(None)
 }

@@ -89,7 +89,7 @@ fn pause(world: &World) -> Outcome {
     })?;
     refused(world, &["pause", "a"], "container not running")?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // So can a created container, which keeps waiting for its start.
+    // A created container can be paused too, and keeps waiting for its start.
     detached(&mut world.oci(&["create", "--bundle", &path, "b"]))?;
     detached(&mut world.oci(&["pause", "b"]))?;
     ensure!(state(world, "b")?["status"] == "paused");
@@ -255,7 +255,7 @@ fn update(world: &World) -> Outcome {
     detached(&mut world.oci(&["update", "--memory", "64m", "--pids-limit", "33", "a"]))?;
     ensure!(memory()? == (64 << 20).to_string(), "{}", memory()?);
     ensure!(pids()? == "33");
-    // More, less, and no limit at all; unspecified limits stay.
+    // Limits can be raised, lowered and removed; unspecified limits stay.
     let mut child = world
         .oci(&["update", "--resources", "-", "a"])
         .stdin(Stdio::piped())
@@ -331,7 +331,7 @@ fn oom(world: &World) -> Outcome {
         let mounts = v["mounts"].as_array_mut().expect("mounts");
         mounts.push(json!({"destination": "/fifo", "type": "bind", "source": fifo, "options": ["bind"]}));
     })?;
-    // The mount point; the root is read-only.
+    // Create the mount point here, because the container's root is read-only.
     fs::write(world.layer().join("fifo"), "")?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let mut events = world
@@ -357,7 +357,7 @@ fn moving(world: &World) -> Outcome {
     }
     fs::write(world.layer().join("hop"), "sh /hop & exit")?;
     let path = bundle(world, &["sh", "-c", "for i in 1 2 3 4; do sh /hop & done"], |v| {
-        // In their own PID namespace they would exit with the first process.
+        // In their own PID namespace the processes would exit with the first one.
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
         namespaces.retain(|n| n["type"] != "pid");
     })?;
@@ -552,7 +552,7 @@ fn formats(world: &World) -> Outcome {
     let json: Value = serde_json::from_str(&ok(&mut world.oci(&["list", "-f", "json"]))?)?;
     ensure!(json[0] == state, "{json}");
     ensure!(ok(&mut world.oci(&["list", "-q"]))? == "a\n");
-    // A partly deleted container.
+    // Simulate a partly deleted container.
     detached(&mut world.oci(&["create", "--bundle", &path, "b"]))?;
     fs::remove_file(world.dir.path().join("state/b/config.json"))?;
     let json: Value = serde_json::from_str(&ok(&mut world.oci(&["list", "-f", "json"]))?)?;
@@ -655,7 +655,7 @@ fn refusals(world: &World) -> Outcome {
     detached(&mut world.oci(&["kill", "--all", "a", "KILL"]))?;
     refused(world, &["exec", "a", "true"], "stopped container")?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // A missing configuration, and a terminal without a console socket.
+    // A missing configuration is refused, and so is a terminal without a console socket.
     let empty = world.dir.path().join("empty");
     fs::create_dir(&empty)?;
     refused(

@@ -119,7 +119,7 @@ fn nothing_left(world: &World, id: &str, group: Option<&str>) -> anyhow::Result<
 fn killed_create(world: &World) -> Outcome {
     let mut random = Random::new();
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
-    // Measure how long it takes on this machine.
+    // Measure how long a creation takes on this machine.
     let started = Instant::now();
     detached(&mut world.oci(&["create", "--bundle", &path, "fire"]))?;
     let whole = started.elapsed();
@@ -196,7 +196,7 @@ fn concurrent(world: &World) -> Outcome {
             made += u32::from(child.wait()?.success());
         }
         ensure!(made == 1, "{made} creates of one id have succeeded");
-        // The other commands have not damaged it.
+        // The other commands have not damaged the container.
         ensure!(state(world, "one")?["status"] == "created");
         let group = group_of(world, "one")?;
         detached(&mut world.oci(&["start", "one"]))?;

@@ -172,7 +172,7 @@ fn in_user_namespace(body: impl FnOnce() -> i32) -> i32 {
     let (go_read, go_write) = nix::unistd::pipe().expect("a pipe");
     let mut go_write = Some(go_write);
     let child = fork(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS, || {
-        // Without its own copy of that end, the child notices if the parent dies before it has written the maps.
+        // Without its own copy of the write end, the child notices if the parent dies before it has written the maps.
         go_write = None;
         match nix::unistd::read(&go_read, &mut [0]) {
             Ok(1) => body(),

@@ -132,7 +132,7 @@ fn own_program(world: &World) -> Outcome {
 
 /// CVE-2019-5736 again: between the check and the exec, the program becomes a script whose interpreter is the runtime.
 fn exchanged_program(world: &World) -> Outcome {
-    // A private copy, because the binary that tests execute all the time cannot be written anyway.
+    // Use a private copy, because the binary that tests execute all the time cannot be written anyway.
     let runtime = world.dir.path().join("runtime");
     fs::copy(std::env::current_exe()?, &runtime)?;
     let length = fs::metadata(&runtime)?.len();
@@ -198,7 +198,7 @@ fn exchanged_program(world: &World) -> Outcome {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .status()?;
-        // It is rejected if the first check finds the script.
+        // The exec is rejected if the first check finds the script.
         Ok(status.success() && was_hostile()?)
     })?;
     ensure!(untouched()?, "written after exec");
@@ -297,7 +297,7 @@ fn waiting(world: &World) -> Outcome {
     let look =
         format!("cd /proc/{inside} && ! readlink exe && ! readlink fd/0 && ! ls root/ && ! cat environ");
     ok(&mut world.oci(&["exec", "a", "sh", "-c", &look]))?;
-    // Even a process that may inspect it finds nothing.
+    // Even a process that may inspect the waiting process finds nothing.
     if !world.rootless {
         let mut open = Vec::new();
         for entry in fs::read_dir(format!("{second}/fd"))? {
@@ -548,7 +548,7 @@ fn hierarchies(world: &World) -> Outcome {
 
 /// CVE-2024-21626: a descriptor of the host, and a working directory behind it.
 fn leaked(world: &World) -> Outcome {
-    // A file descriptor that a careless caller leaves open.
+    // Leave a file descriptor open, as a careless caller would.
     let host = fs::File::open("/")?;
     rustix::io::fcntl_setfd(&host, rustix::io::FdFlags::empty())?;
     let (path, _) = writable(world, &["ls", "/proc/self/fd"], |_| ())?;

@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         Some("__hold") => hostile::hold(),
         Some("__test") => ExitCode::from(harness::run_one(&all(), &args[1..]) as u8),
         Some("--list") => {
-            // `cargo test -- --list` and editors request this.
+            // `cargo test -- --list` and editors request the list of tests.
             all().iter().for_each(|(name, _)| println!("{name}: test"));
             ExitCode::SUCCESS
         }

@@ -72,7 +72,7 @@ fn idmapped(world: &World) -> Outcome {
         |_| (),
     )?;
     ensure!(done == "7000 7000\n", "{done}");
-    // Without mappings of its own it takes the container's: root's files outside belong to root inside.
+    // A mount without mappings of its own takes the container's: root's files outside belong to root inside.
     let own = |v: &mut Value| {
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
         namespaces.push(json!({"type": "user"}));
@@ -403,7 +403,7 @@ fn shared(world: &World) -> Outcome {
     ok(&mut world.oci(&["delete", "--force", "a"]))?;
     ensure!(fs::read_to_string("/proc/self/mountinfo")? == before);
 
-    // The same holds for a container that fails to be created or exits by itself.
+    // No mount remains either if a container fails to be created or exits by itself.
     let path = bundle(world, &["no-such-program"], shares_mounts)?;
     ensure!(
         !output(&mut world.oci(&["run", "--bundle", &path, "a"]))?
@@ -415,8 +415,7 @@ fn shared(world: &World) -> Outcome {
     ok(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
     ensure!(fs::read_to_string("/proc/self/mountinfo")? == before);
 
-    // And for a creation that is interrupted after the mounts and before the state is written: its hook kills the
-    // creator.
+    // No mount remains if a creation is interrupted after the mounts and before the state is written: its hook kills the creator.
     let group = format!("/skiff-test-shared-{}", std::process::id());
     let path = bundle(world, &["sleep", "1000"], |v| {
         shares_mounts(v);

@@ -245,7 +245,7 @@ fn foreign_network(world: &World) -> Outcome {
     failed?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let pid = state(world, "a")?["pid"].as_u64().context("a pid")?;
-    // Our own namespace, over which the container's users have no privilege.
+    // Join our own namespace, over which the container's users have no privilege.
     let path = bundle(
         world,
         &[

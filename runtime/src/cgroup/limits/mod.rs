@@ -90,22 +90,16 @@ fn refuse_leaf_weights(resources: &LinuxResources) -> io::Result<()> {
 }
 
 impl Cgroup {
-    /// Sets limits and returns notes on those that could not be applied. With `inner`, a v2 cgroup (a pod's) also enables its
-    /// controllers for its children.
-    pub fn apply(&self, resources: &LinuxResources, inner: bool) -> io::Result<Vec<String>> {
-        self.apply_with_filter_cache(resources, inner, None)
-    }
-
-    /// Like [`Cgroup::apply`], with the cache file of loaded device filters ([`super::devices`]).
-    pub fn apply_with_filter_cache(
-        &self,
-        resources: &LinuxResources,
-        inner: bool,
-        filters: Option<&Path>,
-    ) -> io::Result<Vec<String>> {
-        if inner && self.version == Version::V2 {
+    /// Enables the controllers of a v2 cgroup (a pod's) for its children, best effort.
+    pub fn enable_for_children(&self) {
+        if self.version == Version::V2 {
             let _ = enable(&self.directories[0].1);
         }
+    }
+
+    /// Sets limits and returns notes on those that could not be applied. `filters` is the cache file of loaded device filters
+    /// ([`super::devices`]).
+    pub fn apply(&self, resources: &LinuxResources, filters: Option<&Path>) -> io::Result<Vec<String>> {
         if self.version == Version::V1 && resources.unified().as_ref().is_some_and(|u| !u.is_empty()) {
             return Err(invalid("invalid configuration: cannot use unified on cgroup v1"));
         }
@@ -142,7 +136,9 @@ impl Cgroup {
         if let Some(rdma) = rdma {
             self.limit_rdma(&rdma)?;
         }
-        notes.extend(devices.map_or(Ok(None), |devices| self.limit_devices(&devices, filters))?);
+        if let Some(devices) = devices {
+            notes.extend(self.limit_devices(&devices, filters)?);
+        }
         Ok(notes)
     }
 
@@ -379,7 +375,7 @@ mod tests {
             "memory": {"limit": 1 << 20, "swap": 1 << 20}, "cpu": {"shares": 1024, "realtimePeriod": 5, "realtimeRuntime": 5},
             "blockIO": {"weight": 500}, "pids": {"limit": 0},
         }));
-        cgroup.apply(&asked, false).unwrap();
+        cgroup.apply(&asked, None).unwrap();
         let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap();
         let written = ["memory.max", "cpu.weight", "io.weight", "pids.max"].map(read);
         assert_eq!(written, ["1048576", "100", "4950", "max"]);
@@ -401,7 +397,7 @@ mod tests {
         };
         for file in [Path::new("../memory.max"), &other] {
             let asked = resources(serde_json::json!({"unified": {file.to_str().unwrap(): "5"}}));
-            let refused = cgroup.apply(&asked, false).unwrap_err().to_string();
+            let refused = cgroup.apply(&asked, None).unwrap_err().to_string();
             assert!(refused.contains("no slashes"), "{refused}");
         }
         assert_eq!(fs::read_to_string(other).unwrap(), "");
@@ -419,11 +415,11 @@ mod tests {
         };
         let asked = resources(serde_json::json!({"hugepageLimits": [{"pageSize": "2MB", "limit": 4 << 20}]}));
         let files = ["hugetlb.2MB.limit_in_bytes", "hugetlb.2MB.rsvd.limit_in_bytes"];
-        assert!(cgroup.apply(&asked, false).is_err());
+        assert!(cgroup.apply(&asked, None).is_err());
         // Not every kernel has the second one.
         for file in files {
             fs::write(dir.join(file), "").unwrap();
-            cgroup.apply(&asked, false).unwrap();
+            cgroup.apply(&asked, None).unwrap();
             assert_eq!(fs::read_to_string(dir.join(file)).unwrap(), "4194304");
         }
     }
@@ -436,7 +432,7 @@ mod tests {
         ] {
             let asked = resources(serde_json::json!({"blockIO": io}));
             for version in [Version::V1, Version::V2] {
-                let refused = nowhere(version).apply(&asked, false).unwrap_err();
+                let refused = nowhere(version).apply(&asked, None).unwrap_err();
                 assert!(refused.to_string().contains("leaf weights"), "{refused}");
             }
         }
@@ -445,7 +441,7 @@ mod tests {
     #[test]
     fn kernel_memory_is_told_and_ignored() {
         let asked = resources(serde_json::json!({"memory": {"kernel": 5}}));
-        let told = nowhere(Version::None).apply(&asked, false).unwrap();
+        let told = nowhere(Version::None).apply(&asked, None).unwrap();
         assert_eq!(told, ["kernel memory settings are ignored"]);
     }
 }

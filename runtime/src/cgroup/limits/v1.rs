@@ -18,7 +18,7 @@ impl Settings {
         self.0.extend(value.map(|value| (file.into(), value.to_string())));
     }
 
-    /// `weight` is the block I/O weight file, if an I/O scheduler provides one.
+    /// Translates `resources`. `weight` is the block I/O weight file, if an I/O scheduler provides one.
     fn new(resources: &LinuxResources, weight: Option<&'static str>) -> io::Result<Self> {
         let mut all = Self(Vec::new());
         if let Some(memory) = resources.memory() {
@@ -144,9 +144,10 @@ impl Cgroup {
         });
         let mut settings = Settings::new(resources, weight)?.0;
         settings.retain(|(file, value)| self.set(file, value).is_err());
-        settings
-            .iter()
-            .try_for_each(|(file, value)| self.set(file, value))
+        for (file, value) in &settings {
+            self.set(file, value)?;
+        }
+        Ok(())
     }
 
     fn set(&self, file: &str, value: &str) -> io::Result<()> {

@@ -18,21 +18,27 @@ use crate::{
     supervisor::{
         Container, ContainerState,
         log::Log,
-        output::Stream,
+        output::{Channel, Stream},
         server::{Poll, Source},
-        task::{Task, streams},
+        task::{Stdin, Task, streams},
         users,
     },
 };
 
+/// The moment at which a new container executes its program.
+#[derive(Clone, Copy, PartialEq)]
+enum Start {
+    OnRequest,
+    AtOnce,
+}
+
 impl Tasks<'_> {
-    /// Creates a container.
     pub fn create(&mut self, poll: &mut Poll, container: Container) -> io::Result<ContainerState> {
-        self.make(poll, container, false)
+        self.make(poll, container, Start::OnRequest)
     }
 
-    /// Creates a container. With `at_once`, it starts without waiting for a start message.
-    fn make(&mut self, poll: &mut Poll, container: Container, at_once: bool) -> io::Result<ContainerState> {
+    /// Creates a container up to its gate, or with [`Start::AtOnce`] lets it pass the gate as soon as it is ready.
+    fn make(&mut self, poll: &mut Poll, container: Container, start: Start) -> io::Result<ContainerState> {
         let Container {
             id,
             mut spec,
@@ -65,11 +71,12 @@ impl Tasks<'_> {
         let seccomp = self.filter(&spec)?;
         let domain = Domain::of(&spec);
         let keyring = container::keyring::unique_name(&id)?;
-        let (stdio, ours) = streams(terminal, stdin, process.console_size(), self.sandbox.users)?;
+        let stdin = if stdin { Stdin::Pipe } else { Stdin::Null };
+        let (stdio, ours) = streams(process, stdin, self.sandbox.users)?;
         let mountpoint = self.sandbox.dir.join(MOUNTPOINT);
-        let volatile = crate::rootfs::is_volatile(&spec);
+
         let prepared_root = match (&self.users, self.sandbox.users) {
-            (Some(users), Some(first)) => Some(prepared::root(&rootfs, &mountpoint, users, first, volatile)?),
+            (Some(users), Some(first)) => Some(prepared::root(&rootfs, &mountpoint, users, first, &spec)?),
             _ => None,
         };
         let mut plan = Plan {
@@ -100,7 +107,7 @@ impl Tasks<'_> {
         plan.cgroup = cgroup.as_deref().map(Cgroup::ours).transpose()?;
         let cgroup = plan.cgroup.clone();
         let spec = Arc::clone(&plan.spec);
-        let created = match create::create(plan, |_| at_once) {
+        let created = match create::create(plan, |_| start == Start::AtOnce) {
             Ok(created) => created,
             Err(e) => {
                 if let Some(cgroup) = &cgroup {
@@ -143,16 +150,16 @@ impl Tasks<'_> {
             inputs: BTreeMap::new(),
             typed: Vec::new(),
         };
-        let outputs = [(created.console.or(ours.stdout), false), (ours.stderr, true)];
-        for (fd, stderr) in outputs {
+        let stdout = created.console.or(ours.stdout);
+        for (fd, channel) in [(stdout, Channel::Stdout), (ours.stderr, Channel::Stderr)] {
             if let Some(fd) = fd {
-                let stream = Stream::new(fd, stderr)?;
+                let stream = Stream::new(fd, channel)?;
                 let token = poll.add(&stream.fd, Source::Output(id.clone()), EventFlags::IN)?;
                 task.streams.push((token, stream));
             }
         }
-        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside it, only processes that ran
-        // no set-user-ID program die with us.
+        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside that cgroup, only processes that
+        // ran no set-user-ID program die with us.
         let is_found = match (&self.cgroup, &task.cgroup) {
             (Some(pod), Some(own)) => pod.holds(own),
             _ => false,
@@ -193,7 +200,7 @@ impl Tasks<'_> {
         let mut own_pid = !self.sandbox.shared_pid && !self.sandbox.host_pid;
         for ns in &listed {
             let Some(path) = ns.path() else {
-                // The others are the pod's, which are ours. The process creates its cgroup and time namespaces itself.
+                // The other namespaces are the pod's, which are ours. The process creates its cgroup and time namespaces itself.
                 if ns.typ() == LinuxNamespaceType::User {
                     plan.new |= libc::CLONE_NEWUSER as u64;
                 }
@@ -224,10 +231,15 @@ impl Tasks<'_> {
     pub fn run(&mut self, poll: &mut Poll, container: Container) -> io::Result<ContainerState> {
         let id = container.id.clone();
         // Before the start there is nothing to do, unless a hook runs then.
-        let at_once = container.spec.hooks().is_none();
-        self.make(poll, container, at_once)?;
-        self.start(poll, &id).inspect_err(|_| {
+        let start = match container.spec.hooks() {
+            None => Start::AtOnce,
+            Some(_) => Start::OnRequest,
+        };
+        self.make(poll, container, start)?;
+        let started = self.start(poll, &id);
+        if started.is_err() {
             let _ = self.remove(poll, &id);
-        })
+        }
+        started
     }
 }

@@ -23,7 +23,7 @@ use super::{
     output::duplicate,
     protocol::{self, STATE, StreamKinds},
     server::Poll,
-    task::{Task, streams},
+    task::{Stdin, Task, streams},
 };
 use crate::{
     cgroup::Cgroup,
@@ -106,8 +106,7 @@ impl<'a> Tasks<'a> {
             buffer: Vec::new(),
             unsaved: false,
         };
-        let done = tasks.prepare();
-        if let Err(e) = done {
+        if let Err(e) = tasks.prepare() {
             if let Some(cgroup) = &tasks.cgroup {
                 let _ = cgroup.remove(|| ());
             }
@@ -118,16 +117,16 @@ impl<'a> Tasks<'a> {
 
     fn prepare(&mut self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
-            let resources = match &self.sandbox.resources {
+            let mut resources = match &self.sandbox.resources {
                 Some(json) => {
                     serde_json::from_value(json.clone()).context(|| "read the pod's resources".into())?
                 }
                 None => LinuxResources::default(),
             };
             // No device filter here: it would apply to containers in addition to their own.
-            let mut resources = resources;
             resources.set_devices(None);
-            cgroup.apply(&resources, true)?;
+            cgroup.enable_for_children();
+            cgroup.apply(&resources, None)?;
         }
         if self.sandbox.shared_pid && !self.sandbox.host_pid {
             self.pause = Some(pause::start(
@@ -187,7 +186,7 @@ impl<'a> Tasks<'a> {
     /// Saves state whose write was deferred until after the reply.
     pub fn save_later(&mut self) {
         if self.unsaved {
-            // On failure, the next change saves it.
+            // If the save fails, the next change saves the state.
             let _ = self.save();
         }
     }
@@ -223,36 +222,42 @@ impl<'a> Tasks<'a> {
             let state = hooks::state(id, "running", Some(task.state.pid), &bundle, &task.annotations);
             // Source: runtime-spec, "poststart": the container is killed when one fails.
             if let Err(e) = hooks::run("poststart", all.poststart(), &state) {
-                let _ = signal(task.child.as_ref(), libc::SIGKILL);
+                if let Some(child) = &task.child {
+                    let _ = pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
+                }
                 return Err(e);
             }
         }
         Ok(task.state.clone())
     }
 
-    /// Sends a signal.
     pub fn kill(&mut self, id: &str, number: i32, all: bool) -> io::Result<()> {
         let task = self.get(id)?;
         if all && let Some(cgroup) = &task.cgroup {
             cgroup.signal(number);
             return Ok(());
         }
-        if task.child.is_none() {
+        let Some(child) = &task.child else {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("container {id:?} has exited"),
             ));
-        }
-        signal(task.child.as_ref(), number)
+        };
+        pidfd_signal(child.pidfd.as_fd(), number)
             .context(|| format!("send signal {number} to container {id:?}"))?;
         if all {
             // Without a cgroup, we know only the exec processes. The kernel kills the rest with the first process of their PID
             // namespace.
-            for exec in self.execs.values().filter(|e| e.container == id) {
-                let _ = signal(Some(&exec.child), number);
-            }
+            self.signal_execs(id, number);
         }
         Ok(())
+    }
+
+    /// Sends a signal to every exec process of a container, best effort.
+    fn signal_execs(&self, id: &str, number: i32) {
+        for exec in self.execs.values().filter(|e| e.container == id) {
+            let _ = pidfd_signal(exec.child.pidfd.as_fd(), number);
+        }
     }
 
     /// Removes a container, killing it first.
@@ -278,15 +283,7 @@ impl<'a> Tasks<'a> {
 
     /// Kills a container's processes and waits for its first one.
     fn end(&mut self, poll: &mut Poll, id: &str) {
-        let execs: Vec<u64> = self
-            .execs
-            .iter()
-            .filter(|(_, e)| e.container == id)
-            .map(|(n, _)| *n)
-            .collect();
-        for number in &execs {
-            let _ = signal(self.execs.get(number).map(|e| &e.child), libc::SIGKILL);
-        }
+        self.signal_execs(id, libc::SIGKILL);
         let Some(task) = self.tasks.get(id) else { return };
         let Some(child) = &task.child else { return };
         let _ = pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
@@ -307,13 +304,11 @@ impl<'a> Tasks<'a> {
         }
     }
 
-    /// Changes limits.
     pub fn update(&mut self, id: &str, resources: serde_json::Value) -> io::Result<()> {
         let cgroup = self.get(id)?.cgroup.clone();
         change_limits(cgroup.as_ref(), &format!("container {id:?}"), resources)
     }
 
-    /// Changes limits of the pod.
     pub fn update_pod(&mut self, resources: serde_json::Value) -> io::Result<()> {
         change_limits(self.cgroup.as_ref(), "the pod", resources)
     }
@@ -326,8 +321,7 @@ impl<'a> Tasks<'a> {
         if task.child.is_none() || task.gate.is_some() {
             return Err(invalid(format!("container {container:?} is not running")));
         }
-        let terminal = process.terminal().unwrap_or(false);
-        let (stdio, ours) = streams(terminal, true, process.console_size(), owner)?;
+        let (stdio, ours) = streams(&process, Stdin::Pipe, owner)?;
         let running = exec::exec(exec::Request {
             exact_cgroup: false,
             domain: task.domain.clone(),
@@ -341,7 +335,7 @@ impl<'a> Tasks<'a> {
             die_with_parent: true,
             keyring: Some(task.keyring.clone()),
             preserve_fds: 0,
-            keep_groups: container::keeps_groups(&task.annotations),
+            groups: container::Groups::of(&task.annotations),
             agent: None,
         })?;
         // An exec has no state in which to keep notes; its deviations show in its behaviour.
@@ -376,10 +370,9 @@ impl<'a> Tasks<'a> {
             .execs
             .get(&exec)
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such exec"))?;
-        signal(Some(&exec.child), number)
+        pidfd_signal(exec.child.pidfd.as_fd(), number)
     }
 
-    /// Attaches a client.
     pub fn attach(&mut self, poll: &mut Poll, id: &str) -> io::Result<(StreamKinds, Vec<OwnedFd>)> {
         self.get(id)?.attach(poll)
     }
@@ -421,21 +414,18 @@ impl<'a> Tasks<'a> {
         }
     }
 
-    /// Handles an attached reader that has become writable or has disconnected.
     pub fn sink(&mut self, poll: &mut Poll, id: &str, token: u64, flags: EventFlags) {
         if let Some(task) = self.tasks.get_mut(id) {
             task.sink(poll, token, flags);
         }
     }
 
-    /// Handles input from an attached terminal client, or its disconnect.
     pub fn input(&mut self, poll: &mut Poll, id: &str, token: u64) {
         if let Some(task) = self.tasks.get_mut(id) {
             task.input(poll, token);
         }
     }
 
-    /// Reaps exited children.
     pub fn reap(&mut self, poll: &mut Poll) {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             self.ended(poll, pid.as_raw_nonzero().get() as u32, status);
@@ -443,12 +433,10 @@ impl<'a> Tasks<'a> {
     }
 
     fn ended(&mut self, poll: &mut Poll, pid: u32, status: WaitStatus) {
-        if let Some((number, _)) = self.execs.iter().find(|(_, e)| e.child.pid == pid) {
-            let number = *number;
-            let started = self.execs.remove(&number).expect("found above");
+        if let Some((&number, _)) = self.execs.iter().find(|(_, e)| e.child.pid == pid) {
             let oom_killed = false;
             let exit = exit(status, oom_killed);
-            drop(started);
+            self.execs.remove(&number);
             self.events.push(Event::ExecExited { exec: number, exit });
             return;
         }
@@ -464,7 +452,7 @@ impl<'a> Tasks<'a> {
         else {
             return;
         };
-        // Drain its last output before reporting the exit.
+        // Drain the container's last output before reporting the exit.
         self.buffer.resize(CHUNK, 0);
         let tokens: Vec<u64> = task.streams.iter().map(|(token, _)| *token).collect();
         for token in tokens {
@@ -491,12 +479,10 @@ impl<'a> Tasks<'a> {
         if let Some(cgroup) = &task.cgroup {
             cgroup.kill();
         }
-        let event = Event::Exited(task.state.clone());
-        self.events.push(event);
+        self.events.push(Event::Exited(task.state.clone()));
         let _ = self.save();
     }
 
-    /// Stops the whole pod.
     pub fn stop(&mut self, poll: &mut Poll) -> io::Result<()> {
         let ids: Vec<String> = self.tasks.keys().cloned().collect();
         let mut first_error = None;
@@ -521,13 +507,6 @@ impl<'a> Tasks<'a> {
     }
 }
 
-fn signal(child: Option<&Child>, number: i32) -> io::Result<()> {
-    match child {
-        Some(child) => pidfd_signal(child.pidfd.as_fd(), number),
-        None => Ok(()),
-    }
-}
-
 fn exit(status: WaitStatus, oom_killed: bool) -> Exit {
     let signal = status.terminating_signal();
     let code = status.exit_status().or(signal.map(|s| 128 + s)).unwrap_or(255);
@@ -543,7 +522,7 @@ fn change_limits(cgroup: Option<&Cgroup>, of: &str, resources: serde_json::Value
     let resources: LinuxResources =
         serde_json::from_value(resources).context(|| "read the resources".into())?;
     match cgroup {
-        Some(cgroup) => cgroup.apply(&resources, false).map(drop),
+        Some(cgroup) => cgroup.apply(&resources, None).map(drop),
         None => Err(io::Error::new(
             io::ErrorKind::Unsupported,
             format!("{of} has no cgroup"),

@@ -6,7 +6,6 @@ use std::{
     path::Path,
 };
 
-use rustix::fs::{Mode, OFlags};
 use skiff_sys::process::{Child, Forked};
 
 use crate::{
@@ -41,7 +40,7 @@ pub(super) fn start(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> 
             container::drop_all_privileges(empty)
         });
         let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
-        // Process 1 of a namespace cannot see its parent. Only the socket shows that it has already died.
+        // Process 1 of a namespace cannot see its parent. Only the socket shows that the parent has already died.
         if wire::send(&theirs, &done.map_err(Failure::from), &[]).is_err() {
             skiff_sys::process::exit(1)
         }
@@ -53,10 +52,8 @@ pub(super) fn start(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> 
     };
     drop(theirs);
     let prepare = || {
-        // Open it first: later, only the host's root may inspect the process.
-        let path = format!("/proc/{}/ns/pid", child.pid);
-        let namespace = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-            .context(|| format!("open {path}"))?;
+        // Open the namespace first: later, only the host's root may inspect the process.
+        let namespace = container::open_namespace(child.pid, "pid")?;
         wire::send(&ours, &(), &[])?;
         wire::receive::<Result<(), Failure>>(&ours)?.0?;
         Ok((exec::start_time(child.pid)?, namespace))

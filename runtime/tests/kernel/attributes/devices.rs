@@ -106,7 +106,7 @@ fn network_devices(world: &World) -> Outcome {
     let text = refused(world, |v| v["linux"]["netDevices"] = give("lo"))?;
     ensure!(text.contains("already has a network device"), "{text}");
     ensure!(address()?.contains("169.254.77.1/32"));
-    // It also stays if the creation fails for another reason.
+    // The device also stays on the host if the creation fails for another reason.
     refused(world, |v| {
         v["linux"]["netDevices"] = give("ctr0");
         v["process"]["args"] = json!(["/nope"]);

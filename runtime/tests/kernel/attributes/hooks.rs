@@ -162,7 +162,7 @@ fn failing_hooks(world: &World) -> Outcome {
         let _ = fs::remove_file(&record);
         text
     };
-    // Before the start: an error, and the poststop hooks run.
+    // A hook that fails before the start causes an error, and the poststop hooks run.
     for kind in ["prestart", "createRuntime", "createContainer"] {
         let text = refused(world, |v| {
             v["hooks"] =
@@ -185,7 +185,7 @@ fn failing_hooks(world: &World) -> Outcome {
         (state(world, "a").ok()?["status"] == "stopped").then_some(())
     })?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // After the start: the process is killed. In poststop: the other hooks still run.
+    // A failed poststart hook kills the process. After a failed poststop hook, the other hooks still run.
     let path = bundle(world, &["sleep", "1000"], |v| {
         v["hooks"] = json!({"poststart": [fails], "poststop": [fails, write("stop")]});
     })?;

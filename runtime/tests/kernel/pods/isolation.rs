@@ -248,7 +248,7 @@ fn users(world: &World) -> Outcome {
             out.contains(&FIRST.to_string()) && out.ends_with("\n0\nnamed\n"),
             "{out}"
         );
-        // Fail rather than run with the wrong owners.
+        // The container fails rather than run with the wrong owners.
         let mut refused = world.shell("unmapped", "true");
         let mounts = refused.spec.mounts_mut().as_mut().context("mounts")?;
         mounts.push(serde_json::from_value(

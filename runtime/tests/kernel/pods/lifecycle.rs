@@ -211,7 +211,7 @@ fn exit_during_removal(world: &World) -> Outcome {
     }
     let (_spawner, pod) = start(world)?;
     let (mut removed, mut other) = (world.shell("a", "true"), world.shell("b", "exec sleep 1000"));
-    // Nested, so that `b` exits exactly while the cgroup of `a` is emptied.
+    // The cgroups are nested, so that `b` exits exactly while the cgroup of `a` is emptied.
     let group = format!("test-{}/a", std::process::id());
     other.cgroup = Some(format!("{group}/b"));
     removed.cgroup = Some(group);

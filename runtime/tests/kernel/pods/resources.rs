@@ -100,7 +100,7 @@ fn unified(world: &World) -> Outcome {
         ));
     }
     if fs::exists("/sys/fs/cgroup/unified/cgroup.procs")? {
-        // A hybrid host: mount the unified hierarchy where it is on a v2 host.
+        // On a hybrid host, mount the unified hierarchy where it is on a v2 host.
         use nix::mount::{MsFlags, mount};
         crate::world::isolate_mounts()?;
         mount(
