@@ -8,7 +8,7 @@ use std::{
 };
 
 use nix::sched::CloneFlags;
-use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, User};
+use oci_spec::runtime::{Capability, Hooks, Linux, LinuxNamespaceType, Mount, Process, User};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::{
@@ -119,227 +119,291 @@ fn expect(socket: &OwnedFd, message: &ToChild) -> io::Result<()> {
     }
 }
 
-/// The cgroup's limits, which the creator may still be setting if this process was cloned into the cgroup.
-struct Limits<'a> {
-    cloned_inside: bool,
-    socket: &'a OwnedFd,
-    hold: bool,
-}
-
-impl Limits<'_> {
-    /// Waits until the limits apply, then uses all CPUs that they allow.
-    fn wait(&mut self) -> io::Result<()> {
-        if std::mem::replace(&mut self.hold, true) {
-            return Ok(());
-        }
-        if self.cloned_inside {
-            expect(self.socket, &ToChild::Go)?;
-        }
-        schedule::all_processors()
-    }
-}
-
+/// Takes the new process from the clone to the point where it waits for its start. The order of the steps is security-relevant. So is
+/// the lifetime of descriptors: the last step closes them by number, so all that the steps open must be dropped before it.
 fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<process::Program> {
     if plan.new & libc::CLONE_NEWUSER as u64 != 0 {
         expect(socket, &ToChild::Mapped)?;
     }
     enter_namespaces(plan)?;
-    let spec = &plan.spec;
-    let process = spec
-        .process()
-        .as_ref()
-        .ok_or_else(|| invalid("the configuration has no process"))?;
+    let process = plan.spec.process().as_ref();
+    let process = process.ok_or_else(|| invalid("the configuration has no process"))?;
     let mut notes = Vec::new();
     process::early(process, &mut notes)?;
-    let linux = crate::container::linux(spec);
-    let propagation = linux.rootfs_propagation().as_deref();
-    let groups = Groups::of(spec.annotations());
-    let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
-    let mut root = None;
+    let setup = Setup {
+        plan,
+        clone_info,
+        socket,
+        process,
+        linux: &super::linux(&plan.spec),
+        mounts: plan.spec.mounts().as_deref().unwrap_or_default(),
+        groups: Groups::of(plan.spec.annotations()),
+    };
+
+    let mut early_root = None;
     if plan.has_user_namespace() {
-        // Mount the root before `become_root`: its path may be accessible only to the host's root, which we still are.
-        if let Some(tree) = &plan.prepared_root {
-            root = Some(Root::mount_prepared(tree, &plan.mountpoint)?);
-        } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
-            root = Some(Root::mount(&plan.rootfs, &plan.mountpoint, Some(spec))?);
-        }
-        become_root(Some(process.user()), groups)?;
+        early_root = setup.mount_root_early()?;
+        become_root(Some(process.user()), setup.groups)?;
     }
     let _ = rustix::process::setsid();
     if let Some(name) = &plan.keyring {
         keyring::join(name, &mut notes)?;
     }
-
     if plan.has_namespace(LinuxNamespaceType::Uts) {
-        if let Some(name) = plan.spec.hostname() {
+        setup.set_host_and_domain_name()?;
+    }
+
+    let mut root = match early_root {
+        Some(root) => root,
+        None => setup.mount_root()?,
+    };
+    if clone_info.awaits_network {
+        root.enter_network_with(|| setup.enter_network());
+    } else {
+        setup.enter_network()?;
+    }
+    root.show_cgroups(Membership::new(|| setup.join_cgroup()));
+    setup.populate_root(&mut root)?;
+    // Entering the network namespace and the cgroup must precede anything that the container runs.
+    root.enter_network()?;
+    root.join_cgroup()?;
+
+    // The limits must apply before the hooks or, without hooks, before the program.
+    if let Some(hooks) = plan.spec.hooks() {
+        setup.wait_for_limits()?;
+        setup.run_create_hooks(hooks, &root)?;
+    }
+    let console = setup.open_console(&mut root)?;
+    setup.hide_paths(&mut root, HidePhase::Late)?;
+    notes.extend(setup.enter_root(root)?);
+
+    if plan.spec.hooks().is_none() {
+        setup.wait_for_limits()?;
+    }
+    process::streams(&plan.stdio, console.as_ref(), process.user().uid(), setup.dev())?;
+    drop(console);
+    schedule::Domain::of(&plan.spec).enter()?;
+    setup.prepare_program(notes)
+}
+
+/// The inputs of the steps of [`set_up`], which follow in the order of their first use.
+struct Setup<'a> {
+    plan: &'a Plan,
+    clone_info: CloneInfo,
+    /// The connection to the creator.
+    socket: &'a OwnedFd,
+    process: &'a Process,
+    linux: &'a Linux,
+    mounts: &'a [Mount],
+    groups: Groups,
+}
+
+/// The moment at which a path is masked or made read-only.
+#[derive(Clone, Copy, PartialEq)]
+enum HidePhase {
+    /// Before the mounts below `/sys`, which wait for the creator.
+    Early,
+    /// After the hooks and the terminal.
+    Late,
+}
+
+impl Setup<'_> {
+    /// Mounts the root before the switch to the user namespace's root, if its path may be accessible only to the host's root.
+    fn mount_root_early(&self) -> io::Result<Option<Root<'_>>> {
+        let plan = self.plan;
+        if let Some(tree) = &plan.prepared_root {
+            Root::mount_prepared(tree, &plan.mountpoint).map(Some)
+        } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
+            Root::mount(&plan.rootfs, &plan.mountpoint, Some(&plan.spec)).map(Some)
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn set_host_and_domain_name(&self) -> io::Result<()> {
+        if let Some(name) = self.plan.spec.hostname() {
             nix::unistd::sethostname(name).context(|| format!("set the host name {name:?}"))?;
         }
-        if let Some(name) = plan.spec.domainname() {
+        if let Some(name) = self.plan.spec.domainname() {
             rustix::system::setdomainname(name.as_bytes())
                 .context(|| format!("set the domain name {name:?}"))?;
         }
+        Ok(())
     }
-    let awaited = clone_info.awaits_network;
-    let without_loopback = if awaited {
-        // The creator has brought loopback up, unless it has many v1 directories to create.
-        !clone_info.in_cgroup
-    } else {
-        plan.new & libc::CLONE_NEWNET as u64 != 0
-    };
-    let enter_network = || {
-        if awaited {
-            let (ToChild::Network, fds) = wire::receive::<ToChild>(socket)? else {
+
+    fn mount_root(&self) -> io::Result<Root<'_>> {
+        match &self.plan.rootfs {
+            RootFs::Dir(dir) if self.plan.shares_mounts() => {
+                end_with_creator(self.socket)?;
+                Root::mount_shared(dir)
+            }
+            rootfs => Root::mount(rootfs, &self.plan.mountpoint, Some(&self.plan.spec)),
+        }
+    }
+
+    /// Enters the network namespace if the creator sends one, brings loopback up, and sets all sysctls.
+    fn enter_network(&self) -> io::Result<()> {
+        let is_loopback_down = if self.clone_info.awaits_network {
+            let (ToChild::Network, fds) = wire::receive::<ToChild>(self.socket)? else {
                 return Err(invalid("expected Network"));
             };
             let namespace = fds.first().ok_or_else(|| invalid("no network namespace"))?;
             network::enter(namespace).context(|| "enter the network namespace".into())?;
-        }
-        if without_loopback {
+            // The creator has brought loopback up, unless it has many v1 directories to create.
+            !self.clone_info.in_cgroup
+        } else {
+            self.plan.new & libc::CLONE_NEWNET as u64 != 0
+        };
+        if is_loopback_down {
             network::loopback_up()?;
         }
-        for (key, value) in linux.sysctl().iter().flatten() {
+        for (key, value) in self.linux.sysctl().iter().flatten() {
             set_sysctl(key, value)?;
         }
         Ok(())
-    };
-
-    let mut root = match (root, &plan.rootfs) {
-        (Some(root), _) => root,
-        (None, RootFs::Dir(dir)) if plan.shares_mounts() => {
-            end_with_creator(socket)?;
-            Root::mount_shared(dir)?
-        }
-        (None, rootfs) => Root::mount(rootfs, &plan.mountpoint, Some(spec))?,
-    };
-    if awaited {
-        root.enter_network_with(enter_network);
-    } else {
-        enter_network()?;
     }
-    let own_cgroup_namespace = plan.wants(LinuxNamespaceType::Cgroup);
-    let is_shown = mounts
-        .iter()
-        .any(|mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2")));
-    root.show_cgroups(Membership::new(move || {
-        // Join no earlier: the kernel memory for the mounts so far would be charged to the new cgroup, which takes time.
-        if !clone_info.in_cgroup {
-            let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(socket)? else {
+
+    /// Moves into the cgroup and creates the cgroup namespace. Call it as late as possible: the kernel memory for later mounts is charged
+    /// to the new cgroup, which takes time.
+    fn join_cgroup(&self) -> io::Result<Cgroups> {
+        if !self.clone_info.in_cgroup {
+            let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(self.socket)? else {
                 return Err(invalid("expected Go"));
             };
             cgroup::enter(&tasks_files)?;
         }
         // Read the host's paths before a cgroup namespace makes our cgroup the root. Only a cgroup mount needs them.
-        let seen = match &plan.cgroup {
-            _ if !is_shown => Ok(Vec::new()),
+        let is_cgroup = |mount: &Mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2"));
+        let seen = match &self.plan.cgroup {
+            _ if !self.mounts.iter().any(is_cgroup) => Ok(Vec::new()),
             Some(cgroup) => cgroup.predicted_membership(),
             None => hierarchy::own(),
         };
-        let hierarchies = seen.unwrap_or_default();
         // The clone cannot create the cgroup namespace, because its root would be the creator's cgroup.
-        if own_cgroup_namespace {
+        let own_namespace = self.plan.wants(LinuxNamespaceType::Cgroup);
+        if own_namespace {
             nix::sched::unshare(CloneFlags::CLONE_NEWCGROUP)
                 .context(|| "unshare the cgroup namespace".into())?;
         }
         Ok(Cgroups {
-            hierarchies,
-            own_namespace: own_cgroup_namespace,
-            stays_readonly: !privileges::may_have(process, Capability::SysAdmin),
+            hierarchies: seen.unwrap_or_default(),
+            own_namespace,
+            stays_readonly: !privileges::may_have(self.process, Capability::SysAdmin),
         })
-    }));
-    let mut prepared = |at: usize| match plan.prepared_mounts.get(&at) {
-        Some(Some(tree)) => tree.try_clone().map(Some),
-        Some(None) => ask_for_mount(socket, at).map(Some),
-        None => Ok(None),
-    };
-    let label = linux.mount_label().as_deref();
-    let masked = || linux.masked_paths().iter().flatten();
-    let readonly = || linux.readonly_paths().iter().flatten();
-    // Hooks in the container run before any path is masked.
-    let hooked = plan.spec.hooks().is_some();
-    let hidden_early = |path: &&String| !hooked && path.starts_with("/proc/");
-    let late = rootfs::mounts::below_sys(mounts);
-    root.mounts(mounts, 0..late, &plan.bundle, label, &mut prepared)?;
-    let makes_devices = !rootfs::mounts::bind_dev(mounts);
-    if makes_devices {
-        root.devices(linux.devices().as_deref().unwrap_or_default())?;
     }
-    root.hide(masked().filter(hidden_early), readonly().filter(hidden_early))?;
-    root.mounts(mounts, late..mounts.len(), &plan.bundle, label, &mut prepared)?;
-    if process.cwd() != Path::new("/") {
-        root.make_directory(process.cwd());
-    }
-    // Entering the network namespace and the cgroup must precede anything that the container runs.
-    root.enter_network()?;
-    root.join_cgroup()?;
-    let mut limits = Limits {
-        cloned_inside: clone_info.in_cgroup,
-        socket,
-        hold: false,
-    };
-    if let Some(all) = plan.spec.hooks() {
-        limits.wait()?;
-        wire::send(socket, &FromChild::NeedHooks, &[])?;
-        expect(socket, &ToChild::HooksDone)?;
-        let state = plan.state("creating", std::process::id());
-        rustix::process::fchdir(root.as_fd()).context(|| "enter the root file system".into())?;
-        let environment = process.env().as_deref().unwrap_or_default();
-        let hooks = hooks::inside(all.create_container(), environment);
-        hooks::run("createContainer", &hooks, &state)?;
-    }
-    let console = match &plan.stdio {
-        Stdio::Terminal { size, relayed } => {
-            let (ours, theirs) = process::terminal(root.as_fd(), *size, *relayed, process.user().uid())?;
-            wire::send(socket, &FromChild::Console, &[ours.as_fd()])?;
-            let path = format!("/proc/self/fd/{}", theirs.as_raw_fd());
-            // In a shared `/dev`, the bind would replace the host's console for good.
-            if !rootfs::mounts::shares_dev(mounts) {
-                root.console(Path::new(&path))
-                    .context(|| "bind the terminal to /dev/console".into())?;
-            }
-            Some(theirs)
-        }
-        _ => None,
-    };
-    root.hide(
-        masked().filter(|path| !hidden_early(path)),
-        readonly().filter(|path| !hidden_early(path)),
-    )?;
-    let readonly = plan
-        .spec
-        .root()
-        .as_ref()
-        .and_then(|r| r.readonly())
-        .unwrap_or(false);
-    notes.extend(root.enter(EnterOptions {
-        readonly,
-        propagation,
-        no_pivot: plan.no_pivot,
-    })?);
 
-    limits.wait()?;
-    let dev = if makes_devices { Dev::Own } else { Dev::Bound };
-    process::streams(&plan.stdio, console.as_ref(), process.user().uid(), dev)?;
-    drop(console);
-    schedule::Domain::of(&plan.spec).enter()?;
-    let setting = process::PrepareOptions {
-        seccomp: plan.seccomp.as_ref(),
-        die_with_parent: plan.die_with_parent,
-        preserve_fds: plan.preserve_fds,
-        groups,
-        creator: socket.as_fd(),
-        gate: plan.gate.as_ref().map(AsFd::as_fd),
-    };
-    let mut program = process::prepare(process, &setting, &mut notes)?;
-    if plan.shares_mounts() && !plan.die_with_parent {
-        rustix::process::set_parent_process_death_signal(None)?;
+    /// Performs the mounts, and creates the devices and the working directory.
+    fn populate_root(&self, root: &mut Root<'_>) -> io::Result<()> {
+        let (plan, mounts) = (self.plan, self.mounts);
+        let mut prepared = |at: usize| match plan.prepared_mounts.get(&at) {
+            Some(Some(tree)) => tree.try_clone().map(Some),
+            Some(None) => ask_for_mount(self.socket, at).map(Some),
+            None => Ok(None),
+        };
+        let label = self.linux.mount_label().as_deref();
+        let late = rootfs::mounts::below_sys(mounts);
+        root.mounts(mounts, 0..late, &plan.bundle, label, &mut prepared)?;
+        if self.dev() == Dev::Own {
+            root.devices(self.linux.devices().as_deref().unwrap_or_default())?;
+        }
+        self.hide_paths(root, HidePhase::Early)?;
+        root.mounts(mounts, late..mounts.len(), &plan.bundle, label, &mut prepared)?;
+        if self.process.cwd() != Path::new("/") {
+            root.make_directory(self.process.cwd());
+        }
+        Ok(())
     }
-    if plan.gate.is_some() {
-        // A process that waits at a gate for long must react to termination signals.
-        skiff_sys::process::end_by_signals();
+
+    fn dev(&self) -> Dev {
+        if rootfs::mounts::bind_dev(self.mounts) {
+            Dev::Bound
+        } else {
+            Dev::Own
+        }
     }
-    program.attach_agent(socket.as_fd())?;
-    wire::send(socket, &FromChild::Ready(notes), &[])?;
-    Ok(program)
+
+    /// Applies the masked and read-only paths that belong to `phase`.
+    fn hide_paths(&self, root: &mut Root<'_>, phase: HidePhase) -> io::Result<()> {
+        // Hooks in the container run before any path is masked.
+        let is_early = |path: &str| self.plan.spec.hooks().is_none() && path.starts_with("/proc/");
+        let is_due = |path: &&String| match phase {
+            HidePhase::Early => is_early(path),
+            HidePhase::Late => !is_early(path),
+        };
+        let masked = self.linux.masked_paths().iter().flatten();
+        let readonly = self.linux.readonly_paths().iter().flatten();
+        root.hide(masked.filter(is_due), readonly.filter(is_due))
+    }
+
+    /// Waits for the cgroup's limits, which the creator may still be setting if this process was cloned into the cgroup. Then uses all
+    /// CPUs that they allow.
+    fn wait_for_limits(&self) -> io::Result<()> {
+        if self.clone_info.in_cgroup {
+            expect(self.socket, &ToChild::Go)?;
+        }
+        schedule::all_processors()
+    }
+
+    /// Has the creator run the `prestart` and `createRuntime` hooks, then runs the `createContainer` hooks in `root`.
+    fn run_create_hooks(&self, all: &Hooks, root: &Root<'_>) -> io::Result<()> {
+        wire::send(self.socket, &FromChild::NeedHooks, &[])?;
+        expect(self.socket, &ToChild::HooksDone)?;
+        let state = self.plan.state("creating", std::process::id());
+        rustix::process::fchdir(root.as_fd()).context(|| "enter the root file system".into())?;
+        let environment = self.process.env().as_deref().unwrap_or_default();
+        let hooks = hooks::inside(all.create_container(), environment);
+        hooks::run("createContainer", &hooks, &state)
+    }
+
+    /// Opens the terminal, if the process has one. Sends its master to the creator and closes it; returns its slave.
+    fn open_console(&self, root: &mut Root<'_>) -> io::Result<Option<OwnedFd>> {
+        let Stdio::Terminal { size, relayed } = self.plan.stdio else {
+            return Ok(None);
+        };
+        let (master, slave) = process::terminal(root.as_fd(), size, relayed, self.process.user().uid())?;
+        wire::send(self.socket, &FromChild::Console, &[master.as_fd()])?;
+        let path = format!("/proc/self/fd/{}", slave.as_raw_fd());
+        // In a shared `/dev`, the bind would replace the host's console for good.
+        if !rootfs::mounts::shares_dev(self.mounts) {
+            root.console(Path::new(&path))
+                .context(|| "bind the terminal to /dev/console".into())?;
+        }
+        Ok(Some(slave))
+    }
+
+    /// Makes `root` this process's `/`, and closes its descriptors. Returns its notes.
+    fn enter_root(&self, root: Root<'_>) -> io::Result<Vec<String>> {
+        let readonly = self.plan.spec.root().as_ref().and_then(|root| root.readonly());
+        root.enter(EnterOptions {
+            readonly: readonly.unwrap_or(false),
+            propagation: self.linux.rootfs_propagation().as_deref(),
+            no_pivot: self.plan.no_pivot,
+        })
+    }
+
+    /// Closes the remaining descriptors, takes the process's credentials, and reports to the creator that it is ready.
+    fn prepare_program(&self, mut notes: Vec<String>) -> io::Result<process::Program> {
+        let plan = self.plan;
+        let setting = process::PrepareOptions {
+            seccomp: plan.seccomp.as_ref(),
+            die_with_parent: plan.die_with_parent,
+            preserve_fds: plan.preserve_fds,
+            groups: self.groups,
+            creator: self.socket.as_fd(),
+            gate: plan.gate.as_ref().map(AsFd::as_fd),
+        };
+        let mut program = process::prepare(self.process, &setting, &mut notes)?;
+        if plan.shares_mounts() && !plan.die_with_parent {
+            rustix::process::set_parent_process_death_signal(None)?;
+        }
+        if plan.gate.is_some() {
+            // A process that waits at a gate for long must react to termination signals.
+            skiff_sys::process::end_by_signals();
+        }
+        program.attach_agent(self.socket.as_fd())?;
+        wire::send(self.socket, &FromChild::Ready(notes), &[])?;
+        Ok(program)
+    }
 }
 
 /// Asks the creator for a mount whose source is already mounted here. The reply comes on a separate socket, because earlier
