@@ -1,7 +1,10 @@
-//! The containers of a pod and the processes started in them.
+//! The containers of a pod: their saved state, start, limits and removal. The child modules add creation, execs, streams and exits.
 
 mod creation;
+mod execs;
+mod exits;
 mod pause;
+mod streams;
 
 use std::{
     collections::BTreeMap,
@@ -11,43 +14,28 @@ use std::{
 };
 
 use oci_spec::runtime::LinuxResources;
-use rustix::{
-    event::epoll::EventFlags,
-    process::{WaitOptions, WaitStatus},
-};
 use skiff_support::AtomicFile;
-use skiff_sys::process::{Child, pidfd_signal};
+use skiff_sys::process::pidfd_signal;
 
+use self::{execs::ExecProcess, pause::Pause};
 use super::{
-    ContainerState, Event, Exec, Exit, Redirect, Sandbox,
-    output::duplicate,
-    protocol::{self, STATE, StreamKinds},
+    ContainerState, Event, Redirect, Sandbox,
+    protocol::{self, STATE},
     server::Poll,
-    task::{Stdin, Task, streams},
+    task::Task,
 };
 use crate::{
     cgroup::Cgroup,
-    container::{self, exec, hooks},
+    container::{self, hooks},
     error::{Context, invalid},
     state::{PodState, SavedContainer},
 };
-use pause::Pause;
 
 /// Directory in the pod's run directory where overlays are mounted, in the containers' mount namespaces only.
 pub(super) const MOUNTPOINT: &str = "rootfs";
 
-/// Reads of one stream before others have their turn.
-const ROUNDS: usize = 4;
-
 /// Bytes read from a stream at once.
 const CHUNK: usize = 16 * 1024;
-
-/// A process started in a container.
-struct ExecProcess {
-    child: Child,
-    console: Option<OwnedFd>,
-    container: String,
-}
 
 /// The containers and exec processes of a pod.
 pub(super) struct Tasks<'a> {
@@ -253,13 +241,6 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
-    /// Sends a signal to every exec process of a container, best effort.
-    fn signal_execs(&self, id: &str, number: i32) {
-        for exec in self.execs.values().filter(|e| e.container == id) {
-            let _ = pidfd_signal(exec.child.pidfd.as_fd(), number);
-        }
-    }
-
     /// Removes a container, killing it first.
     pub fn remove(&mut self, poll: &mut Poll, id: &str) -> io::Result<()> {
         if !self.tasks.contains_key(id) {
@@ -292,18 +273,6 @@ impl<'a> Tasks<'a> {
         });
     }
 
-    /// Reaps all children until `done`. The first process of a PID namespace exits only after the others are reaped, and exec
-    /// processes are our children. Use it only for conditions that SIGKILL guarantees.
-    fn wait_until(&mut self, poll: &mut Poll, done: impl Fn(&Self) -> bool) {
-        while !done(self) {
-            match rustix::process::wait(WaitOptions::empty()) {
-                Ok(Some((pid, status))) => self.ended(poll, pid.as_raw_nonzero().get() as u32, status),
-                Ok(None) | Err(rustix::io::Errno::INTR) => (),
-                Err(_) => return,
-            }
-        }
-    }
-
     pub fn update(&mut self, id: &str, resources: serde_json::Value) -> io::Result<()> {
         let cgroup = self.get(id)?.cgroup.clone();
         change_limits(cgroup.as_ref(), &format!("container {id:?}"), resources)
@@ -311,176 +280,6 @@ impl<'a> Tasks<'a> {
 
     pub fn update_pod(&mut self, resources: serde_json::Value) -> io::Result<()> {
         change_limits(self.cgroup.as_ref(), "the pod", resources)
-    }
-
-    /// Runs a process in a container.
-    pub fn exec(&mut self, request: Exec) -> io::Result<(u64, u32, StreamKinds, Vec<OwnedFd>)> {
-        let Exec { container, process } = request;
-        let owner = self.sandbox.users;
-        let task = self.get(&container)?;
-        if task.child.is_none() || task.gate.is_some() {
-            return Err(invalid(format!("container {container:?} is not running")));
-        }
-        let (stdio, ours) = streams(&process, Stdin::Pipe, owner)?;
-        let running = exec::exec(exec::Request {
-            exact_cgroup: false,
-            domain: task.domain.clone(),
-            target: task.state.pid,
-            target_started: task.start_time,
-            namespaces: Vec::new(),
-            process,
-            cgroup: task.cgroup.clone(),
-            seccomp: task.seccomp.clone(),
-            stdio,
-            die_with_parent: true,
-            keyring: Some(task.keyring.clone()),
-            preserve_fds: 0,
-            groups: container::Groups::of(&task.annotations),
-            agent: None,
-        })?;
-        // An exec has no state in which to keep notes; its deviations show in its behaviour.
-        let _ = running.notes;
-        let number = self.next_exec;
-        self.next_exec += 1;
-        let console = running.console.as_ref().map(duplicate).transpose()?;
-        let pid = running.child.pid;
-        self.execs.insert(
-            number,
-            ExecProcess {
-                child: running.child,
-                console,
-                container,
-            },
-        );
-        let kinds = StreamKinds {
-            stdin: ours.stdin.is_some(),
-            stdout: running.console.is_some() || ours.stdout.is_some(),
-            stderr: ours.stderr.is_some(),
-        };
-        let fds = [ours.stdin, running.console.or(ours.stdout), ours.stderr]
-            .into_iter()
-            .flatten()
-            .collect();
-        Ok((number, pid, kinds, fds))
-    }
-
-    /// Sends a signal to a process started by [`Tasks::exec`].
-    pub fn kill_exec(&mut self, exec: u64, number: i32) -> io::Result<()> {
-        let exec = self
-            .execs
-            .get(&exec)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such exec"))?;
-        pidfd_signal(exec.child.pidfd.as_fd(), number)
-    }
-
-    pub fn attach(&mut self, poll: &mut Poll, id: &str) -> io::Result<(StreamKinds, Vec<OwnedFd>)> {
-        self.get(id)?.attach(poll)
-    }
-
-    /// Sets the size of a terminal.
-    pub fn resize(&mut self, id: &str, exec: Option<u64>, columns: u16, rows: u16) -> io::Result<()> {
-        let size = rustix::termios::Winsize {
-            ws_col: columns,
-            ws_row: rows,
-            ws_xpixel: 0,
-            ws_ypixel: 0,
-        };
-        let terminal = match exec {
-            Some(number) => self.execs.get(&number).and_then(|e| e.console.as_ref()),
-            None => {
-                let task = self.tasks.get(id).ok_or_else(|| not_found(id))?;
-                if task.terminal {
-                    task.streams.first().map(|(_, stream)| &stream.fd)
-                } else {
-                    None
-                }
-            }
-        };
-        let terminal = terminal.ok_or_else(|| invalid("the process has no terminal"))?;
-        Ok(rustix::termios::tcsetwinsize(terminal, size)?)
-    }
-
-    /// Handles a readable stream.
-    pub fn output(&mut self, poll: &mut Poll, id: &str, token: u64, flags: EventFlags) {
-        let Some(task) = self.tasks.get_mut(id) else {
-            return;
-        };
-        if flags.contains(EventFlags::OUT) {
-            task.flush_input(poll);
-        }
-        if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
-            self.buffer.resize(CHUNK, 0);
-            task.read(poll, token, &mut self.buffer, ROUNDS);
-        }
-    }
-
-    pub fn sink(&mut self, poll: &mut Poll, id: &str, token: u64, flags: EventFlags) {
-        if let Some(task) = self.tasks.get_mut(id) {
-            task.sink(poll, token, flags);
-        }
-    }
-
-    pub fn input(&mut self, poll: &mut Poll, id: &str, token: u64) {
-        if let Some(task) = self.tasks.get_mut(id) {
-            task.input(poll, token);
-        }
-    }
-
-    pub fn reap(&mut self, poll: &mut Poll) {
-        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
-            self.ended(poll, pid.as_raw_nonzero().get() as u32, status);
-        }
-    }
-
-    fn ended(&mut self, poll: &mut Poll, pid: u32, status: WaitStatus) {
-        if let Some((&number, _)) = self.execs.iter().find(|(_, e)| e.child.pid == pid) {
-            let oom_killed = false;
-            let exit = exit(status, oom_killed);
-            self.execs.remove(&number);
-            self.events.push(Event::ExecExited { exec: number, exit });
-            return;
-        }
-        if self.pause.as_ref().is_some_and(|pause| pause.child.pid == pid) {
-            self.pause = None;
-            return;
-        }
-        // Anything else is an orphan of the host's PID namespace.
-        let Some((_, task)) = self
-            .tasks
-            .iter_mut()
-            .find(|(_, t)| t.child.as_ref().is_some_and(|c| c.pid == pid))
-        else {
-            return;
-        };
-        // Drain the container's last output before reporting the exit.
-        self.buffer.resize(CHUNK, 0);
-        let tokens: Vec<u64> = task.streams.iter().map(|(token, _)| *token).collect();
-        for token in tokens {
-            task.read(poll, token, &mut self.buffer, 64);
-        }
-        let oom = task.cgroup.as_ref().is_some_and(|c| c.oom_kills() > 0);
-        task.child = None;
-        task.gate = None;
-        task.stdin = None;
-        task.state.pid = 0;
-        task.state.exit = Some(exit(status, oom));
-        // Close readers that have received everything; the others are closed once they catch up.
-        task.sinks.retain(|sink| {
-            if !sink.is_behind() {
-                poll.remove(sink.fd.as_fd(), sink.token);
-            }
-            sink.is_behind()
-        });
-        let inputs: Vec<u64> = task.inputs.keys().copied().collect();
-        for token in inputs {
-            task.drop_input(poll, token);
-        }
-        // With a PID namespace of its own the kernel has killed the rest already.
-        if let Some(cgroup) = &task.cgroup {
-            cgroup.kill();
-        }
-        self.events.push(Event::Exited(task.state.clone()));
-        let _ = self.save();
     }
 
     pub fn stop(&mut self, poll: &mut Poll) -> io::Result<()> {
@@ -504,17 +303,6 @@ impl<'a> Tasks<'a> {
             }
         }
         first_error.map_or(Ok(()), Err)
-    }
-}
-
-fn exit(status: WaitStatus, oom_killed: bool) -> Exit {
-    let signal = status.terminating_signal();
-    let code = status.exit_status().or(signal.map(|s| 128 + s)).unwrap_or(255);
-    Exit {
-        code,
-        signal,
-        oom_killed,
-        finished_at: now(),
     }
 }
 
