@@ -134,10 +134,7 @@ fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
 
 /// Formats a rule for the v1 files; `None` if it covers no device or no access.
 fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
-    let number = |n: Option<i64>| {
-        n.filter(|n| *n >= 0)
-            .map_or_else(|| "*".to_owned(), |n| n.to_string())
-    };
+    let number = |n| specific(n).map_or_else(|| "*".to_owned(), |n| n.to_string());
     let kind = match rule.typ().unwrap_or(LinuxDeviceType::A) {
         LinuxDeviceType::U => LinuxDeviceType::C,
         // FIFOs are not devices.
@@ -223,16 +220,14 @@ fn decide(allow: bool) -> [Instruction; 2] {
 
 /// Whether adjacent rules differ only in their minor numbers. Such rules share one test, which the kernel verifies in half the time.
 fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
-    let number = |n: Option<i64>| n.filter(|n| *n >= 0);
-    let rest = |rule: &LinuxDeviceCgroup| {
-        (
-            rule.allow(),
-            rule.typ(),
-            number(rule.major()),
-            rule.access().clone(),
-        )
-    };
-    number(one.minor()).is_some() && number(other.minor()).is_some() && rest(one) == rest(other)
+    let rest = |rule: &LinuxDeviceCgroup| (rule.allow(), rule.typ(), specific(rule.major()));
+    let have_minors = specific(one.minor()).is_some() && specific(other.minor()).is_some();
+    have_minors && rest(one) == rest(other) && one.access() == other.access()
+}
+
+/// Returns a rule's major or minor number, unless it is a wildcard (missing or negative).
+fn specific(number: Option<i64>) -> Option<i64> {
+    number.filter(|number| *number >= 0)
 }
 
 /// Compiles rules that are [`alike`] into a block that returns a verdict or jumps past its own end.
@@ -269,7 +264,7 @@ fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
             instruction(JUMP_EQUAL, SCRATCH, 0, 0)
         });
     }
-    let number = |n: Option<i64>| n.filter(|n| *n >= 0).map(|n| n as i32);
+    let number = |n| specific(n).map(|n| n as i32);
     if let Some(major) = number(rule.major()) {
         block.push(instruction(JUMP_NOT_EQUAL, MAJOR, 0, major));
     }

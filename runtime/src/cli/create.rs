@@ -24,7 +24,6 @@ use crate::{
     container::{EXEC_ERROR_PREFIX, Join, Plan, Stdio, create as creation, exec, keyring},
     error::{Context, invalid},
     rootfs::mounts,
-    seccomp::Filter,
     state::Draft,
     supervisor::RootFs,
 };
@@ -305,11 +304,7 @@ impl CreateRequest<'_> {
         let linux = crate::container::linux(spec);
         let rootfs = self.rootfs(spec)?;
         let (new, join) = namespaces(&linux)?;
-        let seccomp = linux
-            .seccomp()
-            .as_ref()
-            .map(|profile| Filter::compile(profile, Some(&self.entry.filters())))
-            .transpose()?;
+        let seccomp = self.entry.seccomp_filter(spec)?;
         if let Some(filter) = &seccomp {
             super::step(self.all, || format!("seccomp filter flags: {}", filter.flags()));
         }

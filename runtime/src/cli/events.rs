@@ -44,10 +44,7 @@ pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
     let mut next = Instant::now() + interval;
     loop {
         let left = next.saturating_duration_since(Instant::now());
-        let timeout = Timespec {
-            tv_sec: left.as_secs() as i64,
-            tv_nsec: left.subsec_nanos().into(),
-        };
+        let timeout = Timespec::try_from(left).map_err(io::Error::other)?;
         let mut polled = vec![PollFd::from_borrowed_fd(process.as_fd(), PollFlags::IN)];
         if let Some(oom) = &oom {
             let (fd, flags) = oom.polled();

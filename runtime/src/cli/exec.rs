@@ -20,7 +20,6 @@ use crate::{
         schedule::Domain,
     },
     error::{Context, invalid},
-    seccomp::Filter,
 };
 
 pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i32> {
@@ -57,10 +56,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     if terminal && !args.detach {
         console::check_own()?;
     }
-    let profile = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref());
-    let seccomp = profile
-        .map(|profile| Filter::compile(profile, Some(&entry.filters())))
-        .transpose()?;
+    let seccomp = entry.seccomp_filter(&spec)?;
     if !terminal && args.console_socket.is_some() {
         return Err(invalid(
             "cannot use console socket if runc will not detach or allocate tty",

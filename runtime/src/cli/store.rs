@@ -19,6 +19,7 @@ use crate::{
     cgroup::Cgroup,
     container::exec::alive,
     error::{Context, invalid},
+    seccomp::Filter,
     state::Draft,
     wire,
 };
@@ -294,9 +295,12 @@ impl Entry {
         skiff_sys::tree::remove(&self.dir)
     }
 
-    /// Returns the seccomp filter cache that all containers share. Its name is not a valid container id.
-    pub fn filters(&self) -> PathBuf {
-        self.dir.with_file_name("@seccomp")
+    /// Compiles the seccomp profile, if any, through a cache that all containers share. The cache's name is not a valid container id.
+    pub fn seccomp_filter(&self, spec: &Spec) -> io::Result<Option<Filter>> {
+        let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) else {
+            return Ok(None);
+        };
+        Filter::compile(profile, Some(&self.dir.with_file_name("@seccomp"))).map(Some)
     }
 
     /// Returns the cache file of loaded device filters.

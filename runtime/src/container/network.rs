@@ -37,20 +37,15 @@ impl OriginalNetns {
             return None;
         }
         let home = OriginalNetns(current().ok()?);
-        home.enter().ok()?;
+        enter(&home.0).ok()?;
         Some(home)
     }
 
     /// Creates a namespace, optionally brings loopback up, and returns to the original one.
     pub fn make(&self, with_loopback: bool) -> io::Result<OwnedFd> {
         let made = make(with_loopback).and_then(|()| current());
-        self.enter()
-            .context(|| "return to the original network namespace".into())?;
+        enter(&self.0).context(|| "return to the original network namespace".into())?;
         made
-    }
-
-    fn enter(&self) -> io::Result<()> {
-        enter(&self.0)
     }
 }
 

@@ -385,11 +385,7 @@ pub fn clean(dir: &Path) -> io::Result<()> {
         .map(|c| (c.state.pid, c.start_time))
         .chain(state.pause);
     for (pid, start_time) in processes {
-        if pid != 0
-            && let Some(number) = Pid::from_raw(pid as i32)
-            && let Ok(fd) = rustix::process::pidfd_open(number, PidfdFlags::empty())
-            && exec::alive(pid, start_time)
-        {
+        if let Ok(fd) = exec::open(pid, start_time) {
             let _ = skiff_sys::process::pidfd_signal(fd.as_fd(), libc::SIGKILL);
         }
     }

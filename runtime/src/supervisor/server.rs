@@ -18,7 +18,7 @@ use rustix::{
 use super::{
     Event, Redirect, Sandbox,
     pod::remove_files,
-    protocol::{Hello, Reply, Request},
+    protocol::{Hello, Reply, Request, SOCKET},
     tasks::{MOUNTPOINT, Tasks},
     users,
 };
@@ -141,7 +141,8 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     };
     let mountpoint = sandbox.dir.join(MOUNTPOINT);
     fs::create_dir_all(&mountpoint).context(|| format!("create {mountpoint:?}"))?;
-    let (_open, address) = wire::address_in(&sandbox.dir, super::protocol::SOCKET)?;
+    let path = sandbox.dir.join(SOCKET);
+    let (_open, address) = wire::address_in(&sandbox.dir, SOCKET)?;
     let listener = wire::socket(rustix::net::SocketFlags::NONBLOCK)?;
     // A dead supervisor's socket refuses connections; only a living one keeps us from taking its place.
     if let Err(rustix::io::Errno::ADDRINUSE) = rustix::net::bind(&listener, &address) {
@@ -156,13 +157,10 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
                 format!("{:?} has a running supervisor", sandbox.dir),
             ));
         }
-        fs::remove_file(sandbox.dir.join(super::protocol::SOCKET))?;
+        fs::remove_file(&path)?;
         rustix::net::bind(&listener, &address).context(|| format!("listen in {:?}", sandbox.dir))?;
     }
-    fs::set_permissions(
-        sandbox.dir.join(super::protocol::SOCKET),
-        std::os::unix::fs::PermissionsExt::from_mode(0o600),
-    )?;
+    fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     rustix::net::listen(&listener, 16)?;
     Ok((users, listener))
 }
