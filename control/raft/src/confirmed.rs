@@ -38,7 +38,7 @@ impl Confirmed {
                 );
                 0
             }),
-            // The log is from a version without this file, or the first start was interrupted.
+            // The log is from a version without the count file, or the first start was interrupted.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
             Err(error) => return Err(error),
         };

@@ -23,7 +23,7 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-/// The alignment of offsets, lengths and addresses. A disk with larger sectors rejects it, and gets buffered writes.
+/// The alignment of offsets, lengths and addresses. A disk with larger sectors rejects direct writes, and gets buffered ones.
 const BLOCK: usize = 4096;
 /// The zeros written after a record: enough for a few hundred short ones, without a long wait on a slow disk.
 const PADDING_BYTES: usize = 128 << 10;
@@ -33,7 +33,7 @@ const MAX_PADDED_RECORD: usize = PADDING_BYTES / 4;
 const MAX_DIRECT_RECORD: usize = 256 << 10;
 
 enum Descriptor {
-    /// Opened with the first record: when it creates a file, the engine may need the last free file descriptor itself.
+    /// The descriptor is opened with the first record: the engine may need the last free descriptor itself when it creates a file.
     Unopened(PathBuf),
     Open(File),
     Refused,

@@ -2,6 +2,7 @@
 //! group of several members, "raft" never waits for the disk.
 
 use std::{
+    convert::Infallible,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -15,7 +16,7 @@ use crate::{
     Transport,
     core::{Core, End, Input, Now, Output, Task},
     disk::{LogDisk as _, LogError},
-    group::{Config, OpenError, Request, Shared},
+    group::{Config, FinalCheckpoint, OpenError, Request, Shared},
     log::Log,
     machine::{Job, StateMachine},
     writer::{self, Report},
@@ -32,7 +33,7 @@ const MAX_INLINE_ENTRIES: usize = 8;
 const PANICKED: &str = "panicked; see the server's log";
 
 struct Driver<S: StateMachine, T> {
-    /// Dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
+    /// The log is dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
     log: Arc<Log>,
     core: Core<S, Log>,
     transport: T,
@@ -82,7 +83,7 @@ pub(crate) fn start<S: StateMachine, T: Transport>(
         .name("raft".into())
         .spawn(move || {
             let _mark = MarkClosed(shared);
-            let end = driver.run(&inbox, tick);
+            let Err(end) = driver.run(&inbox, tick);
             driver.finish(end, inbox);
         })
         .map_err(OpenError::Thread)?;
@@ -103,22 +104,11 @@ impl Drop for MarkClosed {
 }
 
 impl<S: StateMachine, T: Transport> Driver<S, T> {
-    fn run(&mut self, inbox: &mpsc::Receiver<Input<S::Output>>, tick: Duration) -> End {
-        match self.steps(inbox, tick) {
-            Err(end) => end,
-            Ok(never) => match never {},
-        }
-    }
-
     fn now(&self) -> Now {
         self.started.elapsed()
     }
 
-    fn steps(
-        &mut self,
-        inbox: &mpsc::Receiver<Input<S::Output>>,
-        tick: Duration,
-    ) -> Result<std::convert::Infallible, End> {
+    fn run(&mut self, inbox: &mpsc::Receiver<Input<S::Output>>, tick: Duration) -> Result<Infallible, End> {
         let mut next_tick = self.now() + tick;
         loop {
             self.core.progress(self.now())?;
@@ -170,8 +160,8 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                     Some(report) => written = Some(report),
                     // If the writer has exited, its last report, with the reason, is already in the channel.
                     None => {
-                        let writer = self.writer.as_ref();
-                        if writer.is_none_or(|writer| writer.send(task).is_err()) {
+                        let sent = self.writer.as_ref().map(|writer| writer.send(task));
+                        if !matches!(sent, Some(Ok(()))) {
                             tracing::debug!("the thread that writes the log has ended");
                         }
                     }
@@ -179,7 +169,9 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                 Output::Checkpoint(job) => {
                     self.checkpointing = self.off_thread("checkpoint", job, Input::CheckpointDone);
                 }
-                Output::Snapshot(job) => drop(self.off_thread("snapshot", job, Input::SnapshotMade)),
+                Output::Snapshot(job) => {
+                    self.off_thread("snapshot", job, Input::SnapshotMade);
+                }
             }
         }
         written
@@ -222,7 +214,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
             let outcome =
                 catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| Err(std::io::Error::other(PANICKED)));
-            drop(inputs.send(done(outcome)));
+            inputs.send(done(outcome)).ok();
         });
         match spawned {
             Ok(thread) => Some(thread),
@@ -235,25 +227,24 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
 
     /// Fails pending requests, writes the final checkpoint if asked, and closes the log.
     fn finish(mut self, end: End, inbox: mpsc::Receiver<Input<S::Output>>) {
-        let (reason, last) = match end {
+        let (reason, checkpoint, answer) = match end {
             End::Close { checkpoint, answer } => {
-                ("the store was closed".to_owned(), Some((checkpoint, answer)))
+                ("the store was closed".to_owned(), checkpoint, Some(answer))
             }
             End::Failed(reason) => {
                 tracing::error!(reason, "this member has failed; rejecting all writes");
-                (reason, None)
+                (reason, FinalCheckpoint::Skip, None)
             }
-            End::Gone => ("the store was dropped".to_owned(), None),
+            End::Gone => ("the store was dropped".to_owned(), FinalCheckpoint::Skip, None),
         };
         if let Some(thread) = self.checkpointing.take() {
             thread.join().ok();
         }
-        let checkpoint = matches!(last, Some((true, _)));
         let result = self.core.end(&reason, checkpoint);
-        // The remaining waiters see their senders dropped, and then read the reason. The log closes with `self`.
+        // The remaining waiters see their senders dropped, and then read the reason. Dropping `self` closes the log.
         drop(inbox);
         drop(self);
-        if let Some((_, answer)) = last {
+        if let Some(answer) = answer {
             answer.send(result).ok();
         }
     }

@@ -1,8 +1,8 @@
 //! Implements `raft-engine`'s file system trait for the log.
 //!
-//! The default implementation does not do: `raft-engine` panics when an fsync fails, and a failed disk must close the store,
-//! not end the process. So `sync` never fails here: it keeps the first error in [`FileHealth`], which the writer checks
-//! afterwards (see `log.rs`). This also counts fsyncs, creates files with mode 0600, and lets tests inject disk faults.
+//! The default implementation is unsuitable: `raft-engine` panics when an fsync fails, and a failed disk must close the store, not end the
+//! process. So `sync` never fails here: it keeps the first error in [`FileHealth`], which the writer checks afterwards (see `log.rs`). This
+//! module also counts fsyncs, creates files with mode 0600, and lets tests inject disk faults.
 
 use std::{
     fs::{File, OpenOptions},
@@ -214,7 +214,7 @@ impl FileSystem for LogFiles {
         })
     }
 
-    /// Deletes nothing after a failed fsync: the data that replaces the file may not be on disk.
+    /// Deletes a file, unless an fsync has failed: then the data that replaces the file may not be on disk.
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         match self.health.sync_error() {
             Some(error) => Err(io::Error::other(error)),
@@ -251,7 +251,7 @@ fn no_space() -> io::Error {
 }
 
 impl Handle for LogFile {
-    /// Only called during recovery, for data that the engine finds corrupt.
+    /// Truncates the file and remembers its tail. The engine calls this only during recovery, for data that it finds corrupt.
     fn truncate(&self, offset: usize) -> io::Result<()> {
         let at = offset as u64;
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len().saturating_sub(at)).unwrap_or(0)];

@@ -24,7 +24,7 @@ const PAUSE_STEPS: u32 = 2;
 /// The time after unlinking at which the rest of a file is freed at once. On a slow disk, unlinked files would otherwise pile up.
 const FREE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The thread that frees the files of one directory. It exits after the last of them.
+/// The handle of the thread that frees the files of one directory. The thread exits after the last file.
 pub(crate) struct SpaceReclaimer(mpsc::Sender<UnlinkedFile>);
 
 impl SpaceReclaimer {
@@ -84,8 +84,11 @@ struct UnlinkedFile {
 
 impl UnlinkedFile {
     fn cut_down(self, dir: &File, health: &FileHealth) -> io::Result<()> {
-        // Otherwise a power loss might bring the file back truncated, which is corruption in the middle of the log.
-        dir.sync_all().inspect_err(|error| health.sync_failed(error))?;
+        // Persist the unlink first, or a power loss might bring the file back truncated, which is corruption in the middle of the log.
+        if let Err(error) = dir.sync_all() {
+            health.sync_failed(&error);
+            return Err(error);
+        }
         let mut length = self.file.metadata()?.len();
         while length > 0 && Instant::now() < self.deadline {
             length = length.saturating_sub(STEP_BYTES);
@@ -135,7 +138,7 @@ mod tests {
         assert_eq!(left(&std::env::temp_dir(), 600), 0);
         assert_eq!(left(&std::env::temp_dir(), 0), length);
         assert!(health.sync_error().is_none());
-        // It does not support fsync.
+        // `/dev/null` does not support fsync.
         assert_eq!(left("/dev/null".as_ref(), 600), length);
         assert!(health.sync_error().is_some());
     }

@@ -16,6 +16,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
+    SnapshotStatus,
     core::Input,
     disk::LogError,
     driver,
@@ -44,12 +45,21 @@ pub struct Leadership {
 /// The behaviour of a member that starts with an empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstStart {
-    /// It creates a group, as its only voter.
+    /// The member creates a group, as its only voter.
     Alone,
-    /// It waits to be added to an existing group, and gets its state from the leader.
+    /// The member waits to be added to an existing group, and gets its state from the leader.
     Join,
-    /// It has run before, so an empty disk means data loss. Starting afresh would forget its votes and acknowledged writes.
+    /// The member has run before, so an empty disk means data loss. Starting afresh would forget its votes and acknowledged writes.
     Past,
+}
+
+/// Whether a member writes a checkpoint when it stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FinalCheckpoint {
+    /// The next start has less of the log to replay.
+    Write,
+    /// The next start replays the log from the previous checkpoint.
+    Skip,
 }
 
 /// The settings of a group member.
@@ -157,19 +167,19 @@ pub enum Request<O> {
     Propose {
         /// The entry.
         data: Bytes,
-        /// Receives the result of applying it here.
+        /// Receives the result of applying the entry on this member.
         answer: Answer<O>,
     },
     /// Wait until all earlier acknowledged writes are applied here.
     Read {
-        /// Notified once they are.
+        /// Receives the answer once the earlier writes are applied.
         answer: Answer<()>,
     },
     /// Change the membership.
     Change {
         /// The change.
         change: MemberChange,
-        /// Notified once it is applied here.
+        /// Receives the answer once the change is applied on this member.
         answer: Answer<()>,
     },
     /// A message from another member.
@@ -193,14 +203,14 @@ pub enum Request<O> {
     SnapshotSent {
         /// The recipient.
         member: u64,
-        /// Whether it arrived.
-        arrived: bool,
+        /// The outcome of the transfer.
+        status: SnapshotStatus,
     },
     /// Stop the member.
     Close {
-        /// Write a checkpoint first.
-        checkpoint: bool,
-        /// Notified once the log is closed.
+        /// Whether to write a checkpoint first.
+        checkpoint: FinalCheckpoint,
+        /// Receives the answer once the log is closed.
         answer: Answer<()>,
     },
     /// The last handle was dropped.
@@ -330,14 +340,13 @@ impl<O: Send + 'static> Group<O> {
     {
         let health = Arc::new(FileHealth::default());
         let shared = Arc::new(Shared::new(health.clone()));
-        match config
-            .reserve
-            .as_ref()
-            .map(|reserve| Reserve::open(reserve, shared.members.subscribe()))
-        {
-            Some(Ok(reserve)) => drop(health.reserve.set(reserve)),
-            Some(Err(error)) => tracing::warn!(%error, "cannot open the reserve file"),
-            None => {}
+        if let Some(reserve) = &config.reserve {
+            match Reserve::open(reserve, shared.members.subscribe()) {
+                Ok(reserve) => {
+                    health.reserve.set(reserve).ok();
+                }
+                Err(error) => tracing::warn!(%error, "cannot open the reserve file"),
+            }
         }
         let log = Arc::new(Log::open(&config.dir, health)?);
         let requests = driver::start(&config, log, machine, transport, shared.clone())?;
@@ -355,7 +364,7 @@ impl<O: Send + 'static> Group<O> {
     /// leader. Cancelling does not undo it.
     ///
     /// # Errors
-    /// `Unavailable`: it may or may not be applied. `Closed`: the same, and no more proposals are accepted.
+    /// `Unavailable`: the entry may or may not be applied. `Closed`: likewise, and no more proposals are accepted.
     pub async fn propose(&self, data: Bytes) -> Result<O, Error> {
         let bytes = u32::try_from(data.len().clamp(1, QUEUE_BYTES)).unwrap_or(u32::MAX);
         let work = async {
@@ -410,8 +419,8 @@ impl<O: Send + 'static> Group<O> {
     }
 
     /// Reports the outcome of sending a snapshot to a member.
-    pub fn snapshot_sent(&self, member: u64, arrived: bool) {
-        self.send(Request::SnapshotSent { member, arrived });
+    pub fn snapshot_sent(&self, member: u64, status: SnapshotStatus) {
+        self.send(Request::SnapshotSent { member, status });
     }
 
     /// Subscribes to this member's view of the leadership.
@@ -470,14 +479,11 @@ impl<O: Send + 'static> Group<O> {
     }
 
     /// Stops: writes a checkpoint if asked, and returns when the log is closed. Later calls fail with `Closed`.
-    pub async fn close(&self, checkpoint: bool) -> Result<(), Error> {
-        if let Some(error) = self.shared.closed() {
-            return Err(error);
-        }
+    pub async fn close(&self, checkpoint: FinalCheckpoint) -> Result<(), Error> {
         self.ask(|answer| Request::Close { checkpoint, answer }).await
     }
 
-    /// Sends a request that has no answer. A closed group ignores it.
+    /// Sends a request that has no answer. A closed group ignores the request.
     fn send(&self, request: Request<O>) {
         self.requests.0.send(Input::Request(request)).ok();
     }

@@ -8,8 +8,11 @@
 //!                                           │ persisted              (disk.rs; log.rs on raft-engine, files.rs)
 //!            answer ◄── StateMachine::apply ◄┘ committed
 //! ```
-//! No write is acknowledged, and no vote or append response is sent, before it is on disk. A failed fsync closes the
-//! group (writes are refused, the state machine stays readable); a full disk makes it wait.
+//! No write is acknowledged, and no vote or append response is sent, before it is on disk. A failed fsync closes the group (writes are
+//! refused, the state machine stays readable); a full disk makes it wait.
+//!
+//! A *group* is a Raft cluster, and a *member* is one of its nodes. A *record* is one atomic, fsynced write to the log. A *checkpoint* is
+//! the state machine on the local disk, which allows compaction; a *snapshot* is the state machine as it is sent to another member.
 
 mod confirmed;
 pub mod core;
@@ -33,11 +36,11 @@ pub use confirmed::accept_loss;
 pub use disk::LogError;
 pub use files::{FileHealth, free_space};
 pub use group::{
-    Answer, Config, Error, FirstStart, Group, Leadership, MemberChange, NO_SPACE, OpenError, Request, Shared,
-    Stats, change_of,
+    Answer, Config, Error, FinalCheckpoint, FirstStart, Group, Leadership, MemberChange, NO_SPACE, OpenError,
+    Request, Shared, Stats, change_of,
 };
 pub use machine::{Attempt, Job, Position, StateMachine};
-pub use raft::eraftpb;
+pub use raft::{SnapshotStatus, eraftpb};
 pub use replay::{Replayed, replay};
 pub use reserve::ReserveConfig;
 pub use roster::{Members, Progress};

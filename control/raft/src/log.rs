@@ -78,7 +78,7 @@ impl Log {
     pub fn open(dir: &Path, health: Arc<FileHealth>) -> Result<Self, LogError> {
         let (log, lost) = Self::read(dir, health)?;
         match lost {
-            0 => log.commit(|_| Ok(()), true).map(|()| log),
+            0 => log.commit(|_| Ok(())).map(|()| log),
             records => Err(LogError::Lost { records }),
         }
     }
@@ -134,32 +134,25 @@ impl Log {
         Ok((log, lost))
     }
 
-    fn commit(
-        &self,
-        fill: impl FnOnce(&mut LogBatch) -> raft_engine::Result<()>,
-        sync: bool,
-    ) -> Result<(), LogError> {
+    /// Writes the record that `fill` builds, and fsyncs it.
+    fn commit(&self, fill: impl FnOnce(&mut LogBatch) -> raft_engine::Result<()>) -> Result<(), LogError> {
         let mut writing = self.writing.lock();
         self.check()?;
         self.health.take_no_space();
         let kept = writing.batch.take();
         let mut batch = kept.unwrap_or_else(|| LogBatch::with_capacity(PARTS));
-        let records = writing.records + u64::from(sync);
-        let filled = fill(&mut batch).and_then(|()| {
-            if sync {
-                batch.put(GROUP, RECORDS.to_vec(), records.to_le_bytes().to_vec())?;
-            }
-            Ok(())
-        });
-        filled.map_err(LogError::Write)?;
+        let records = writing.records + 1;
+        fill(&mut batch).map_err(LogError::Write)?;
+        let count = records.to_le_bytes().to_vec();
+        batch
+            .put(GROUP, RECORDS.to_vec(), count)
+            .map_err(LogError::Write)?;
         let is_small = batch.approximate_size() <= MAX_REUSED_BYTES;
-        // Writing empties the batch.
-        self.outcome(|| self.engine.write(&mut batch, sync))?;
+        // The engine empties the batch when it writes, so the batch can be reused.
+        self.outcome(|| self.engine.write(&mut batch, /* sync */ true))?;
         writing.batch = is_small.then_some(batch);
-        if sync {
-            writing.records = records;
-            self.confirmed.note(records);
-        }
+        writing.records = records;
+        self.confirmed.note(records);
         Ok(())
     }
 
@@ -183,9 +176,10 @@ impl Log {
     }
 
     fn check(&self) -> Result<(), LogError> {
-        self.health
-            .sync_error()
-            .map_or(Ok(()), |error| Err(LogError::Sync(error)))
+        match self.health.sync_error() {
+            Some(error) => Err(LogError::Sync(error)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -235,43 +229,30 @@ impl LogDisk for Log {
     }
 
     fn append(&self, record: &Record) -> Result<(), LogError> {
-        self.commit(
-            |batch| {
-                batch.add_entries::<Entries>(GROUP, &record.entries)?;
-                if let Some(hard) = &record.hard {
-                    batch.put_message(GROUP, HARD.to_vec(), hard)?;
-                }
-                Ok(())
-            },
-            true,
-        )
+        self.commit(|batch| {
+            batch.add_entries::<Entries>(GROUP, &record.entries)?;
+            if let Some(hard) = &record.hard {
+                batch.put_message(GROUP, HARD.to_vec(), hard)?;
+            }
+            Ok(())
+        })
     }
 
     fn reset(&self, base: &Position, hard: &HardState) -> Result<(), LogError> {
-        self.commit(
-            |batch| {
-                batch.add_command(GROUP, Command::Clean);
-                batch.put(GROUP, BASE.to_vec(), encode(base))?;
-                batch.put_message(GROUP, HARD.to_vec(), hard)
-            },
-            true,
-        )
+        self.commit(|batch| {
+            batch.add_command(GROUP, Command::Clean);
+            batch.put(GROUP, BASE.to_vec(), encode(base))?;
+            batch.put_message(GROUP, HARD.to_vec(), hard)
+        })
     }
 
     fn compact(&self, base: &Position) -> Result<(), LogError> {
-        self.commit(
-            |batch| {
-                batch.add_command(
-                    GROUP,
-                    Command::Compact {
-                        index: base.index + 1,
-                    },
-                );
-                batch.put(GROUP, BASE.to_vec(), encode(base))
-            },
-            // The previous base is recorded only in the files that are purged next.
-            true,
-        )?;
+        self.commit(|batch| {
+            let index = base.index + 1;
+            batch.add_command(GROUP, Command::Compact { index });
+            batch.put(GROUP, BASE.to_vec(), encode(base))
+        })?;
+        // Purge only after the commit's fsync: the previous base is recorded only in the files that are purged.
         self.purge()
     }
 }
@@ -378,7 +359,7 @@ mod tests {
         assert_eq!((log.base().unwrap(), log.span()), (Some(base), Some((19, 20))));
     }
 
-    /// A record reuses the last one's buffer. Neither that record nor one that a full disk refused may be written again.
+    /// A record reuses the buffer of the previous one. Neither that record nor one that a full disk refused may be written again.
     #[test]
     fn a_record_holds_nothing_of_those_before() {
         let dir = tempfile::tempdir().unwrap();
@@ -433,7 +414,7 @@ mod tests {
             index,
             ..Position::default()
         };
-        // With files to purge, and with none.
+        // Compact once with files to purge, and once with none.
         log.compact(&base(18)).unwrap();
         assert!(!oldest.exists());
         let syncs = log.health.syncs();

@@ -21,7 +21,7 @@ pub type Job<T> = Box<dyn FnOnce() -> io::Result<T> + Send>;
 /// A [`Job`] that is retried while the disk is full.
 pub type Attempt = Box<dyn FnMut() -> io::Result<()> + Send>;
 
-/// The target of committed entries. All calls come from one thread, in log order.
+/// The state machine that committed entries are applied to. All calls come from one thread, in log order.
 ///
 /// Applying must be deterministic: the same entries give the same state on every member and after every restart.
 /// A state machine keeps its state in memory and writes checkpoints; after a restart it begins at its last
@@ -40,7 +40,7 @@ pub trait StateMachine: Send + 'static {
     /// diverge permanently.
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<Self::Output, String>;
 
-    /// Called after a batch is applied and its proposers are answered, for work that they need not wait for.
+    /// Does the work that proposers need not wait for. It is called after a batch is applied and its proposers are answered.
     fn end_batch(&mut self) {}
 
     /// Whether a checkpoint is due, given the bytes of entries since the last one.
@@ -54,14 +54,14 @@ pub trait StateMachine: Send + 'static {
     /// Serializes the current state for a member that is too far behind for the log. The rules of `checkpoint` apply.
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>>;
 
-    /// The first of two steps that restore another member's snapshot, since the disk may be slow. The returned job, run on
-    /// another thread, validates it and durably replaces the last checkpoint with it (unless that one is newer). The current
+    /// Begins to restore another member's snapshot; [`install`](Self::install) finishes, since the disk may be slow. The returned job, run
+    /// on another thread, validates the snapshot and durably replaces the last checkpoint with it (unless that one is newer). The current
     /// state is unchanged.
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt;
 
-    /// The second step: makes the snapshot that [`receive`](Self::receive) persisted the current state.
+    /// Makes the snapshot that [`receive`](Self::receive) persisted the current state.
     fn install(&mut self, at: &Position);
 
-    /// Called when the group has stopped for this reason. No more entries will be applied.
+    /// Reports that the group has stopped for this reason. No more entries will be applied.
     fn closed(&mut self, reason: &str);
 }

@@ -22,7 +22,7 @@ const READ_BYTES: u64 = 4 << 20;
 /// The result of replaying a member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
-    /// The position after its last entry.
+    /// The position after the last entry of the log.
     pub at: Position,
     /// The last entry that it knew to be committed. Later ones may have been acknowledged by the group, or not.
     pub committed: u64,
@@ -46,7 +46,7 @@ pub fn replay<S: StateMachine>(dir: &Path, member: u64, machine: &mut S) -> Resu
     let mut at = start.applied.clone();
     let storage = LogStorage::load(log.clone(), start.base, start.members, start.hard);
     let last = storage.last();
-    // Only tracks membership changes; nothing is proposed or sent.
+    // This `RawNode` only tracks membership changes; nothing is proposed or sent.
     let mut raw = RawNode::new(
         &raft::Config {
             id: member,

@@ -24,12 +24,12 @@ use crate::{
 /// A snapshot for members that are too far behind for the log.
 #[derive(Default)]
 pub(crate) enum SnapshotSlot {
-    /// Not requested.
+    /// No snapshot is requested.
     #[default]
     Empty,
-    /// Requested, not started.
+    /// A snapshot is requested, but not started.
     Wanted,
-    /// Being built.
+    /// The snapshot is being built.
     Making,
     /// Ready to be sent.
     Ready(Snapshot),
@@ -223,7 +223,7 @@ impl<D: LogDisk> Storage for LogStorage<D> {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let mut slot = self.snapshot.borrow_mut();
         match &*slot {
-            // `to` would always ignore a snapshot taken before it was a member.
+            // The member `to` would always ignore a snapshot that was taken before it joined.
             SnapshotSlot::Ready(snapshot)
                 if snapshot.get_metadata().index >= request_index.max(self.base.index)
                     && has_member(snapshot.get_metadata().get_conf_state(), to) =>
@@ -255,7 +255,7 @@ pub(crate) struct Start {
 pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Result<Option<Start>, LogError> {
     let hard = log.hard_state()?;
     let base = log.base()?;
-    let (base, mut hard) = match (base, hard, &checkpoint) {
+    let (mut base, mut hard) = match (base, hard, &checkpoint) {
         (Some(base), Some(hard), _) => (base, hard),
         (None, None, None) => return Ok(None),
         // A restored snapshot is at the start of a new group, and has no log yet. Any other member has had one, with its votes.
@@ -300,21 +300,16 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     let members = decode_members(&applied.members)?;
     // A crash between persisting a received snapshot and resetting the log leaves the old log. It may end earlier, or hold a
     // deposed leader's entries, which must not precede a state that they never led to.
-    let parts =
+    let diverges =
         last >= applied.index && applied.index > base.index && log.term(applied.index)? != Some(applied.term);
-    if last < applied.index || parts {
+    if last < applied.index || diverges {
         tracing::warn!(
             last,
             checkpoint = applied.index,
             "the log does not match the checkpoint; resetting the log"
         );
         log.reset(&applied, &hard)?;
-        return Ok(Some(Start {
-            base: applied.clone(),
-            members,
-            hard,
-            applied,
-        }));
+        base = applied.clone();
     }
     Ok(Some(Start {
         base,

@@ -29,22 +29,22 @@ pub enum Task {
     Write {
         /// Its number.
         number: u64,
-        /// Its entries and hard state.
+        /// The entries and hard state of the `Ready`.
         record: Record,
-        /// The messages to send once it is on disk.
+        /// The messages to send once the record is on disk.
         messages: Vec<Message>,
     },
     /// Restore a snapshot: make it durable, then restart the log after it.
     Restore {
         /// The number of the `Ready` that holds it.
         number: u64,
-        /// Makes the snapshot durable; `None` once it is.
+        /// Makes the snapshot durable; `None` once that has succeeded.
         job: Option<Attempt>,
         /// The position that the log restarts after.
         base: Position,
         /// Term, vote and commit.
         hard: HardState,
-        /// The messages to send once it is on disk.
+        /// The messages to send once the restarted log is on disk.
         messages: Vec<Message>,
     },
     /// Drop the entries that a durable checkpoint covers.
@@ -138,7 +138,7 @@ pub fn gather(queue: &mut VecDeque<Task>) -> Option<Task> {
     Some(task)
 }
 
-/// Runs until the queue's sender is dropped, or the log fails.
+/// Executes tasks until the queue's sender is dropped, or the log fails.
 pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl Fn(Report)) {
     let mut queue = VecDeque::new();
     loop {
@@ -159,7 +159,8 @@ pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(LogError::NoSpace) => {
-                    if !std::mem::replace(&mut full, true) {
+                    if !full {
+                        full = true;
                         report(Report::Full(true));
                     }
                     // Avoid rewriting a large snapshot in a tight loop.
@@ -167,7 +168,10 @@ pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl
                         return;
                     }
                 }
-                Err(error) => return report(Report::Failed(error)),
+                Err(error) => {
+                    report(Report::Failed(error));
+                    return;
+                }
             }
         }
         if full {

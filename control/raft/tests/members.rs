@@ -9,11 +9,12 @@ use std::{
 
 use bytes::Bytes;
 use skiff_raft::{
-    Attempt, Config, Error, FirstStart, Group, Job, Position, StateMachine, Transport, change_of,
+    Attempt, Config, Error, FinalCheckpoint, FirstStart, Group, Job, Position, StateMachine, Transport,
+    change_of,
     eraftpb::{ConfChangeType, Message, MessageType},
 };
 
-/// The checkpoint "disk" of a [`List`] of applied entries, which it outlives.
+/// The simulated checkpoint disk of a [`List`] of applied entries. The disk outlives the list.
 #[derive(Default)]
 struct Disk {
     checkpoint: Option<(Position, Vec<Bytes>)>,
@@ -101,7 +102,7 @@ type Wires = Arc<Mutex<HashMap<u64, Group<usize>>>>;
 /// A proposal that is lost with its connection.
 const LOST: &[u8] = b"lost";
 
-/// Delivers at once to the members that are plugged in.
+/// A transport that delivers at once to the members that are plugged in.
 struct Wire(Wires);
 
 impl Transport for Wire {
@@ -218,8 +219,8 @@ async fn a_write_that_is_lost_with_the_quorum_names_the_missing_leader() {
     let (members, [first, second, third]) = three_led_by_the_first().await;
     members[0].unplug();
     members[2].unplug();
-    first.close(false).await.unwrap();
-    third.close(false).await.unwrap();
+    first.close(FinalCheckpoint::Skip).await.unwrap();
+    third.close(FinalCheckpoint::Skip).await.unwrap();
     let notice = async { second.ended(1) };
     let (refused, ()) = tokio::join!(second.propose(Bytes::from_static(LOST)), notice);
     assert!(
@@ -320,7 +321,7 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
         matches!(lost, Err(_) | Ok(Err(Error::Unavailable(_)))),
         "{lost:?}"
     );
-    // All restart, and still have the acknowledged writes.
+    // All members restart, and still have the acknowledged writes.
     one.unplug();
     drop(first);
     let first = one.start(FirstStart::Alone).await;
@@ -333,7 +334,7 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
     assert!(one.items().contains(&Bytes::from("more 99")));
 }
 
-/// Its log starts with other members, and ends without them.
+/// The member's log starts with other members, and ends without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_left_alone_and_starts_again_leads() {
     let wires = Wires::default();
@@ -356,7 +357,7 @@ async fn who_is_left_alone_and_starts_again_leads() {
     assert_eq!(one.items(), ["alone"]);
 }
 
-/// It no longer campaigns, which is how it would otherwise notice.
+/// A removed member does not campaign, which is how it would otherwise notice that its leader is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_taken_out_has_no_leader() {
     let (_members, [first, second, _third]) = three_led_by_the_first().await;
@@ -497,7 +498,7 @@ async fn a_member_whose_disk_is_full_can_be_closed() {
     let one = Member::new(1, &wires).start(FirstStart::Alone).await;
     one.disk().fill_disk(true);
     assert!(one.propose(Bytes::from("refused")).await.is_err());
-    let closed = tokio::time::timeout(Duration::from_secs(10), one.close(false));
+    let closed = tokio::time::timeout(Duration::from_secs(10), one.close(FinalCheckpoint::Skip));
     closed.await.expect("it ends").unwrap();
 }
 
@@ -507,7 +508,7 @@ async fn a_follower_whose_disk_is_full_refuses_reads_for_that_reason() {
     second.disk().fill_disk(true);
     write(&[&first], "with two").await;
     until("the full disk", || second.write_error().is_some()).await;
-    // Each read takes a tick until the follower counts as isolated, so both states are met.
+    // Each read takes a tick until the follower counts as isolated, so the loop covers both states.
     for _ in 0..30 {
         let refused = second.read_index().await.unwrap_err().to_string();
         assert!(refused.contains("no space"), "{refused}");

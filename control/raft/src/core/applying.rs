@@ -47,7 +47,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         self.publish_leadership();
         if self.alone() {
-            // No tick will publish it.
+            // A group of one has no ticks, which would otherwise publish the progress.
             *self.shared.progress.lock() = self.progress_of_members();
         }
         for (answer, output) in answers {
@@ -102,7 +102,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 }
                 self.tell_members();
             }
-            // Every member rejects it alike, so the change has no effect.
+            // Every member rejects the change alike, so it has no effect.
             Err(error) => tracing::warn!(%error, "membership change rejected"),
         }
         Ok(())

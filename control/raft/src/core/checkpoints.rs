@@ -19,7 +19,7 @@ use crate::{
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Starts restoring the received snapshot of the `Ready` with this number. Once it is on disk, in order with the other
+    /// Starts restoring the received snapshot of the `Ready` with this number. Once the snapshot is on disk, in order with the other
     /// writes, the writer reports `last` and sends `messages`.
     pub(super) fn restore(
         &mut self,
@@ -110,7 +110,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if sent.is_some() {
             store.snapshot.take();
         }
-        // A received snapshot may have superseded it meanwhile.
+        // A received snapshot may have superseded the checkpoint meanwhile.
         if at.index <= store.base().index {
             return;
         }

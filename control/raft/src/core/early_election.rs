@@ -4,8 +4,8 @@
 //! - **The leader's process has exited.** Raft infers a dead leader from silence, which takes time. The host of an exited process
 //!   reports it at once: it closes the process's connections and refuses new ones. A follower that sees this forgets its leader, so
 //!   that it grants votes before the timeout has passed.
-//! - **The vote was split.** Two simultaneous candidates vote for themselves and reject each other. If the third member is the one
-//!   that is gone, neither can win, and both learn that from the rejection.
+//! - **The vote was split.** Two simultaneous candidates vote for themselves and reject each other. If the third member is the one that is
+//!   gone, neither can win, and both learn that from the rejection.
 //! - **A candidate's log is behind a voter's.** The voter rejects it, and could win itself.
 //!
 //! The guess about a process may be wrong: a live leader is then followed again at its next heartbeat, or loses an unnecessary
@@ -17,10 +17,9 @@ use rand::RngExt;
 use super::Core;
 use crate::{core::LogDisk, machine::StateMachine};
 
-/// The most ticks before campaigning. Two members that draw the same number usually still differ by the phase of their ticks.
+/// The longest delay before an early campaign. Two members that draw the same delay usually still differ by the phase of their ticks.
 const MAX_DELAY_TICKS: usize = 6;
 
-/// A scheduled early campaign.
 pub(super) struct EarlyElection {
     /// The term that has no leader.
     term: u64,
@@ -29,7 +28,7 @@ pub(super) struct EarlyElection {
 }
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Handles the exit of a member's process.
+    /// Forgets the leader and schedules an early campaign, if `member`, whose process has exited, was the leader.
     pub(super) fn ended(&mut self, member: u64) {
         let raft = &mut self.raw.raft;
         // A member that is restoring a snapshot takes no part in elections.
@@ -70,7 +69,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Counts down by one tick while there is no leader, and campaigns at zero.
+    /// Counts down the delay of the early campaign while there is no leader, and campaigns at zero.
     pub(super) fn tick_early_election(&mut self) {
         let Some(mut early_election) = self.early_election.take() else {
             return;

@@ -13,14 +13,8 @@ use crate::{
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// Fails all pending proposals without waiting for their timeout, because there is no telling when space will be freed.
     pub(super) fn give_up_on_a_full_disk(&mut self) {
-        let reason = || {
-            Error::Unavailable(format!(
-                "{NO_SPACE}; the write may still be applied once space is freed"
-            ))
-        };
-        for (_, proposed) in std::mem::take(&mut self.proposed) {
-            proposed.answer.send(Err(reason())).ok();
-        }
+        let reason = format!("{NO_SPACE}; the write may still be applied once space is freed");
+        self.fail_all_proposals(&Error::Unavailable(reason));
     }
 
     /// Fails the reads that wait for entries which this member has no space for.

@@ -42,7 +42,6 @@ pub(super) struct IsolationDetector {
     misses: usize,
     /// The commit index of the latest heartbeat.
     commit: u64,
-    /// Whether this member is isolated.
     is_isolated: bool,
     /// Ticks since this leader first asked a follower to take over.
     handing_over: u64,
@@ -69,7 +68,7 @@ impl IsolationDetector {
 }
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Updates the state from a received message, before Raft steps it.
+    /// Updates the isolation state from a received message, before Raft steps the message.
     pub(super) fn update_isolation(&mut self, message: &Message) {
         let raft = &self.raw.raft;
         let isolation = &mut self.isolation;
@@ -80,8 +79,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 isolation.answered.insert(message.from, isolation.ticks);
             }
             MessageType::MsgHeartbeat if message.term >= raft.term => {
-                // The index also lags while this member's disk is slow, and under steady writes while its link is. A full disk
-                // may never catch up, so its clients are sent elsewhere too.
+                // The heartbeat's commit index also lags while this member's disk is slow, and under steady writes while its link is. A
+                // full disk may never catch up, so its clients are sent elsewhere too.
                 let log = &raft.raft_log;
                 let expected = match self.shared.full.load(Ordering::Relaxed) {
                     true => log.committed,
@@ -100,7 +99,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Advances by one tick. Call it after Raft's tick.
+    /// Checks, once per tick, whether a majority still answers this leader. Call it after Raft's tick.
     pub(super) fn tick_isolation(&mut self) {
         let raft = &self.raw.raft;
         let isolation = &mut self.isolation;

@@ -1,6 +1,6 @@
 //! The deterministic core of a member: it drives Raft, tracks proposals and reads, applies entries and answers callers.
 //!
-//! It has no threads, clock or randomness of its own, and touches the disk only to read old entries:
+//! The core has no threads, clock or randomness of its own, and touches the disk only to read old entries:
 //! ```text
 //!   inputs   requests, messages, ticks, disk completions, with the time   ──►  Core::take, Core::tick, Core::progress
 //!   outputs  messages, log records, jobs, in order                        ◄──  Core::outputs
@@ -27,7 +27,7 @@ use early_election::EarlyElection;
 use isolation::IsolationDetector;
 use pace::Pace;
 use raft::{
-    RawNode, SnapshotStatus, StateRole,
+    RawNode, StateRole,
     eraftpb::{ConfState, Entry, Message, MessageType},
 };
 use rand::{RngExt, rngs::StdRng};
@@ -39,7 +39,7 @@ pub use crate::{
     writer::{Report, Task, gather},
 };
 use crate::{
-    group::{Answer, Error, NO_SPACE, Request, Shared},
+    group::{Answer, Error, FinalCheckpoint, NO_SPACE, Request, Shared},
     machine::{Job, Position, StateMachine},
     roster::Members,
     storage::LogStorage,
@@ -83,7 +83,7 @@ pub enum End {
     /// [`Request::Close`] was received.
     Close {
         /// Whether to write a final checkpoint.
-        checkpoint: bool,
+        checkpoint: FinalCheckpoint,
         /// The caller's reply channel.
         answer: Answer<()>,
     },
@@ -98,7 +98,7 @@ struct Proposed<O> {
     term: u64,
     /// The leader it was proposed to.
     leader: u64,
-    /// The time from which it may have been lost in transit to that leader.
+    /// The time from which the proposal may have been lost in transit to that leader.
     doubted: Option<Now>,
     answer: Answer<O>,
 }
@@ -125,11 +125,11 @@ pub struct Core<S: StateMachine, D: LogDisk> {
     random: StdRng,
     /// Term, role and leader that the election timeout was drawn for.
     timeout_for: (u64, StateRole, u64),
-    /// The timeout's place between the minimum and twice that, as a fraction of 2³².
+    /// The election timeout's place between its minimum and twice that, as a fraction of 2³².
     timeout_drawn: u32,
     pace: Pace,
     isolation: IsolationDetector,
-    /// Set while this member knows that there is no leader.
+    /// The scheduled early campaign, while this member knows that there is no leader.
     early_election: Option<EarlyElection>,
 
     /// Distinguishes this run's proposals from those of earlier runs and other members.
@@ -217,7 +217,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                     return Ok(());
                 }
                 let (id, context) = self.id();
-                // No term yet: it cannot be lost before it is proposed.
+                // The proposal has no term yet, because it cannot be lost before it is passed to Raft.
                 self.proposed.insert(
                     id,
                     Proposed {
@@ -265,14 +265,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 self.doubt(now, member);
             }
             Request::Ended { member } => self.ended(member),
-            Request::SnapshotSent { member, arrived } => {
-                let status = if arrived {
-                    SnapshotStatus::Finish
-                } else {
-                    SnapshotStatus::Failure
-                };
-                self.raw.report_snapshot(member, status);
-            }
+            Request::SnapshotSent { member, status } => self.raw.report_snapshot(member, status),
             Request::Close { checkpoint, answer } => return Err(End::Close { checkpoint, answer }),
             Request::Gone => return Err(End::Gone),
         }
@@ -428,7 +421,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         let restore = !snapshot.is_empty();
         if restore {
-            // If the `Ready` also has entries, it is persisted, and its messages may be sent, only once those are.
+            // If the `Ready` also has entries, it counts as persisted, and its messages may be sent, only once the entries are on disk.
             let (last, with) = if entries.is_empty() {
                 (number, std::mem::take(&mut messages))
             } else {
@@ -445,7 +438,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         };
         let hard = must_write.then(|| self.raw.store().hard().clone());
         self.raw.advance_append_async(ready);
-        if must_write || !self.in_flight.is_empty() && !messages.is_empty() {
+        if must_write || (!self.in_flight.is_empty() && !messages.is_empty()) {
             self.in_flight.push_back((number, now));
             self.outputs.push(Output::Log(Task::Write {
                 number,
@@ -464,15 +457,13 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     ///
     /// # Errors
     /// The final checkpoint failed; nothing is lost, because the log is kept.
-    pub fn end(&mut self, reason: &str, checkpoint: bool) -> Result<(), Error> {
+    pub fn end(&mut self, reason: &str, checkpoint: FinalCheckpoint) -> Result<(), Error> {
         *self.shared.closed.lock() = Some(reason.to_owned());
         self.shared.end();
-        for (_, proposed) in std::mem::take(&mut self.proposed) {
-            proposed.answer.send(Err(Error::Closed(reason.to_owned()))).ok();
-        }
+        self.fail_all_proposals(&Error::Closed(reason.to_owned()));
         // A restore in progress replaces the checkpoint with one at least as new as the current state.
         let mut result = Ok(());
-        if checkpoint && self.restoring.is_none() {
+        if checkpoint == FinalCheckpoint::Write && self.restoring.is_none() {
             let job = self.machine.checkpoint(self.here());
             result = job().map_err(|error| Error::Closed(format!("the last checkpoint failed: {error}")));
         }

@@ -46,7 +46,7 @@ impl Pace {
         }
     }
 
-    /// Counts a tick that Raft has also seen.
+    /// Advances the measurements by a tick that Raft has also seen.
     pub(super) fn tick(&mut self) {
         self.longest.1 += 1;
         self.heard.1 += 1;
@@ -71,7 +71,7 @@ impl Pace {
         self.write.add(took.min(self.longest_wait()));
     }
 
-    /// The shortest election timeout, in ticks. `waiting` is the age of the oldest write in flight.
+    /// Returns the shortest election timeout, in ticks. `waiting` is the age of the oldest write in flight.
     pub(super) fn shortest(&self, waiting: Duration) -> usize {
         let silence = self.silence();
         let write = self.ticks(self.write.bound().max(waiting));
@@ -85,18 +85,19 @@ impl Pace {
         self.shortest(Duration::ZERO) == self.least
     }
 
-    /// The longest silence, less its decay.
+    /// Returns the longest silence of the leader in ticks, less its decay.
     fn silence(&self) -> usize {
         let (silence, ago) = self.longest;
         silence - silence * ago.min(SILENCE_DECAY_TICKS) / SILENCE_DECAY_TICKS
     }
 
-    /// The cap on a sample. A longer one would not raise the timeout, but would decay more slowly; a clock may jump by years.
+    /// Returns the cap on a latency sample. A longer sample would not raise the timeout, but would decay more slowly; a clock may jump by
+    /// years.
     fn longest_wait(&self) -> Duration {
         self.tick * u32::try_from(self.most).unwrap_or(u32::MAX)
     }
 
-    /// Converts to ticks, rounded up and capped.
+    /// Converts `time` to ticks, rounded up and capped.
     fn ticks(&self, time: Duration) -> usize {
         let ticks = time.min(self.longest_wait()).as_nanos();
         ticks.div_ceil(self.tick.as_nanos().max(1)) as usize
@@ -116,7 +117,7 @@ impl Smoothed {
         self.mean = self.mean * 7 / 8 + sample / 8;
     }
 
-    /// An upper bound that few samples exceed.
+    /// Returns an upper bound that few samples exceed.
     fn bound(&self) -> Duration {
         self.mean + 4 * self.deviation
     }

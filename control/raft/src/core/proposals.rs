@@ -25,9 +25,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// The id in a context, if this run of this member made it.
     pub(super) fn own_id(&self, context: &[u8]) -> Option<u64> {
         let (incarnation, id) = context.split_first_chunk::<8>()?;
-        (u64::from_le_bytes(*incarnation) == self.incarnation)
-            .then(|| id.try_into().ok().map(u64::from_le_bytes))
-            .flatten()
+        if u64::from_le_bytes(*incarnation) != self.incarnation {
+            return None;
+        }
+        id.try_into().ok().map(u64::from_le_bytes)
     }
 
     pub(super) fn propose(&mut self) {
@@ -80,15 +81,15 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Fails the proposals that have been in doubt for `leader_wait`. One that did arrive is applied soon, and a new leader reveals a
-    /// loss; but the same leader, which never saw the proposal, does not.
+    /// Fails the proposals that have been in doubt for `leader_wait`. A proposal that did arrive is applied soon, and a new leader reveals
+    /// a loss; but nothing reveals it while the leader that never saw the proposal stays.
     pub(super) fn fail_doubted_proposals(&mut self, now: Now) {
         let timeout = self.leader_wait;
         let is_lost = |proposed: &Proposed<S::Output>| {
             let since = proposed.doubted;
             since.is_some_and(|since| now.saturating_sub(since) > timeout)
         };
-        // A dead leader's connection breaks before the election begins, so this comes before `give_up_without_leader`.
+        // A dead leader's connection breaks before the election begins, so this timeout expires before that of `give_up_without_leader`.
         let reason = match self.raw.raft.leader_id {
             raft::INVALID_ID => "the cluster has no leader; it may or may not have happened",
             _ => "the connection to the leader broke; it may or may not have happened",
@@ -110,22 +111,23 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         let refused = || Error::Unavailable("the cluster has no leader".into());
         self.unproposed.clear();
-        for (_, proposed) in std::mem::take(&mut self.proposed) {
-            proposed.answer.send(Err(refused())).ok();
-        }
+        self.fail_all_proposals(&refused());
         let asked = self.reads_asked.drain(..).flat_map(|(_, _, answers)| answers);
         for answer in asked.chain(self.reads.drain(..)) {
             answer.send(Err(refused())).ok();
         }
     }
 
+    pub(super) fn fail_all_proposals(&mut self, error: &Error) {
+        for (_, proposed) in std::mem::take(&mut self.proposed) {
+            proposed.answer.send(Err(error.clone())).ok();
+        }
+    }
+
     pub(super) fn change(&mut self, change: &ConfChangeV2, answer: Answer<()>) {
         if self.raw.raft.has_pending_conf() {
-            answer
-                .send(Err(Error::Unavailable(
-                    "another membership change is in progress".into(),
-                )))
-                .ok();
+            let reason = Error::Unavailable("another membership change is in progress".into());
+            answer.send(Err(reason)).ok();
             return;
         }
         let (id, context) = self.id();
@@ -140,7 +142,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 };
                 self.changes.insert(id, change);
             }
-            Err(error) => drop(answer.send(Err(Error::Unavailable(format!("not proposed: {error}"))))),
+            Err(error) => {
+                let reason = Error::Unavailable(format!("not proposed: {error}"));
+                answer.send(Err(reason)).ok();
+            }
         }
     }
 
@@ -149,7 +154,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         if self.alone() {
-            // Needs no round: no other member can have acknowledged anything.
+            // A group of one needs no ReadIndex round: no other member can have acknowledged anything.
             if self.leadership().is_leader {
                 for answer in self.reads.drain(..) {
                     answer.send(Ok(())).ok();
