@@ -6,11 +6,11 @@
 //! then         entries in key order, then events in revision order, in blocks of about 256 KiB
 //! end:         a block of length 0
 //! ```
-//! Why a plain file and not a database (redb): the state is in memory, so the disk copy is only ever written and read whole, in order.
-//! A sequential file with checksums does that at disk speed, needs no page cache in this process, and is the snapshot and backup
-//! format as well. The cost of rewriting everything is bounded by the schedule: a checkpoint is written after as many bytes of log as
-//! the state has (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per incoming byte,
-//! and disk use stays under twice the live data (old and new file) plus that log.
+//! The checkpoint is a plain file and not a database (redb): the state is in memory, so the disk copy is only ever written and read whole,
+//! in order. A sequential file with checksums does that at disk speed, needs no page cache in this process, and is the snapshot and backup
+//! format as well. The cost of rewriting everything is bounded by the schedule: a checkpoint is written after as many bytes of log as the
+//! state has (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per incoming byte, and disk
+//! use stays under twice the live data (old and new file) plus that log.
 
 use std::io::{self, Read, Write};
 
@@ -30,7 +30,7 @@ const FORMAT: u32 = 1;
 const BLOCK: usize = 256 << 10;
 /// The largest block accepted on read. An entry may exceed `BLOCK`, up to the largest transaction.
 const MAX_BLOCK: usize = 1 << 30;
-/// Bytes of history included, so that watches survive a restart.
+/// The bytes of history that a checkpoint includes, so that watches survive a restart.
 const HISTORY_BYTES: usize = 4 << 20;
 
 /// The state at one position of the log. Cheap to take and to keep.
@@ -123,7 +123,7 @@ impl Image {
     /// Reads what [`Image::write`] wrote.
     ///
     /// # Errors
-    /// `InvalidData` with the reason when it is incomplete or corrupt, or of an unknown format.
+    /// `InvalidData` with the reason when the image is incomplete or corrupt, or of an unknown format.
     pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let image = Self::read_parts(from).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => invalid("it is truncated"),

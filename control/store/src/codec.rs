@@ -155,7 +155,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_bytes(out, &entry.value);
 }
 
-/// Decodes an entry. Copies it, so that it does not keep its whole block in memory.
+/// Decodes an entry into a copy, so that the entry does not keep its whole block in memory.
 pub(crate) fn entry(from: &mut Bytes) -> Result<Entry, DecodeError> {
     let create_revision = number(from)?;
     let mod_revision = number(from)?;

@@ -36,12 +36,12 @@ pub enum OpenError {
         /// Its directory.
         dir: PathBuf,
     },
-    /// A newer version wrote it, or it is not a store.
+    /// A newer version wrote the directory, or it is not a store.
     #[error("the store in {dir} has format {found:?}; this version supports format {FORMAT}")]
     Format {
         /// Its directory.
         dir: PathBuf,
-        /// The content of its format file.
+        /// The content of the directory's format file.
         found: String,
     },
     /// There is data but no format file. The format is never guessed.
@@ -65,7 +65,7 @@ pub enum OpenError {
     Damaged {
         /// The file, or the log's directory.
         path: PathBuf,
-        /// The defect.
+        /// The defect that was found.
         reason: String,
     },
     /// The log or Raft failed to start.
@@ -80,7 +80,7 @@ pub enum OpenError {
         /// Its directory.
         dir: PathBuf,
     },
-    /// The thread that was opening it exited.
+    /// The thread that was opening the store exited.
     #[error("opening the store failed")]
     Failed,
 }
@@ -202,7 +202,7 @@ impl Write for Synced<'_> {
     }
 }
 
-/// Returns the conversion of errors from opening the log at `path`.
+/// Returns a function that converts the errors from opening the log at `path`.
 pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> OpenError {
     let path = path.to_owned();
     move |error| match error.is_damage() {

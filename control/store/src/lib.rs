@@ -7,9 +7,12 @@
 //!
 //! Keys are `/registry/<group or "core">/<plural>/<namespace or "">/<name>`, see [`key`].
 //!
-//! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` → `state/mod.rs` (apply,
-//! range) over `map.rs`, `index.rs` and `history/`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it;
-//! `checkpoint.rs` and `directory.rs` handle the disk. The design and its invariants are in `docs/internals/store.md`.
+//! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` → `state/mod.rs` (apply, range)
+//! over `map.rs`, `index.rs` and `history/`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it; `checkpoint.rs` and
+//! `directory.rs` handle the disk. The design and its invariants are in `docs/internals/store.md`.
+//!
+//! The *history* holds the recent changes, and its *floor* is the oldest revision that can be read. A *topic* is a set of keys whose
+//! watchers are woken together, and a *round* is one such wakeup. An *image* is the state at one position of the log.
 
 mod checkpoint;
 mod codec;
@@ -118,7 +121,7 @@ pub enum Error {
     Conflict {
         /// The key of the failed condition.
         key: Bytes,
-        /// Its current entry.
+        /// The key's current entry.
         current: Option<Entry>,
     },
     /// The revision asked for is older than the retained history: list again.
@@ -267,5 +270,10 @@ pub mod key {
             Some(namespace) => Bytes::from(["/registry/", group, "/", plural, "/", namespace, "/"].concat()),
             None => Bytes::from(["/registry/", group, "/", plural, "/"].concat()),
         }
+    }
+
+    /// Returns `key` up to and including its last `/`.
+    pub(crate) fn folder(key: &[u8]) -> &[u8] {
+        &key[..key.iter().rposition(|&byte| byte == b'/').map_or(0, |at| at + 1)]
     }
 }

@@ -33,8 +33,8 @@ pub(crate) trait CheckpointStorage: Send + Sync + 'static {
 /// The checkpoint on disk, shared with the jobs that replace it.
 struct CheckpointWriter {
     storage: Arc<dyn CheckpointStorage>,
-    /// Index of the newest checkpoint. A job that finishes after a received snapshot must not bring back an older
-    /// state: the log may already start after it.
+    /// The index of the newest checkpoint. A job that finishes after a received snapshot must not bring back an older state: the log may
+    /// already start after that state.
     newest: Mutex<u64>,
     /// Bytes of entries applied so far. A checkpoint yields to writers for `allowance` more.
     applied: AtomicU64,
@@ -171,8 +171,7 @@ impl StateMachine for Machine {
     fn install(&mut self, at: &Position) {
         let received = self.received.lock().take_if(|(position, _)| position == at);
         let Some((_, mut state)) = received else {
-            // This is called only after the job of `receive` has succeeded. A later snapshot must not be installed in
-            // its place.
+            // `install` is called only after the job of `receive` has succeeded. A later snapshot must not be installed in its place.
             panic!("the snapshot at {} is missing", at.index);
         };
         let (floor, revision) = (state.history.floor, state.revision);

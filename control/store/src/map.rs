@@ -25,8 +25,8 @@ pub(crate) struct Map {
 
 #[derive(Clone)]
 struct Leaf {
-    /// Greater than all keys of the previous leaf, and not greater than those of this one. Stored inline so that a search dereferences
-    /// only one leaf: each is a separate allocation.
+    /// A key that is greater than all keys of the previous leaf, and not greater than any of this one. It is stored inline so that a search
+    /// dereferences only one leaf: each is a separate allocation.
     first: Bytes,
     entries: Arc<Vec<Entry>>,
 }
@@ -59,26 +59,14 @@ impl Map {
             .leaves
             .partition_point(|leaf| leaf.first <= key)
             .saturating_sub(1);
-        match self.leaves.get(leaf) {
-            None => Slot {
-                leaf: 0,
-                at: 0,
-                found: false,
-            },
-            Some(Leaf { entries, .. }) => match entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
-            {
-                Ok(at) => Slot {
-                    leaf,
-                    at,
-                    found: true,
-                },
-                Err(at) => Slot {
-                    leaf,
-                    at,
-                    found: false,
-                },
-            },
-        }
+        let search = match self.leaves.get(leaf) {
+            Some(Leaf { entries, .. }) => entries.binary_search_by(|entry| entry.key.as_ref().cmp(key)),
+            // The map is empty, and `leaf` is 0.
+            None => Err(0),
+        };
+        let (Ok(at) | Err(at)) = search;
+        let found = search.is_ok();
+        Slot { leaf, at, found }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {

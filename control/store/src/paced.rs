@@ -1,9 +1,9 @@
 //! Paces the writing of a checkpoint while clients write too.
 //!
-//! The log's fsyncs queue behind earlier I/O: behind a whole checkpoint, if that is fsynced only at its end. So it is synced in steps,
-//! with pauses for the log. But the log cannot be compacted before the checkpoint is done, so there is a schedule, as in PostgreSQL
-//! (`checkpoint_completion_target`): finish by the time the log has grown by an allowance. Behind schedule, steps are longer and there
-//! are no pauses. Without writers, as at shutdown, the rest is written at once after a few steps.
+//! The log's fsyncs queue behind earlier I/O: behind a whole checkpoint, if that is fsynced only at its end. So a checkpoint is synced in
+//! steps, with pauses for the log. But the log cannot be compacted before the checkpoint is done, so there is a schedule, as in PostgreSQL
+//! (`checkpoint_completion_target`): finish by the time the log has grown by an allowance. Behind schedule, steps are longer and there are
+//! no pauses. Without writers, as at shutdown, the rest is written at once after a few steps.
 
 use std::{
     io::{self, Write},
@@ -28,7 +28,7 @@ pub(crate) struct Schedule {
     pub allowance: u64,
 }
 
-/// Flushes `out` in steps. Flushing `out` must sync its data to disk.
+/// A writer that flushes `out` in steps. Flushing `out` must sync its data to disk.
 pub(crate) struct Paced<'a, W> {
     out: W,
     schedule: Schedule,
@@ -93,7 +93,7 @@ impl<W: Write> Write for Paced<'_, W> {
 mod tests {
     use super::*;
 
-    /// Returns how many steps are on disk after each step, given the bytes applied before it. One per step is on schedule.
+    /// Returns how many steps are on disk after each step, given the bytes applied before that step. One byte per step is on schedule.
     fn flushed<const N: usize>(more: [u64; N]) -> [usize; N] {
         let step = vec![0; STEP_BYTES as usize];
         let applied = AtomicU64::new(7);

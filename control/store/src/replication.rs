@@ -1,6 +1,6 @@
 //! The store's methods for the transport and for membership changes.
 
-use skiff_raft::{MemberChange, Members, Progress, eraftpb::Message};
+use skiff_raft::{MemberChange, Members, Progress, SnapshotStatus, eraftpb::Message};
 use tokio::sync::watch;
 
 use crate::{Error, Store};
@@ -22,8 +22,8 @@ impl Store {
     }
 
     /// Reports the outcome of sending a snapshot to a member.
-    pub fn snapshot_sent(&self, member: u64, arrived: bool) {
-        self.group().snapshot_sent(member, arrived);
+    pub fn snapshot_sent(&self, member: u64, status: SnapshotStatus) {
+        self.group().snapshot_sent(member, status);
     }
 
     /// Changes the membership, and returns once the change is applied here.

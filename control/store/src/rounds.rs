@@ -1,8 +1,8 @@
 //! Rounds: wakes the watchers of a topic together, at a rate that leaves time for their wakeups and writes.
 //!
-//! A delivery costs about one write to a connection, whatever its size. So a round is followed by a pause that grows with the number
-//! of watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause
-//! ends before the next one, which is announced at once. A small number of watchers never waits.
+//! A delivery costs about one write to a connection, whatever its size. So a round is followed by a pause that grows with the number of
+//! watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause ends
+//! before the next one, which is announced at once. A small number of watchers never waits.
 //!
 //! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either announces it, finds a round
 //! `scheduled`, or schedules one. A round clears that flag *before* it reads the newest revision. So either it reads this change, or
@@ -25,7 +25,7 @@ use crate::{Revision, throttle::Throttle};
 const PAUSE_PER_DELIVERY: Duration = Duration::from_micros(5);
 /// The most changes per round that lengthen the pause. Beyond that, bytes dominate a delivery's cost and a longer pause saves nothing.
 const MAX_COUNTED_CHANGES: u32 = 8;
-/// Shorter pauses are skipped: this is the timer's resolution.
+/// The timer's resolution. Shorter pauses are skipped.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// The longest pause, so that any number of watchers is notified well within 100 ms.
 const MAX_PAUSE: Duration = Duration::from_millis(40);
@@ -47,7 +47,7 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    /// Creates throttled rounds.
+    /// Creates rounds that a [`Throttle`] also limits.
     pub fn throttled() -> Self {
         Self {
             throttle: Some(Throttle::new()),
@@ -65,7 +65,7 @@ impl Rounds {
         self.announced.subscribe()
     }
 
-    /// Counts a change; [`changed`](Self::changed) follows.
+    /// Counts a change. A call of [`changed`](Self::changed) must follow.
     pub fn note(&self) {
         self.changes.fetch_add(1, Ordering::Relaxed);
     }

@@ -29,7 +29,7 @@ pub const REVISIONS_AHEAD: Revision = 1_000_000_000;
 /// A state to be written to a file.
 pub struct Snapshot(Image);
 
-/// The initial index and term of a new group's log. The old group's position is meaningless to it.
+/// The initial index and term of a new group's log. The old group's position is meaningless to the new group.
 const INITIAL_POSITION: (u64, u64) = (1, 1);
 
 impl Snapshot {
@@ -49,7 +49,7 @@ impl Snapshot {
         out.flush()
     }
 
-    /// Writes it to a file, atomically and durably. Blocks.
+    /// Writes the snapshot to a file, atomically and durably. Blocks.
     ///
     /// # Errors
     /// The file can't be written.
@@ -108,7 +108,7 @@ fn read(path: &Path) -> Result<Image, OpenError> {
 /// Reads a whole snapshot, verifies its checksums, and summarizes it. Blocks.
 ///
 /// # Errors
-/// `Io` with the reason when it is corrupt, truncated, or of a format that this version does not know.
+/// `Io` with the reason when the snapshot is corrupt, truncated, or of a format that this version does not know.
 pub fn inspect(path: &Path) -> Result<Summary, OpenError> {
     let image = read(path)?;
     Ok(Summary::of(image.revision(), image.entries()))
@@ -165,13 +165,13 @@ impl Offline {
         Snapshot::of(&self.watched.state.read())
     }
 
-    /// Summarizes its content.
+    /// Summarizes the store's content.
     pub fn summary(&self) -> Summary {
         let state = self.watched.state.read();
         Summary::of(state.revision, state.map.iter())
     }
 
-    /// Returns its last known membership.
+    /// Returns the store's last known membership.
     pub fn members(&self) -> &Members {
         &self.replayed.members
     }
@@ -233,7 +233,7 @@ pub fn saved(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
 /// The directory can't be read.
 pub fn prune(dir: &Path, prefix: &str, keep: usize) -> io::Result<()> {
     for old in saved(dir, prefix)?.iter().rev().skip(keep) {
-        // This only frees space; the next call retries.
+        // A failure is ignored: the deletion only frees space, and the next call retries.
         std::fs::remove_file(old).ok();
     }
     Ok(())

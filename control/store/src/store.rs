@@ -4,7 +4,9 @@ use std::{ops::Bound, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLockWriteGuard;
-use skiff_raft::{Alone, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport};
+use skiff_raft::{
+    Alone, FinalCheckpoint, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport,
+};
 use tokio::sync::watch;
 
 use crate::{
@@ -17,10 +19,10 @@ use crate::{
     reserve,
     snapshot::Snapshot,
     topic::Name,
-    watch::{Watch, Watched},
+    watch::{Delivery, Watch, Watched},
 };
 
-/// Ranges with fewer keys are read under the lock.
+/// The number of keys below which a range is read under the lock.
 const SHORT_RANGE: usize = 64;
 
 /// The store of one member. Cheap to clone; all clones are one store, which ends with the last of them.
@@ -56,7 +58,7 @@ impl Store {
         Self::open_with(config, Alone).await
     }
 
-    /// As [`Store::open`], with a transport to the other members. In a larger group a member shows the state of its last
+    /// Opens the store like [`Store::open`], with a transport to the other members. In a larger group a member shows the state of its last
     /// checkpoint until it has heard from the leader, so reads need a barrier.
     ///
     /// # Errors
@@ -137,8 +139,8 @@ impl Store {
         self.inner.group.propose(data.into()).await?
     }
 
-    /// Checks the size limits. This happens before proposing, not on apply: the limits may differ between members and versions,
-    /// and the applied state must not.
+    /// Checks the size limits. The check happens before proposing, not on apply: the limits may differ between members and versions, and
+    /// the applied state must not.
     fn check_room(&self, txn: &Txn) -> Result<(), Error> {
         let state = self.inner.watched.state.read();
         let Inner {
@@ -206,7 +208,7 @@ impl Store {
         if let Some(revision) = range.revision {
             self.inner.watched.unpack(revision, &range.prefix);
         }
-        let map = {
+        let (map, revision) = {
             let state = self.inner.watched.state.read();
             if range.revision.is_some_and(|revision| revision != state.revision) {
                 return state.range(range);
@@ -230,7 +232,7 @@ impl Store {
             }
             (state.map.clone(), state.revision)
         };
-        Ok(crate::state::page(&map.0, range, map.1))
+        Ok(crate::state::page(&map, range, revision))
     }
 
     /// Builds the secondary index and keeps it current. Call it before any indexed read or watch; a store has one index.
@@ -250,8 +252,8 @@ impl Store {
         }
     }
 
-    /// Like [`indexed`](Self::indexed), for a search that may stop early. Each entry is read when it is asked for, so together they
-    /// show no single revision.
+    /// Yields the entries of [`indexed`](Self::indexed) lazily, for a search that may stop early. Each entry is read when it is asked for,
+    /// so together they show no single revision.
     pub fn scan_indexed<'a>(&'a self, prefix: Bytes, term: &'a [u8]) -> impl Iterator<Item = Entry> + 'a {
         let mut start = Bound::Included(prefix.clone());
         std::iter::from_fn(move || {
@@ -272,31 +274,27 @@ impl Store {
     /// As [`watch`](Self::watch).
     pub fn watch_indexed(&self, prefix: &[u8], term: &[u8], after: Revision) -> Result<Watch, Error> {
         let topic = Name::Term(Bytes::copy_from_slice(term));
-        Watch::of_topic(&self.inner.watched, topic, prefix, after, true)
+        Watch::of_topic(&self.inner.watched, topic, prefix, after, Delivery::InRounds)
     }
 
-    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes of one key.
+    /// Watches the changes of one key, like [`watch_in_rounds`](Self::watch_in_rounds).
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
     pub fn watch_key(&self, key: &Bytes, after: Revision) -> Result<Watch, Error> {
-        Watch::of_topic(&self.inner.watched, Name::Key(key.clone()), key, after, true)
+        let topic = Name::Key(key.clone());
+        Watch::of_topic(&self.inner.watched, topic, key, after, Delivery::InRounds)
     }
 
-    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes that a filter selects. Its rounds are throttled: with
-    /// thousands of watchers, a lasting flow of changes is delayed by up to two seconds.
+    /// Watches the changes that a filter selects, like [`watch_in_rounds`](Self::watch_in_rounds). The rounds are throttled: with thousands
+    /// of watchers, a lasting flow of changes is delayed by up to two seconds.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
     pub fn watch_filtered(&self, filter: crate::Filter, after: Revision) -> Result<Watch, Error> {
         let prefix = filter.prefix.clone();
-        Watch::of_topic(
-            &self.inner.watched,
-            Name::Filter(filter.into()),
-            &prefix,
-            after,
-            true,
-        )
+        let topic = Name::Filter(filter.into());
+        Watch::of_topic(&self.inner.watched, topic, &prefix, after, Delivery::InRounds)
     }
 
     /// Number of keys with this prefix now.
@@ -310,16 +308,16 @@ impl Store {
     /// # Errors
     /// `Compacted` when a change since `after` may have left the history, `Future` when it lies ahead, `Closed`.
     pub fn watch(&self, prefix: &[u8], after: Revision) -> Result<Watch, Error> {
-        Watch::begin(&self.inner.watched, prefix, after, false)
+        Watch::begin(&self.inner.watched, prefix, after, Delivery::AtOnce)
     }
 
-    /// Like [`watch`](Self::watch), but woken together with the other watchers of this prefix. With many watchers and frequent
-    /// changes, that adds a delay of up to tens of milliseconds. Meant for watchers that write to a connection.
+    /// Starts a [`watch`](Self::watch) that is woken together with the other watchers of this prefix. With many watchers and frequent
+    /// changes, that adds a delay of up to tens of milliseconds. Use it for watchers that write to a connection.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
     pub fn watch_in_rounds(&self, prefix: &[u8], after: Revision) -> Result<Watch, Error> {
-        Watch::begin(&self.inner.watched, prefix, after, true)
+        Watch::begin(&self.inner.watched, prefix, after, Delivery::InRounds)
     }
 
     /// Whether [`pack_history`](Self::pack_history) has work to do.
@@ -327,7 +325,7 @@ impl Store {
         self.inner.watched.state.read().history.can_pack()
     }
 
-    /// Compresses the history, which stays readable. Returns an upper bound on the bytes freed. It may compute for a fraction of a
+    /// Compresses the history, which stays readable. Returns an upper bound on the bytes freed. The call may compute for a fraction of a
     /// second, without the lock on the state.
     pub fn pack_history(&self) -> usize {
         crate::history::pack(|| {
@@ -388,7 +386,7 @@ impl Store {
     /// # Errors
     /// `Closed` when it was closed already, or when the checkpoint failed (nothing is lost: the log is kept).
     pub async fn close(&self) -> Result<(), Error> {
-        Ok(self.inner.group.close(true).await?)
+        Ok(self.inner.group.close(FinalCheckpoint::Write).await?)
     }
 
     /// Returns the health of the log's disk, where tests inject faults.

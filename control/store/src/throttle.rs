@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// The steady pause between rounds, per watcher.
 const PAUSE_PER_WATCHER: Duration = Duration::from_micros(500);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// The time in which the bucket fills: 20,000 deliveries.
+/// The time in which the bucket fills; a full bucket allows 20,000 deliveries.
 const BURST: Duration = Duration::from_secs(10);
 
 pub(crate) struct Throttle {

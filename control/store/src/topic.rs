@@ -20,18 +20,18 @@ use tokio::sync::watch;
 
 use crate::{Event, Revision, history::weight, rounds::Rounds, state::Note};
 
-/// A filter's topic keeps this weight of changes for each watcher after they have left the history, which a busy server turns over in
+/// The weight of changes that a filter's topic keeps for each watcher after they have left the history, which a busy server turns over in
 /// seconds. The more watchers there are, the further they lag, and the more it would cost if all of them listed again.
 const KEPT_BYTES_PER_WATCHER: usize = 4 << 10;
 
-/// Selects the changes that matter to many watchers, so that the others wake none of them.
+/// Selects the changes that matter to many watchers, so that other changes wake none of them.
 #[derive(Clone, Debug)]
 pub struct Filter {
-    /// Filters with one name must be the same.
+    /// The name of the filter's topic. Filters with the same name must be identical.
     pub name: Bytes,
-    /// The keys that it looks at.
+    /// The prefix of the keys that the filter looks at.
     pub prefix: Bytes,
-    /// Runs under the store's write lock. It must be quick, and depend only on the event.
+    /// Selects an event. The function runs under the store's write lock, so it must be quick, and it must depend only on the event.
     pub passes: fn(&Event) -> bool,
 }
 
@@ -85,7 +85,7 @@ impl Changes {
         }
     }
 
-    /// Keeps a change that leaves the history, within `limit` bytes. Returns the newest revision that is dropped for it.
+    /// Keeps a change that leaves the history, within `limit` bytes. Returns the newest revision that is dropped to make room.
     fn keep(&mut self, event: &Event, limit: usize) -> Option<Revision> {
         self.kept_bytes += weight(event);
         self.kept.push_back(event.clone());
@@ -248,7 +248,7 @@ impl Topics {
         self.0.lock().all().map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Records that the whole state was replaced by one with this history.
+    /// Records that the whole state was replaced by one whose history spans `floor` to `revision`. Returns the topics to wake.
     pub fn replaced(&self, floor: Revision, revision: Revision) -> Vec<Arc<Topic>> {
         let topics = self.all();
         for topic in &topics {
@@ -269,7 +269,7 @@ pub(crate) fn wake(topics: &mut Vec<Arc<Topic>>) {
     }
 }
 
-/// Wakes the watchers of topics at once, including those in rounds. Used for the final notification.
+/// Wakes the watchers of topics at once, including those in rounds, for the final notification when the store closes.
 pub(crate) fn wake_all(topics: &[Arc<Topic>]) {
     for topic in topics {
         topic.signal.send_replace(());

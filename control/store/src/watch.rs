@@ -5,9 +5,9 @@
 //!
 //! Watchers are woken by **topic** (`topic.rs`): their index term, key or filter, or else their prefix up to its last `/`.
 //!
-//! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. It is
-//! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`. By the same rule a watch may start
-//! before the history, if other watchers have kept its topic.
+//! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. The watcher is left behind
+//! only if a change *of its topic* was forgotten: `Topic::forgotten > position`. By the same rule a watch may start before the history, if
+//! other watchers have kept its topic.
 //!
 //! A watcher **in rounds** is woken together with the others of its topic, and reads up to the same revision as they do, so that
 //! they can share the work on those events. The pause between rounds grows with their number (see `rounds.rs`).
@@ -47,10 +47,10 @@ impl Watched {
     pub fn unpack(&self, mut revision: Revision, prefix: &[u8]) {
         loop {
             let history = &self.state.read().history;
-            match (revision >= history.floor)
-                .then(|| history.unpack_next(revision, prefix))
-                .flatten()
-            {
+            if revision < history.floor {
+                return;
+            }
+            match history.unpack_next(revision, prefix) {
                 Some(next) => revision = next,
                 None => return,
             }
@@ -58,9 +58,16 @@ impl Watched {
     }
 }
 
-/// The way a watcher is woken.
+/// The time at which a watcher learns of a change.
+pub(crate) enum Delivery {
+    AtOnce,
+    /// In the next round of the watcher's topic.
+    InRounds,
+}
+
+/// The channel by which a watcher is woken.
 enum Wake {
-    /// At once, on each change.
+    /// The watcher is woken at once, on each change.
     AtOnce(watch::Receiver<()>),
     /// With the others of its topic. Changes up to `bound` may be read.
     InRounds {
@@ -118,14 +125,10 @@ impl Watch {
         watched: &Arc<Watched>,
         prefix: &[u8],
         after: Revision,
-        in_rounds: bool,
+        delivery: Delivery,
     ) -> Result<Self, Error> {
-        let end = prefix
-            .iter()
-            .rposition(|&byte| byte == b'/')
-            .map_or(0, |at| at + 1);
-        let topic_name = Name::Prefix(Bytes::copy_from_slice(&prefix[..end]));
-        Self::of_topic(watched, topic_name, prefix, after, in_rounds)
+        let topic_name = Name::Prefix(Bytes::copy_from_slice(crate::key::folder(prefix)));
+        Self::of_topic(watched, topic_name, prefix, after, delivery)
     }
 
     /// Starts watching the keys of a topic that have `prefix`.
@@ -134,7 +137,7 @@ impl Watch {
         topic_name: Name,
         prefix: &[u8],
         after: Revision,
-        in_rounds: bool,
+        delivery: Delivery,
     ) -> Result<Self, Error> {
         watched.unpack(after, prefix);
         let prefix = Bytes::copy_from_slice(prefix);
@@ -151,13 +154,12 @@ impl Watch {
             watched.topics.leave(&topic_name);
             return Err(error);
         }
-        let wake = if in_rounds {
-            Wake::InRounds {
+        let wake = match delivery {
+            Delivery::AtOnce => Wake::AtOnce(topic.signal.subscribe()),
+            Delivery::InRounds => Wake::InRounds {
                 announced: topic.rounds.join(),
                 bound: state.revision,
-            }
-        } else {
-            Wake::AtOnce(topic.signal.subscribe())
+            },
         };
         drop(state);
         Ok(Self {

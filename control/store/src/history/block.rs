@@ -1,4 +1,5 @@
-//! A run of consecutive changes. Versions of an object, and objects of a kind, are so alike that it compresses to a few percent.
+//! A block of the history: a run of consecutive changes. Versions of an object, and objects of a kind, are so alike that a block compresses
+//! to a few percent.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -7,12 +8,12 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{Event, Revision, codec};
+use crate::{Event, Revision, codec, key::folder};
 
-/// The largest weight that is packed, because a block is unpacked under the lock on the state.
+/// The largest weight of a block that is packed. It is limited because a block is unpacked under the lock on the state.
 const MAX_PACKED_BYTES: usize = 4 << 20;
 
-/// Has its events, their compressed form, or both. Reading unpacks the events, and they stay until [`Block::release`].
+/// A run of events, their compressed form, or both. Reading unpacks the events, and they stay until [`Block::release`].
 pub(super) struct Block {
     events: OnceLock<VecDeque<Event>>,
     packed: Packed,
@@ -23,12 +24,12 @@ pub(super) struct Block {
 /// The compressed form of a block.
 pub(super) enum Packed {
     Untried,
-    /// Over the limit, or it would take more memory than it frees, because the values are encrypted or are still in the map.
+    /// The block is over the limit, or packing would take more memory than it frees: the values are encrypted or are still in the map.
     TooLarge,
     Zstd {
         bytes: Box<[u8]>,
         plain_len: usize,
-        /// The keys up to their last `/`.
+        /// The events' keys up to their last `/`.
         folders: Vec<Box<[u8]>>,
     },
 }
@@ -41,9 +42,9 @@ impl Packed {
         }
         let folders: BTreeSet<_> = events.iter().map(|event| folder(&event.entry.key)).collect();
         let mut plain = Vec::with_capacity(weight);
-        events
-            .iter()
-            .for_each(|event| codec::put_event(&mut plain, event));
+        for event in events {
+            codec::put_event(&mut plain, event);
+        }
         let replaced = events.iter().flat_map(|event| &event.previous);
         let freed =
             replaced.map(|entry| entry.value.len()).sum::<usize>() + events.len() * size_of::<Event>();
@@ -64,10 +65,6 @@ impl Packed {
         let mut plain = Bytes::from(zstd::bulk::decompress(bytes, *plain_len).ok()?);
         std::iter::from_fn(|| (!plain.is_empty()).then(|| codec::event(&mut plain).ok())).collect()
     }
-}
-
-fn folder(key: &[u8]) -> &[u8] {
-    &key[..key.iter().rposition(|&byte| byte == b'/').map_or(0, |at| at + 1)]
 }
 
 impl Block {
@@ -93,7 +90,7 @@ impl Block {
         self.events.get_mut().expect("unpacked above")
     }
 
-    /// Whether a key may have this prefix, judged without unpacking.
+    /// Whether a key in the block may have this prefix, judged without unpacking.
     pub fn may_have(&self, prefix: &[u8]) -> bool {
         let Packed::Zstd { folders, .. } = &self.packed else {
             return true;
@@ -129,6 +126,9 @@ impl Block {
 
     /// Takes the events out of a packed block.
     pub fn release(&mut self) -> Option<VecDeque<Event>> {
-        matches!(self.packed, Packed::Zstd { .. }).then(|| self.events.take())?
+        match self.packed {
+            Packed::Zstd { .. } => self.events.take(),
+            Packed::Untried | Packed::TooLarge => None,
+        }
     }
 }

@@ -18,12 +18,12 @@ use crate::{Entry, Event, Revision};
 
 /// The memory that an event takes in addition to its bytes.
 const EVENT_OVERHEAD: usize = 224;
-/// The events in a block. Tests have short histories.
+/// The number of events in a block. It is small in tests, which have short histories.
 const BLOCK: u64 = if cfg!(test) { 4 } else { 128 };
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// None is empty, and each but the first starts at a number that is a multiple of [`BLOCK`].
+    /// The blocks, oldest first. No block is empty, and each but the first starts at a number that is a multiple of [`BLOCK`].
     blocks: VecDeque<Block>,
     /// The number of the oldest event. Events are numbered in order, from 0.
     first: u64,
@@ -93,13 +93,13 @@ impl History {
         self.under(revision, b"")
     }
 
-    /// The same for the keys with a prefix.
+    /// Returns the changes with a revision greater than `revision` to the keys with `prefix`, in order.
     pub fn under(&self, revision: Revision, prefix: &[u8]) -> impl Iterator<Item = &Event> {
         let events = self.blocks_under(revision, prefix).flat_map(Block::events);
         events.filter(move |event| event.revision > revision && event.entry.key.starts_with(prefix))
     }
 
-    /// Unpacks the next block that [`under`](Self::under) would. Returns the revision to go on from, if there was one.
+    /// Unpacks the next block that [`under`](Self::under) would unpack. Returns the revision to go on from, if there was such a block.
     pub fn unpack_next(&self, revision: Revision, prefix: &[u8]) -> Option<Revision> {
         let block = self
             .blocks_under(revision, prefix)
@@ -147,9 +147,9 @@ impl History {
     }
 }
 
-/// Compresses the blocks between the first and the last, which still change. Returns the weight of the events that it has freed.
+/// Compresses all blocks but the first and the last, which still change. Returns the weight of the freed events.
 ///
-/// It compresses and frees without the lock, so it may miss some blocks of a history that moves on.
+/// The compressing and freeing happen without the lock, so some blocks of a history that moves on may be missed.
 pub(crate) fn pack<Guard: DerefMut<Target = History>>(lock: impl Fn() -> Guard) -> usize {
     let (count, mut freed) = (lock().blocks.len(), 0);
     for at in 1..count.saturating_sub(1) {
@@ -178,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    /// Three events share a revision, so that transactions span blocks.
+    /// Returns the event with this number. Three events share a revision, so that transactions span blocks.
     fn event(number: u64) -> Event {
         let revision = 2 + number / 3;
         let entry = |mod_revision| Entry {

@@ -10,8 +10,10 @@ use super::{
     truth::Truth,
 };
 use crate::{
-    Committed, Compare, Entry, Error, Op, Range, Revision, Txn, Value, codec::encode_txn, state::page,
-    watch::Watch,
+    Committed, Compare, Entry, Error, Op, Range, Revision, Txn, Value,
+    codec::encode_txn,
+    state::page,
+    watch::{Delivery, Watch},
 };
 
 /// How long a client waits for an answer, in microseconds.
@@ -39,7 +41,7 @@ pub struct Client {
     pending: Option<Pending>,
     /// The number of correct answers.
     pub answered: u64,
-    /// Skips the read barrier, to test that stale reads are detected.
+    /// Whether the client skips the read barrier, to test that stale reads are detected.
     pub careless: bool,
 }
 
@@ -249,7 +251,7 @@ pub struct Watcher {
     /// Whether the initial list is done.
     listed: bool,
     pub relists: u64,
-    /// Drops some events, to test that gaps are detected.
+    /// Whether the watcher drops some events, to test that gaps are detected.
     pub drops: bool,
 }
 
@@ -267,7 +269,7 @@ impl Watcher {
 
     /// Continues the watch on its member, or starts it on this one.
     pub fn look(&mut self, member: u64, life: u32, run: &Run, truth: &Truth) {
-        // Restarts once if the watch has ended.
+        // The loop restarts the watch once if it has ended.
         for _ in 0..2 {
             if !self.watches(member, life) {
                 self.begin(member, life, run, truth);
@@ -334,20 +336,20 @@ impl Watcher {
             self.listed = true;
             self.relists += 1;
         }
-        match Watch::begin(&run.watched, self.prefix, self.seen, false) {
+        match Watch::begin(&run.watched, self.prefix, self.seen, Delivery::AtOnce) {
             Ok(watch) => self.watch = Some((member, life, watch)),
             Err(Error::Compacted { .. }) => self.listed = false,
-            // It retries, on this member or another.
+            // The watcher retries later, on this member or another.
             Err(_) => {}
         }
     }
 
-    /// Switches to another member next time.
+    /// Ends the watch, so that the next one starts on another member.
     pub fn leave(&mut self) {
         self.watch = None;
     }
 
-    /// Returns the member that it watches.
+    /// Returns the member on which the watch runs.
     pub fn member(&self) -> Option<u64> {
         self.watch.as_ref().map(|(member, ..)| *member)
     }

@@ -94,7 +94,7 @@ impl SimDisk {
         disk.broken = false;
     }
 
-    /// Describes the content, for a trace.
+    /// Describes the disk's content, for a trace.
     pub fn describe(&self) -> String {
         let disk = self.0.lock();
         let files = &disk.now;

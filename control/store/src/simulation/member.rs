@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use rand::{Rng, RngExt as _};
 use skiff_raft::{
-    Config, FirstStart, Job, LogError, Shared,
+    Config, FinalCheckpoint, FirstStart, Job, LogError, Shared,
     core::{Core, End, Input, Output, Report, Task, gather},
     eraftpb::Message,
 };
@@ -13,13 +13,20 @@ use super::{disk::SimDisk, torn, truth::Truth};
 use crate::{
     Committed, Error, Revision,
     machine::Machine,
-    watch::{Watch, Watched},
+    watch::{Delivery, Watch, Watched},
 };
 
 pub type In = Input<Result<Committed, Error>>;
 
 /// The length of a tick on an accurate clock, in microseconds.
 pub const TICK: u64 = 50_000;
+
+/// The reason why a member takes a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    Input,
+    Tick,
+}
 
 /// A background job.
 pub enum Work {
@@ -34,7 +41,7 @@ pub struct Run {
     pub shared: Arc<Shared>,
     pub inbox: Vec<In>,
     pub waking: bool,
-    /// Frozen until this time; inputs queue up meanwhile.
+    /// The time until which the member is frozen; inputs queue up meanwhile.
     pub frozen: u64,
     log: VecDeque<Task>,
     /// The task that the disk is executing.
@@ -70,7 +77,7 @@ pub struct Effects {
 
 fn store_config() -> crate::Config {
     crate::Config {
-        // Small, so that watchers fall behind, logs are compacted and followers need snapshots.
+        // The limits are small, so that watchers fall behind, logs are compacted and followers need snapshots.
         history_revisions: 60,
         history_bytes: 64 << 10,
         checkpoint_log_bytes: 3 << 10,
@@ -95,7 +102,7 @@ impl Member {
         Duration::from_micros(now * 1000 / self.pace) + self.jumped
     }
 
-    /// Starts from the state on its disk.
+    /// Starts the member from the state on its disk.
     pub fn start(&mut self, seed: u64, truth: &mut Truth) -> Effects {
         self.life += 1;
         let watched = Arc::new(Watched::default());
@@ -119,7 +126,8 @@ impl Member {
             truth.check_state(self.id, &state);
             state.history.floor
         };
-        let audit = Watch::begin(&watched, b"", audited, false).expect("a watch from the oldest revision");
+        let audit =
+            Watch::begin(&watched, b"", audited, Delivery::AtOnce).expect("a watch from the oldest revision");
         self.run = Some(Run {
             core,
             watched,
@@ -134,7 +142,7 @@ impl Member {
             audit,
             audited,
         });
-        self.step(0, false, truth)
+        self.step(0, Trigger::Input, truth)
     }
 
     /// Loses all memory and part of the writes in flight. Returns whether a record was torn.
@@ -166,7 +174,7 @@ impl Member {
     }
 
     /// Feeds the queued inputs to the core and runs it.
-    pub fn step(&mut self, now: u64, tick: bool, truth: &mut Truth) -> Effects {
+    pub fn step(&mut self, now: u64, trigger: Trigger, truth: &mut Truth) -> Effects {
         let clock = self.clock(now);
         let Some(run) = &mut self.run else {
             return Effects::default();
@@ -177,7 +185,7 @@ impl Member {
             .into_iter()
             .try_for_each(|input| run.core.take(clock, input))
             .and_then(|()| {
-                if tick {
+                if trigger == Trigger::Tick {
                     run.core.tick(clock);
                 }
                 run.core.progress(clock)
@@ -197,10 +205,10 @@ impl Member {
         run.audit(self.id, truth);
         match result {
             Ok(()) => {}
-            // Its disk failed: it stops serving, and is restarted some time later.
+            // The member's disk failed: it stops serving, and is restarted some time later.
             Err(End::Failed(reason)) => {
                 assert!(reason.contains("broken"), "member {}: {reason}", self.id);
-                run.core.end(&reason, false).ok();
+                run.core.end(&reason, FinalCheckpoint::Skip).ok();
                 asked.ended = true;
             }
             Err(end) => panic!("member {} ended: {end:?}", self.id),
@@ -277,14 +285,14 @@ impl Run {
                     truth.applied(member, self.audited, &events);
                     self.audited = events.last().map_or(self.audited, |event| event.revision);
                 }
-                // A snapshot replaced the history that it would have read.
+                // A snapshot replaced the history that the audit would have read.
                 Err(Error::Compacted { .. }) => {
                     let state = self.watched.state.read();
                     truth.check_state(member, &state);
                     self.audited = state.history.floor;
                     drop(state);
-                    self.audit =
-                        Watch::begin(&self.watched, b"", self.audited, false).expect("it is the oldest");
+                    self.audit = Watch::begin(&self.watched, b"", self.audited, Delivery::AtOnce)
+                        .expect("it is the oldest");
                 }
                 Err(_) => return,
             }

@@ -108,7 +108,7 @@ fn after_a_one_way_cut_another_one_leads_soon_and_two_seconds_later_nobody_waits
         let (mut successions, waits): (Vec<_>, Vec<_>) = (0..100)
             .map(|seed| World::new(seed, Sabotage::None).run_to_one_way_cut(is_heard))
             .unzip();
-        // Timeouts are between 0.3 and 0.6 s. Two simultaneous candidates retry soon.
+        // Election timeouts are between 0.3 and 0.6 s. Two simultaneous candidates retry soon.
         successions.sort_unstable();
         assert!(successions[95] < 600_000, "heard: {is_heard}: {successions:?}");
         let soon = waits.iter().filter(|wait| **wait < 300_000).count();

@@ -182,9 +182,9 @@ impl State {
         let mut map = self.map.clone();
         for (key, then) in self.history.undo(revision, &range.prefix) {
             match then {
-                Some(entry) => drop(map.insert(entry.clone())),
-                None => drop(map.remove(key)),
-            }
+                Some(entry) => map.insert(entry.clone()),
+                None => map.remove(key),
+            };
         }
         Ok(page(&map, range, revision))
     }

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     checkpoint::Image,
     topic::{Name, wake},
-    watch::{Watch, Watched},
+    watch::{Delivery, Watch, Watched},
 };
 
 type ModelState = BTreeMap<Bytes, (Bytes, Revision, Revision)>;
@@ -281,14 +281,15 @@ proptest! {
                 let state = watched.state.read();
                 let (floor, now) = (state.history.floor, state.revision);
                 drop(state);
+                let delivery = if in_rounds { Delivery::InRounds } else { Delivery::AtOnce };
                 let begun = if by_term {
-                    Watch::of_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, in_rounds)
+                    Watch::of_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, delivery)
                 } else if polls % 16 == 0 {
                     let prefix = Bytes::from_static(prefixes[prefix]);
                     let filter = crate::Filter { name: prefix.clone(), prefix: prefix.clone(), passes: |_| true };
-                    Watch::of_topic(&watched, Name::Filter(filter.into()), &prefix, after, in_rounds)
+                    Watch::of_topic(&watched, Name::Filter(filter.into()), &prefix, after, delivery)
                 } else {
-                    Watch::begin(&watched, prefixes[prefix], after, in_rounds)
+                    Watch::begin(&watched, prefixes[prefix], after, delivery)
                 };
                 match begun {
                     Ok(watch) => {

@@ -17,7 +17,7 @@ const CHILD: &str = "SKIFF_CRASH_CHILD_DIR";
 const PREFIX: &str = "SKIFF_CRASH_CHILD_PREFIX";
 
 fn config(dir: &Path) -> Config {
-    // Small, so that kills also hit checkpoints and log compaction.
+    // The limit is small, so that kills also hit checkpoints and log compaction.
     Config {
         checkpoint_log_bytes: 96 << 10,
         ..Config::new(dir)
@@ -56,7 +56,7 @@ fn child_writes_until_it_is_killed() {
                     };
                     let ops = vec![Op::Put(Bytes::from(key.clone()), value)];
                     let committed = store.commit(Txn { compare: vec![], ops }).await.unwrap();
-                    // One write call per line, so that a kill leaves no partial line.
+                    // Each line is one write call, so that a kill leaves no partial line.
                     let line = format!("acknowledged {key} {}\n", committed.revision);
                     std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
                 }

@@ -19,7 +19,7 @@ async fn checkpoints_bound_the_log_and_do_not_lose_what_comes_meanwhile() {
         ..Config::new(dir.path())
     };
     let store = soon(Store::open(config.clone())).await.unwrap();
-    // 32 MiB written, 640 KiB live.
+    // The loop writes 32 MiB, of which 640 KiB stay live.
     for number in 0..512 {
         let noise = noise(number, 64 << 10);
         soon(store.commit(put(&format!("/{}", number % 10), &noise)))
@@ -35,7 +35,7 @@ async fn checkpoints_bound_the_log_and_do_not_lose_what_comes_meanwhile() {
     assert_eq!((store.revision(), store.count(b"/")), (513, 10));
 }
 
-/// The bound on disk usage: three times the live data, the log between two checkpoints, and partly filled files (8 MiB each).
+/// Returns the bound on disk usage: three times the live data, the log between two checkpoints, and partly filled files (8 MiB each).
 fn disk_bound(live: usize, config: &Config) -> u64 {
     3 * live as u64 + config.checkpoint_log_bytes + (24 << 20)
 }
@@ -131,7 +131,7 @@ async fn all_at_once<F: Future<Output: Send + 'static> + Send + 'static>(work: i
     }
 }
 
-/// Bytes of the files below the directory. One that the store removes meanwhile counts as zero.
+/// Returns the bytes of the files below the directory. A file that the store removes meanwhile counts as zero.
 fn disk_usage(dir: &std::path::Path) -> u64 {
     let mut sum = 0;
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -254,13 +254,13 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     drop(store);
     drop(skiff_store_when_free(dir.path()).await);
     let (path, whole) = last_log_file(dir.path());
-    // The ends of the 20th commit and of the one before; later data is from the second opening. The engine's rewrite file has only a
+    // Find the ends of the 20th commit and of the one before; later data is from the second opening. The engine's rewrite file has only a
     // header, of the same length.
     let header = std::fs::metadata(path.with_file_name("0000000000000001.rewrite"))
         .unwrap()
         .len();
     let (last, end) = ((lengths[18] - header) as usize, (lengths[19] - header) as usize);
-    // Reserved space after the data, the record truncated anywhere, and bits flipped anywhere in it.
+    // The cases are reserved space after the data, the record truncated anywhere, and bits flipped anywhere in it.
     let mut torn = vec![
         [&whole[..end], &[0; 4096]].concat(),
         [&whole[..end], b"half a rec"].concat(),
@@ -402,7 +402,7 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
         }
         std::fs::write(&confirmed, &noted).unwrap();
     }
-    // Once repaired it has all data again; once the loss is accepted it continues with the rest.
+    // Once repaired, the store has all data again; once the loss is accepted, it continues with the rest.
     std::fs::write(&path, &whole).unwrap();
     let store = skiff_store_when_free(dir.path()).await;
     assert_eq!(store.count(b"/"), 20);
@@ -516,7 +516,7 @@ async fn a_store_that_is_gone_is_no_new_one() {
             assert!(soon(Store::open(config)).await.unwrap().get(b"/a").is_some());
         }
     }
-    // Like the mount point of an unmounted disk.
+    // An empty directory looks like the mount point of an unmounted disk.
     std::fs::create_dir(&path).unwrap();
     soon(Store::open(again)).await.unwrap_err();
     assert!(std::fs::read_dir(&path).unwrap().next().is_none());
@@ -609,7 +609,7 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
     assert!(store.leadership().borrow().is_leader);
     store.disk().fill_disk(false);
     soon(async { while store.commit(put("/c", "v")).await.is_err() {} }).await;
-    // The first one may have been applied, as its error said.
+    // The first write may have been applied, as its error said.
     assert!(store.get(b"/second").is_none());
     let first = store.get(b"/first").is_some();
     drop(store);

@@ -356,7 +356,7 @@ async fn a_watch_resumes_before_the_history_while_its_topic_has_every_change() {
         }
     };
     let is_compacted = |watch| matches!(watch, Err(Error::Compacted { .. }));
-    // These precede the topics.
+    // These writes precede the creation of the topics.
     write(2).await;
     let mut lagging = store.watch_filtered(filter.clone(), 3).unwrap();
     let _others = [b"/a/", b"/b/"].map(|prefix| store.watch(prefix, 3).unwrap());

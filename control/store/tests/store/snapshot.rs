@@ -190,7 +190,7 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
         assert!(matches!(watch, Some(Error::Compacted { .. })), "{watch:?}");
     }
     store.commit(put("/more", "v")).await.unwrap();
-    // That still holds after a restart.
+    // The revision stays ahead after a restart.
     drop(store);
     let store = Store::open(config).await.unwrap();
     assert_eq!(store.revision(), revision + REVISIONS_AHEAD + 1);

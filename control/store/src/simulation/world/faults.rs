@@ -59,7 +59,7 @@ impl FaultProfile {
             |_| Fault::Members,
             Fault::FalseExitReport,
         ];
-        // A subset of the kinds, so that each seed has its own mix.
+        // Choose a subset of the kinds, so that each seed has its own mix.
         let mut kinds: Vec<fn(u64) -> Fault> =
             every.into_iter().filter(|_| random.random_bool(0.4)).collect();
         if random.random_bool(0.5) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skiff_raft::{
-    Request,
+    Request, SnapshotStatus,
     core::Input,
     eraftpb::{Message, MessageType},
 };
@@ -16,7 +16,7 @@ use faults::{Fault, FaultProfile};
 use super::{
     client::{Client, Watcher},
     disk::SimDisk,
-    member::{Effects, Member, TICK},
+    member::{Effects, Member, TICK, Trigger},
     truth::Truth,
 };
 
@@ -295,7 +295,7 @@ impl World {
     fn happen(&mut self, event: Event) {
         match event {
             Event::Deliver(message) => self.deliver(*message),
-            Event::Wake { member, life } => self.step(member, life, false),
+            Event::Wake { member, life } => self.step(member, life, Trigger::Input),
             Event::Tick { member, life } => {
                 let Some(m) = self
                     .members
@@ -306,7 +306,7 @@ impl World {
                 };
                 let next = self.now + TICK * m.pace / 1000;
                 self.at(next, Event::Tick { member, life });
-                self.step(member, life, true);
+                self.step(member, life, Trigger::Tick);
             }
             Event::Written { member, life } => {
                 let Some(m) = self.members.get_mut(&member).filter(|m| m.life == life) else {
@@ -375,7 +375,7 @@ impl World {
         }
     }
 
-    fn step(&mut self, member: u64, life: u32, tick: bool) {
+    fn step(&mut self, member: u64, life: u32, trigger: Trigger) {
         let Some(m) = self.members.get_mut(&member).filter(|m| m.life == life) else {
             return;
         };
@@ -383,7 +383,7 @@ impl World {
         if m.run.as_ref().is_none_or(|run| run.frozen > self.now) {
             return;
         }
-        let asked = m.step(self.now, tick, &mut self.truth);
+        let asked = m.step(self.now, trigger, &mut self.truth);
         self.carry_out(member, life, asked);
         let m = &self.members[&member];
         for client in &mut self.clients {
@@ -417,7 +417,12 @@ impl World {
             let arrived = !lost && self.random.random_bool(0.8);
             let (from, to) = (message.from, message.to);
             if let Some(run) = self.members.get_mut(&from).and_then(|m| m.run.as_mut()) {
-                let request = Request::SnapshotSent { member: to, arrived };
+                let status = if arrived {
+                    SnapshotStatus::Finish
+                } else {
+                    SnapshotStatus::Failure
+                };
+                let request = Request::SnapshotSent { member: to, status };
                 run.inbox.push(Input::Request(request));
             }
             self.wake(from);
@@ -471,9 +476,10 @@ impl World {
         let Some(m) = self.members.get_mut(&member).filter(|m| m.run.is_none()) else {
             return;
         };
-        // Opening the log writes to it.
+        // A member cannot start on a full disk, because opening the log writes to it.
         if m.disk.is_full() {
-            return self.after(100 * MILLISECOND, Event::Start { member });
+            self.after(100 * MILLISECOND, Event::Start { member });
+            return;
         }
         let asked = m.start(seed, &mut self.truth);
         let (life, revision, log) = (m.life, m.revision(), m.disk.describe());
@@ -499,7 +505,7 @@ impl World {
         self.after(SECOND, Event::Start { member });
     }
 
-    /// Notifies most of the members that are not partitioned from it that a process has exited.
+    /// Reports the exit of a member's process to most of the members that are not partitioned from it.
     fn tell_of_end(&mut self, ended: u64) {
         for told in self.members.keys().copied().collect::<Vec<_>>() {
             if told != ended && !self.cut.contains(&(ended, told)) && self.random.random_bool(0.8) {
