@@ -32,17 +32,12 @@ impl ControllerApi {
     /// Authenticates the controller as `system:serviceaccount:kube-system:<name>`, or the scheduler as
     /// `system:kube-scheduler`.
     pub fn new(registry: Registry, extensions: Extensions, name: &str) -> Self {
-        let user = match name {
-            "kube-scheduler" => User::authenticated("system:kube-scheduler", &[]),
-            _ => User::authenticated(
-                format!("system:serviceaccount:kube-system:{name}"),
-                &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
-            ),
-        };
-        let manager = if name == "kube-scheduler" {
-            name
+        let (user, manager) = if name == "kube-scheduler" {
+            (User::authenticated("system:kube-scheduler", &[]), name)
         } else {
-            "kube-controller-manager"
+            let account = format!("system:serviceaccount:kube-system:{name}");
+            let groups = ["system:serviceaccounts", "system:serviceaccounts:kube-system"];
+            (User::authenticated(account, &groups), "kube-controller-manager")
         };
         Self {
             registry,
@@ -51,7 +46,7 @@ impl ControllerApi {
         }
     }
 
-    /// Returns the aggregated resources, except those with the name of a stored one.
+    /// Returns the aggregated resources, except those that have the name of a stored resource.
     fn aggregated(&self) -> Vec<ExtensionResource> {
         let mut resources = self.extensions.resources().to_vec();
         resources.retain(|resource| !self.is_stored(resource));
@@ -419,7 +414,7 @@ fn event(change: Change) -> WatchEvent {
     }
 }
 
-/// Maps the subresources that controllers write.
+/// Maps the name of a subresource that controllers write to the registry's [`Part`].
 fn part(subresource: &str) -> Part {
     match subresource {
         "" => Part::Main,

@@ -9,24 +9,25 @@ use skiff_gateway::Resolutions;
 
 use crate::controllers::ControllerApi;
 
-/// Returns the resolutions, and the future that keeps them current.
+/// Returns a receiver of the resolved Gateways, and the future that keeps them current.
 pub(crate) fn start(
     server: &Server,
     is_enabled: bool,
-    has_pool: bool,
+    pool: Option<&skiff_controllers::Pool>,
     metrics: Metrics,
 ) -> (Resolutions, impl Future<Output = ()> + Send + use<>) {
     let (output, resolutions) = tokio::sync::watch::channel(None);
     let for_nodes = resolutions.clone();
     server.set_gateway_feed(move || skiff_gateway::feed(for_nodes.clone()).boxed());
     let api = ControllerApi::new(server.registry(), server.extensions(), "gateway-controller");
+    let has_pool = pool.is_some();
     let resolving = async move {
         if is_enabled {
             let api = Arc::new(api);
             let resolve = || resolve_gateways(api.clone(), has_pool, output.clone());
             return supervise_loop("gateway-resolver", metrics, resolve).await;
         }
-        // Nodes that have served Gateways close their listeners.
+        // The empty resolution makes nodes that have served Gateways close their listeners.
         output.send_replace(Some(Arc::default()));
         std::future::pending().await
     };

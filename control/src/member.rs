@@ -26,7 +26,7 @@ use crate::{
 /// How often a member logs that it is still waiting to become a voter.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each controller is one task, and all write to one log, so more threads gain little.
+/// The number of the controllers' threads. Each controller is one task, and all write to one log, so more threads gain little.
 const CONTROLLER_THREADS: usize = 2;
 
 /// Takes the advertised address and that of another member, and returns this machine's new address if it has changed. It is called
@@ -39,9 +39,9 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The API server's socket, already bound, so that a port in use is detected before anything is written.
     pub listener: TcpListener,
-    /// The address at which others reach it.
+    /// The address at which other machines reach this member.
     pub advertise: SocketAddr,
-    /// Detects a change of that address.
+    /// Detects a change of the advertised address.
     pub new_address: FindNewAddress,
     /// Further names and addresses of the server's certificate.
     pub names: Vec<String>,
@@ -69,7 +69,7 @@ pub struct Config {
     pub exposes_registry: bool,
     /// The member's identity.
     pub identity: Identity,
-    /// Its host name.
+    /// The member's host name.
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
     pub local_node: crate::FindLocalNode,
@@ -84,7 +84,7 @@ pub struct Member {
     peers: Arc<Peers>,
     membership: Arc<Membership>,
     tasks: Tasks,
-    /// They outlast a term, because the API reuses the webhook connections that a controller has opened.
+    /// The controllers' threads outlast a term, because the API reuses the webhook connections that a controller has opened.
     _controller_threads: Threads,
 }
 
@@ -215,12 +215,8 @@ pub async fn start(config: Config) -> Result<Member> {
     tasks.spawn_essential_until_stop("certificate renewal", renewal);
     let metrics = skiff_controllers::Metrics::default();
     let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
-    let (gateways, resolving) = crate::gateways::start(
-        &server,
-        has_gateway,
-        load_balancer_pool.is_some(),
-        metrics.clone(),
-    );
+    let (gateways, resolving) =
+        crate::gateways::start(&server, has_gateway, load_balancer_pool.as_ref(), metrics.clone());
     tasks.spawn_essential_until_stop("Gateway resolver", resolving);
     let controllers = skiff_controllers::Config {
         gateways,
@@ -264,17 +260,17 @@ pub async fn start(config: Config) -> Result<Member> {
 }
 
 impl Member {
-    /// Returns a handle of its store.
+    /// Returns a handle of the member's store.
     pub fn store(&self) -> Store {
         self.store.clone()
     }
 
-    /// Returns the registry of its API server.
+    /// Returns the registry of the member's API server.
     pub fn registry(&self) -> skiff_api::Registry {
         self.server.registry()
     }
 
-    /// Returns its tasks. Whatever lasts as long as the server is spawned there, so that [`Self::failed`] reports its death.
+    /// Returns the member's tasks. Spawn there whatever lasts as long as the server, so that [`Self::failed`] reports its death.
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
     }
@@ -314,7 +310,8 @@ impl Member {
 
     /// Hands over leadership, drains connections, stops controllers and store.
     pub async fn stop(&self) {
-        if !self.membership.hand_over().await && !self.peers.others().is_empty() {
+        let is_handed_over = self.membership.hand_over().await;
+        if !is_handed_over && !self.peers.others().is_empty() {
             tracing::warn!("no other member could take over leadership");
         }
         self.tasks.stop();
@@ -327,7 +324,6 @@ impl Member {
     }
 }
 
-/// Waits until this member is a voter.
 async fn wait_until_voter(store: &Store, id: u64) -> Result<()> {
     let mut members = store.members();
     loop {
@@ -400,7 +396,7 @@ async fn lead(
     let mut leadership = store.leadership();
     loop {
         tokio::select! {
-            () = becomes(&mut leadership, true) => {}
+            () = wait_until(&mut leadership, |view| view.is_leader) => {}
             () = stop.cancelled() => return,
         }
         let term = stop.child_token();
@@ -422,7 +418,7 @@ async fn lead(
         tokio::select! {
             () = &mut running => return,
             () = certificates => return,
-            () = becomes(&mut leadership, false) => {
+            () = wait_until(&mut leadership, |view| !view.is_leader) => {
                 tracing::info!("lost leadership; stopping the controllers and the scheduler");
                 term.cancel();
                 running.await;
@@ -431,9 +427,9 @@ async fn lead(
     }
 }
 
-/// Waits until this member's leadership equals `leader`. A member whose store is closed never leads again.
-async fn becomes(leadership: &mut watch::Receiver<Leadership>, leader: bool) {
-    leadership.wait_for(|l| l.is_leader == leader).await.ok();
+/// Waits until this member's view of the leadership meets `condition`. A member whose store is closed never leads again.
+async fn wait_until(leadership: &mut watch::Receiver<Leadership>, condition: fn(&Leadership) -> bool) {
+    leadership.wait_for(condition).await.ok();
 }
 
 #[cfg(test)]
@@ -508,7 +504,7 @@ mod tests {
             begun.recv().unwrap();
             busy.push(release);
         }
-        // Any user may read it, and it takes the path of a list.
+        // Any user may read this path, and the request is handled like a list.
         let listed = other.ask(1, http::Method::GET, "/openapi/v3", Default::default());
         listed.await.unwrap();
 
@@ -621,7 +617,7 @@ mod tests {
     async fn a_removal_that_would_lose_the_quorum_is_taken_back_and_does_not_happen_later() {
         let dir = tempfile::tempdir().unwrap();
         let member = alone(dir.path()).await.unwrap();
-        record::mark(&member.store, 1, true).await.unwrap();
+        record::set_removing(&member.store, 1, true).await.unwrap();
         let mut watch = member
             .store
             .watch(record::PREFIX, member.store.revision())

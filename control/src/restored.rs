@@ -35,7 +35,7 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
             put(store, entry, "PersistentVolume", volume).await?;
         }
     }
-    // A claim may have got its volume since.
+    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the backup.
     let claims = key::prefix("", "persistentvolumeclaims", None);
     let is_surveying = entries
         .iter()
@@ -61,7 +61,7 @@ async fn put(store: &Store, entry: &Entry, kind: &str, object: Value) -> Result<
     store.commit(txn).await.map(drop)
 }
 
-/// The stored objects by name, whatever their kind and namespace.
+/// Indexes the stored objects by name, whatever their kind and namespace.
 struct State<'a>(HashMap<&'a [u8], Vec<&'a Entry>>);
 
 impl<'a> State<'a> {
@@ -143,7 +143,8 @@ impl<'a> State<'a> {
         false
     }
 
-    /// Finds an owner. One that cannot be read, or whose CustomResourceDefinition is being deleted, counts as gone.
+    /// Finds the owner that `reference` names. An owner that cannot be read, or whose CustomResourceDefinition is being deleted, counts as
+    /// gone.
     fn owner(&self, namespace: &str, reference: &Value) -> Option<Value> {
         self.named(text(&reference["name"])).find_map(|entry| {
             let parts: Vec<_> = str::from_utf8(&entry.key).ok()?.split('/').collect();
@@ -160,8 +161,8 @@ impl<'a> State<'a> {
         })
     }
 
-    /// Whether the claim `<template>-<set>-<ordinal>` is beyond the replicas of a StatefulSet that deletes such claims. The
-    /// controller may not have given it an owner yet.
+    /// Whether the claim `<template>-<set>-<ordinal>` is beyond the replicas of a StatefulSet that deletes such claims. The controller may
+    /// not have given the claim an owner yet.
     fn is_scaled_away(&self, namespace: &str, claim: &str) -> bool {
         let Some((stem, Ok(ordinal))) = claim.rsplit_once('-').map(|(stem, end)| (stem, end.parse())) else {
             return false;
@@ -195,7 +196,7 @@ fn retain(volume: &mut Value) {
 /// Returns an object of the core group in the API's stored layout, which begins with the type and the `resourceVersion`.
 fn stored(kind: &str, mut object: Value) -> skiff_store::Value {
     let head = format!(r#"{{"apiVersion":"v1","kind":"{kind}","metadata":{{"resourceVersion":""#);
-    // Returns the remaining fields, of which there is at least one, and the closing brace.
+    // `without` returns the remaining fields, of which there is at least one, and the closing brace.
     let without = |mut object: Value, fields: &[&str]| {
         if let Some(object) = object.as_object_mut() {
             object.retain(|field, _| !fields.contains(&field.as_str()));
@@ -234,7 +235,7 @@ mod tests {
     const OPERAND: &str = "example.com/dbs/ns/my-db";
     const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions//dbs.example.com";
 
-    /// A volume whose claim is owned by a StatefulSet, which is owned by a custom resource, which the claim owns in turn.
+    /// Returns a volume whose claim is owned by a StatefulSet, which is owned by a custom resource, which the claim owns in turn.
     fn healthy() -> HashMap<&'static str, Value> {
         let owned = |uid, name, by| json!({"uid": uid, "ownerReferences": [{"name": name, "uid": by}]});
         let reference = json!({"namespace": "ns", "name": "my-data-my-db-1", "uid": "c"});

@@ -11,7 +11,6 @@ use skiff_store::{Store, snapshot};
 
 /// Time between two snapshots.
 const INTERVAL: Duration = Duration::from_secs(6 * 3600);
-/// The number of snapshots to keep.
 const RETAINED_SNAPSHOTS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const NAME_PREFIX: &str = "auto-";
@@ -20,7 +19,8 @@ const LOG_ALLOWANCE_BYTES: u64 = 64 << 20;
 
 /// Saves a snapshot into `dir` at each interval, counted from the newest existing one. Never returns.
 pub(crate) async fn take(store: Store, dir: PathBuf) {
-    // Read only once: a file dated in the future would make every snapshot due at once, and those would displace the older ones.
+    // The files' dates are read only once: a file dated in the future would make every snapshot due at once, and those would displace the
+    // older ones.
     let mut wait = pause(newest(&dir), SystemTime::now());
     loop {
         tokio::time::sleep(wait).await;
@@ -35,7 +35,7 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
     }
 }
 
-/// Returns the time until the next snapshot. The clock may have jumped, so it is capped at one interval.
+/// Returns the time until the next snapshot. The clock may have jumped, so the result is capped at one interval.
 fn pause(newest: Option<SystemTime>, now: SystemTime) -> Duration {
     let Some(newest) = newest else { return INTERVAL };
     let age = now.duration_since(newest).unwrap_or(INTERVAL);

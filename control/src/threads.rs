@@ -10,11 +10,11 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// Task polls between two looks at sockets and timers. Tokio's default is 61.
 const EVENT_INTERVAL: u32 = 7;
 
-/// An async runtime that another one may drop. Its tasks end with it.
+/// An async runtime that may be dropped inside another runtime. Its tasks end with it.
 pub(crate) struct Threads(Option<Runtime>);
 
 impl Threads {
-    /// Starts `count` threads.
+    /// Starts a runtime with `count` threads.
     pub fn start(name: &str, count: usize) -> io::Result<Self> {
         let mut builder = Builder::new_multi_thread();
         builder.thread_name(name).worker_threads(count);
@@ -23,7 +23,7 @@ impl Threads {
         )))
     }
 
-    /// Returns the handle that spawns tasks on them.
+    /// Returns the handle that spawns tasks on these threads.
     pub fn handle(&self) -> &Handle {
         self.0.as_ref().expect("only the drop takes it").handle()
     }

@@ -21,13 +21,13 @@ const FORMAT: Format = Format {
 pub struct Identity {
     /// Its id in the group.
     pub id: u64,
-    /// Whether it joined an existing group; the first member created it.
+    /// Whether the member joined an existing group; the first member created the group.
     pub joined: bool,
-    /// Whether its store has existed. A missing one is then not recreated.
+    /// Whether the member's store has ever existed. If so, a missing store is not recreated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
-    /// If its group is this member alone, the others were dropped (`skiff server --recover`) and the cluster's records do not show
-    /// that yet. Saved before they are dropped, so that it survives a crash.
+    /// Whether `skiff server --recover` was run and the cluster's records do not show it yet: if the group is this member alone, the others
+    /// were dropped. The flag is saved before they are dropped, so that it survives a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovered: bool,
     /// All members, so that a starting member finds the others before there is a leader to ask.
@@ -46,7 +46,7 @@ impl Identity {
         }
     }
 
-    /// Returns the same identity without any other members.
+    /// Returns this identity without the other members, marked as recovered.
     pub fn alone(self) -> Self {
         Self {
             recovered: true,

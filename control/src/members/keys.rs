@@ -5,10 +5,10 @@
 //!                                                    the leader publishes it in the EndpointSlices ─► agents renew
 //! skiff server rotate-keys --finish: once members, nodes and pods have the new keys ─► the record without the old ones
 //! ```
-//! Each step is just the record: it is written in one transaction, encrypted with the key that members have in a file, and
-//! each member reconciles itself with it, also after a crash. `pki/keyring.rs` describes how the two CAs relate. The next key
-//! for `pki/secrets.key` is stored beside the record, encrypted with the previous one, until the rotation is finished; all
-//! Secrets are encrypted with a new key under it.
+//! Each step of a rotation is one write of the key record: a single transaction, encrypted with the key that members have in a file. Each
+//! member reconciles itself with the record, also after a crash. `pki/keyring.rs` describes how the two CAs relate. The next key for
+//! `pki/secrets.key` is stored beside the record, encrypted with the previous one, until the rotation is finished; all Secrets are
+//! encrypted with a new key under it.
 
 use std::time::{Duration, SystemTime};
 
@@ -62,7 +62,7 @@ impl Membership {
             return Ok(());
         };
         let registry = self.registry().await?;
-        // This must precede this member's report that it has the keys.
+        // The file key must be adopted before this member reports that it has the keys.
         registry.take_file_key()?;
         let plain = registry.open_for_members(RECORD.as_bytes(), &entry.value);
         let keys: Option<Keys> = plain.and_then(|plain| serde_json::from_slice(&plain).ok());
@@ -74,7 +74,7 @@ impl Membership {
             registry
                 .set_service_account_keys(&self.pki.service_account_keys())
                 .map_err(Status::internal)?;
-            // Not earlier: this rewrites the token Secrets, which must get tokens of the new key.
+            // The announcement must come last: it rewrites the token Secrets, which must get tokens of the new key.
             self.pki.announce();
             tracing::info!(stage = %self.pki.stage(), "loaded the cluster's keys");
             // Certificates of a CA that is no longer trusted are refused; the leader notifies the nodes.
@@ -117,7 +117,7 @@ impl Membership {
         let keys = self.pki.renewed(SystemTime::now()).map_err(Status::internal)?;
         let registry = self.registry().await?;
         let answer = self.write_keys(&keys, registry.new_file_key()?).await?;
-        // This is repeated when the rotation is finished.
+        // A failure is only logged, because `finish_keys` re-encrypts the Secrets again.
         if let Err(status) = registry.seal_by_present_file().await {
             tracing::warn!(%status, "failed to re-encrypt Secrets with a new key");
         }
@@ -171,7 +171,7 @@ impl Membership {
         Ok(json!({ "stage": self.pki.stage().to_string() }))
     }
 
-    /// Lists the holders that would be refused if the previous keys were invalidated now.
+    /// Lists the members, nodes and pods that would be refused if the previous keys were invalidated now.
     async fn without_new_keys(&self, registry: &Registry) -> Result<Vec<String>, Status> {
         let stage = self.pki.stage().to_string();
         let mut missing = Vec::new();

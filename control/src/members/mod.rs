@@ -89,7 +89,7 @@ impl Membership {
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {
         let id = pki::member_of(user)?;
-        // A member that has just joined or started does not have the records yet, but was given the list of members.
+        // A member that has just joined or started does not have the records yet, but its peers come from the list that it was given.
         let record = record::get(&self.store, id).map(|stored| stored.record);
         let record = record.or_else(|| self.peers.record(id))?;
         (record.key == key).then_some(id)

@@ -1,6 +1,6 @@
 //! Plans the leader's next membership change from the records and the Raft group's members. No I/O.
 //!
-//! Level-triggered: a new leader continues from the current state, wherever the last one stopped.
+//! The plan is level-triggered: a new leader continues from the current state, wherever the last one stopped.
 
 use skiff_store::{Members, Progress};
 
@@ -17,7 +17,7 @@ pub struct View<'a> {
     pub records: &'a [Record],
     /// The actual members.
     pub members: &'a Members,
-    /// Their replication progress.
+    /// The replication progress of the actual members.
     pub progress: &'a [Progress],
     /// Whether a member is alive.
     pub is_alive: &'a dyn Fn(u64) -> bool,
@@ -41,7 +41,7 @@ pub enum Step {
 /// The next step, if there is one.
 pub fn next(view: &View<'_>) -> Option<Step> {
     let is_member = |id: u64| view.members.all().any(|member| member == id);
-    // Removals first: a dead member must not count against the quorum of later steps.
+    // Removals come first, because a dead member must not count against the quorum of later steps.
     if let Some(&Record { id, .. }) = view.records.iter().find(|record| record.removing) {
         return Some(if !is_member(id) {
             Step::Forget(id)

@@ -19,13 +19,13 @@ pub(super) const NEXT: &str = "/skiff/next-member";
 pub struct Record {
     /// Its id, which no other member ever gets.
     pub id: u64,
-    /// Its host name, for display.
+    /// The member's host name, for display.
     pub name: String,
-    /// Its advertised address.
+    /// The member's advertised address.
     pub address: SocketAddr,
-    /// Hex SHA-256 of its public key, which identifies it.
+    /// Hex SHA-256 of the member's public key, which identifies the member.
     pub key: String,
-    /// Whether it is to be removed from the group.
+    /// Whether the member is to be removed from the group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removing: bool,
     /// The release that it last ran.
@@ -36,9 +36,9 @@ pub struct Record {
 /// A server that asks to become a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Its host name.
+    /// The server's host name.
     pub name: String,
-    /// The address that it will advertise.
+    /// The address that the server will advertise.
     pub address: SocketAddr,
     /// Hex SHA-256 of its member key.
     pub key: String,
@@ -68,7 +68,7 @@ pub enum AddError {
 pub struct Stored {
     /// The record.
     pub record: Record,
-    /// Its revision, for conditional writes.
+    /// The record's revision, for conditional writes.
     pub revision: Revision,
 }
 
@@ -88,11 +88,17 @@ pub(super) fn value(of: &impl Serialize) -> Value {
     }
 }
 
-/// Returns the condition that a key has not changed from its state here.
+/// Returns the condition that `key` is still as this member has it now.
 pub(super) fn unchanged(store: &Store, key: &'static str) -> Compare {
     let key = Bytes::from_static(key.as_bytes());
-    match store.get(&key) {
-        Some(entry) => Compare::At(key, entry.mod_revision),
+    let revision = store.get(&key).map(|entry| entry.mod_revision);
+    unchanged_since(key, revision)
+}
+
+/// Returns the condition that `key` is still at the revision at which it was read, or still absent (`None`).
+pub(super) fn unchanged_since(key: Bytes, read_at: Option<Revision>) -> Compare {
+    match read_at {
+        Some(revision) => Compare::At(key, revision),
         None => Compare::Absent(key),
     }
 }
@@ -132,19 +138,15 @@ pub fn is_removed(store: &Store, key: &str) -> bool {
 /// Writes a record that is new (`None`) or was read at a revision.
 pub async fn put(store: &Store, record: &Record, read_at: Option<Revision>) -> Result<(), Error> {
     let key = key_of(record.id);
-    let compare = match read_at {
-        Some(revision) => Compare::At(key.clone(), revision),
-        None => Compare::Absent(key.clone()),
-    };
     let txn = Txn {
-        compare: vec![compare],
+        compare: vec![unchanged_since(key.clone(), read_at)],
         ops: vec![Op::Put(key, value(record))],
     };
     store.commit(txn).await.map(drop)
 }
 
 /// Sets or clears a member's `removing` flag. A concurrent writer wins.
-pub async fn mark(store: &Store, id: u64, removing: bool) -> Result<(), Error> {
+pub async fn set_removing(store: &Store, id: u64, removing: bool) -> Result<(), Error> {
     let Some(stored) = get(store, id).filter(|stored| stored.record.removing != removing) else {
         return Ok(());
     };
@@ -268,7 +270,7 @@ mod tests {
         };
         let two = join("key-b", 1).await.unwrap();
         assert_eq!(two.id, 2);
-        // The same server again, after a crash between joining and saving its identity.
+        // The same server joins again, after a crash between joining and saving its identity.
         let again = join("key-b", 2).await.unwrap();
         assert_eq!((again.id, again.address.port()), (2, 2));
         forget(&store, &two).await.unwrap();

@@ -182,13 +182,13 @@ impl Membership {
         }))
     }
 
-    /// Waits for the registry: the API server accepts requests shortly before it is set.
+    /// Waits for the registry: the API server accepts requests shortly before the registry is set.
     pub(super) async fn registry(&self) -> Result<&Registry, Status> {
         let registry = tokio::time::timeout(START_TIMEOUT, self.registry.wait()).await;
         registry.map_err(|_| Status::unavailable("the server is starting"))
     }
 
-    /// Removes a member. Idempotent.
+    /// Removes a member, and waits until it is gone. Repeating the request is harmless.
     async fn remove(&self, id: u64) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         if record::get(&self.store, id).is_none() {
@@ -196,7 +196,7 @@ impl Membership {
         }
         tokio::select! {
             gone = self.wait_for_removal(id) => gone?,
-            // This member was removed, and is cut off from those that could confirm it.
+            // This member was removed, and is cut off from the members that could confirm the removal.
             _ = self.peers.removed(), if id == self.me() => {}
         }
         Ok(json!({"removed": id}))
@@ -214,7 +214,7 @@ impl Membership {
                     Some(_) => {
                         let refused = |why| Status::new(409, "Conflict", why);
                         self.may_go(id).await.map_err(refused)?;
-                        record::mark(&self.store, id, true).await?;
+                        record::set_removing(&self.store, id, true).await?;
                         self.changed.notify_one();
                     }
                 }

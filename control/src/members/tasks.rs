@@ -163,8 +163,8 @@ impl Membership {
         }
     }
 
-    /// Checks that the group keeps its quorum without a member. It waits to hear from the remaining members, since one that was
-    /// heard a moment ago may have died since.
+    /// Checks that the group keeps its quorum without the member `id`. Waits to hear from the remaining members, since one that was heard a
+    /// moment ago may have died since.
     ///
     /// # Errors
     /// The reason why the member must stay.
@@ -172,7 +172,7 @@ impl Membership {
         let asked = std::time::Instant::now();
         loop {
             let members = self.store.members().borrow().clone();
-            // This bounds the loop: a silent member soon stops counting as alive.
+            // This check bounds the loop: a silent member soon stops counting as alive.
             plan::may_remove(&members, &|id| self.peers.is_alive(id), id)?;
             let has_answered = |id| self.peers.was_heard_since(id, asked);
             if plan::may_remove(&members, &has_answered, id).is_ok() {
@@ -191,9 +191,9 @@ impl Membership {
         if let Some(id) = leaving
             && let Err(why) = self.may_go(id).await
         {
-            // Cancel it, so that the removal does not happen unexpectedly later.
+            // Cancel the removal, so that it does not happen unexpectedly later.
             tracing::warn!(id, why, "cancelled the removal of a member");
-            return record::mark(&self.store, id, false).await;
+            return record::set_removing(&self.store, id, false).await;
         }
         tracing::info!(?step, "changing the membership");
         let (kind, id) = match *step {

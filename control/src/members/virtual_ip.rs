@@ -68,7 +68,7 @@ async fn delete(store: &Store, lease: &Entry) -> Result<(), Error> {
     store.commit(txn).await.map(drop)
 }
 
-/// Checks the leases of other addresses than `own`, once: deletes abandoned ones, as in a restored store, and warns of the rest.
+/// Checks once the leases of addresses other than `own`: deletes abandoned ones, as in a restored store, and warns of the rest.
 pub(crate) async fn sweep(store: &Store, own: Option<Ipv4Addr>) {
     let mut others = leases(store);
     others.retain(|lease| address_of(lease) != own);
@@ -104,7 +104,7 @@ impl Candidate {
         }
     }
 
-    /// Competes until `stop`, and then releases the lease.
+    /// Competes for the address until `stop`, and then releases the lease.
     pub async fn run<E: std::error::Error>(mut self, announce: Announce<E>, stop: CancellationToken) {
         stop.run_until_cancelled(self.compete(announce)).await;
         self.release().await;
@@ -141,7 +141,7 @@ impl Candidate {
         }
     }
 
-    /// Takes or renews the lease if it may. Returns whether this member holds it as of `now`.
+    /// Takes or renews the lease, if this member may. Returns whether this member holds the lease as of `now`.
     async fn acquire(&mut self, now: Instant) -> bool {
         let key = key_of(self.address);
         let lease = self.store.get(&key);
@@ -153,7 +153,7 @@ impl Candidate {
         if lease.is_some() && !is_mine && now.duration_since(self.seen.1) < LEASE_DURATION {
             return false;
         }
-        // The only server has no rival, so it needs no renewals. With a full disk, clients must still reach it to delete objects.
+        // A sole server has no rival, so it needs no renewals. With a full disk, clients must still reach it to delete objects.
         let is_full = self.store.write_error().is_some();
         if self.store.is_alone() && (is_mine || is_full) {
             return true;
@@ -161,12 +161,8 @@ impl Candidate {
         if is_full {
             return false;
         }
-        let unchanged = match revision {
-            Some(revision) => Compare::At(key.clone(), revision),
-            None => Compare::Absent(key.clone()),
-        };
         let txn = Txn {
-            compare: vec![unchanged],
+            compare: vec![record::unchanged_since(key.clone(), revision)],
             ops: vec![Op::Put(key, record::value(&self.me))],
         };
         matches!(timeout(WRITE_TIMEOUT, self.store.commit(txn)).await, Ok(Ok(_)))

@@ -55,16 +55,16 @@ pub struct Peers {
     /// The address at which others reach this member.
     advertise: watch::Sender<SocketAddr>,
     tls: Arc<Tls>,
-    /// Runs the streams, and nothing that could delay a heartbeat. It starts with the first peer.
+    /// The thread that runs the streams, and nothing that could delay a heartbeat. It starts with the first peer.
     thread: OnceLock<Option<Threads>>,
-    /// Stands in if that thread cannot be started.
+    /// The runtime that is used if `thread` cannot be started.
     shared: tokio::runtime::Handle,
     store: OnceLock<Store>,
     by_id: Mutex<BTreeMap<u64, Peer>>,
     partial: snapshot::Partials,
     started: Instant,
     removed: watch::Sender<Option<String>>,
-    /// One task sends to each peer.
+    /// The sending tasks, one for each peer.
     senders: Tasks,
     stop: CancellationToken,
 }
@@ -77,7 +77,7 @@ struct Peer {
     snapshots: mpsc::Sender<Message>,
     /// Nanoseconds after `Peers::started` when it was last heard, plus one; 0: never.
     heard: Arc<AtomicU64>,
-    /// Each open message stream from it holds one reference.
+    /// Counts the open message streams from the peer: each holds one reference.
     incoming: Arc<()>,
     /// The version that it announced with its latest stream.
     version: Version,
@@ -168,7 +168,9 @@ impl Peers {
                     }
                     peer.record = record.clone();
                 }
-                None => drop(by_id.insert(record.id, self.start_peer(record.clone()))),
+                None => {
+                    by_id.insert(record.id, self.start_peer(record.clone()));
+                }
             }
         }
     }
@@ -250,19 +252,17 @@ impl Peers {
     /// Records a message from a member. Returns false if the member is unknown.
     fn note_heard(&self, id: u64) -> bool {
         let by_id = self.by_id.lock();
-        let peer = by_id.get(&id);
-        if let Some(peer) = peer {
-            let now = self.started.elapsed().as_nanos() as u64;
-            peer.heard.store(now + 1, Ordering::Relaxed);
-        }
-        peer.is_some()
+        let Some(peer) = by_id.get(&id) else { return false };
+        let now = self.started.elapsed().as_nanos() as u64;
+        peer.heard.store(now + 1, Ordering::Relaxed);
+        true
     }
 
-    /// Serves a stream that a member has opened. The stream ends when the member is removed, which learns of that when its next
+    /// Serves a stream that a member has opened. The stream ends when the member is removed; the member learns of its removal when its next
     /// connection is refused.
     pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: &Announcement, io: BoxStream) {
         let mut by_id = self.by_id.lock();
-        // A member that has just joined and is not known here yet will reconnect too.
+        // Drop the stream of a member that has just joined and is not known here yet; the member will reconnect.
         let Some(peer) = by_id.get_mut(&member) else {
             return;
         };
@@ -308,9 +308,8 @@ impl Peers {
             );
             return;
         }
-        if self.note_heard(member)
-            && let Some(store) = self.store.get()
-        {
+        let is_known = self.note_heard(member);
+        if is_known && let Some(store) = self.store.get() {
             store.receive(message);
         }
     }
@@ -359,22 +358,19 @@ impl Transport for PeerTransport {
         let to = message.to;
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         let by_id = self.0.by_id.lock();
-        let taken = by_id.get(&to).is_some_and(|peer| {
-            let queue = if is_snapshot {
-                &peer.snapshots
-            } else {
-                &peer.messages
-            };
-            queue.try_send(message).is_ok()
-        });
+        let taken = match by_id.get(&to) {
+            Some(peer) if is_snapshot => peer.snapshots.try_send(message).is_ok(),
+            Some(peer) => peer.messages.try_send(message).is_ok(),
+            None => false,
+        };
         drop(by_id);
         if taken {
             return;
         }
-        // Tell Raft, so that it probes instead of sending more.
+        // Report the dropped message to Raft, so that it probes instead of sending more.
         if let Some(store) = self.0.store.get() {
             if is_snapshot {
-                store.snapshot_sent(to, false);
+                store.snapshot_sent(to, skiff_raft::SnapshotStatus::Failure);
             } else {
                 store.unreachable(to);
             }
@@ -398,7 +394,7 @@ impl TunnelLocations {
     /// Opens a stream to a node that is connected to another member. Tries the cached member first, then all others.
     pub(crate) async fn open(&self, peers: &Arc<Peers>, node: &str) -> Option<BoxStream> {
         let known = self.0.lock().get(node).copied();
-        // Followers exchange no messages, so to each other they are connected but never alive. For the same reason, one reconnects
+        // Followers exchange no messages, so to each other they are connected but never alive. For the same reason, a follower reconnects
         // late after this member has lost power.
         let mut candidates: Vec<u64> = peers.others();
         candidates.retain(|id| Some(*id) != known);

@@ -22,7 +22,7 @@ use std::{
 use bytes::{BufMut as _, Bytes};
 use parking_lot::Mutex;
 use skiff_api::members::{BoxStream, StreamKind};
-use skiff_raft::eraftpb::Message;
+use skiff_raft::{SnapshotStatus, eraftpb::Message};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     sync::{mpsc, watch},
@@ -32,7 +32,7 @@ use super::{Peers, RECONNECT_BACKOFF, reconnect_delay, stream::read_frame};
 
 /// The bytes written, and counted as received, at a time.
 const CHUNK: usize = 256 << 10;
-/// After this long without progress, Raft is told that the snapshot failed; it may then take a newer one.
+/// The time without progress after which Raft is told that the snapshot failed; Raft may then take a newer one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum length of the header, which is mostly the membership.
 const MAX_HEADER_BYTES: usize = 1 << 20;
@@ -44,9 +44,8 @@ pub(super) struct Partials {
     connections: AtomicU64,
 }
 
-/// A partially received snapshot.
 struct Partial {
-    /// The snapshot's position and length. A different snapshot starts from zero.
+    /// The snapshot's index, term and length. A different snapshot starts from zero.
     of: (u64, u64, u64),
     /// The connection that delivers the rest. A partitioned one may linger here long after the sender has opened the next.
     connection: u64,
@@ -73,17 +72,14 @@ impl Partials {
         (connection, there)
     }
 
-    /// Appends bytes. Returns false if another connection has taken over.
+    /// Appends received bytes to a member's partial snapshot. Returns false if another connection has taken over.
     fn add(&self, member: u64, connection: u64, bytes: &[u8]) -> bool {
         let mut parts = self.parts.lock();
-        let part = parts
-            .get_mut(&member)
-            .filter(|part| part.connection == connection);
-        let is_mine = part.is_some();
-        if let Some(part) = part {
-            part.bytes.extend_from_slice(bytes);
+        match parts.get_mut(&member) {
+            Some(part) if part.connection == connection => part.bytes.extend_from_slice(bytes),
+            _ => return false,
         }
-        is_mine
+        true
     }
 
     /// Takes the received bytes, unless another connection has taken over.
@@ -157,11 +153,11 @@ pub(super) async fn send(
         let mut backoff = RECONNECT_BACKOFF;
         let mut progress = Instant::now();
         let mut reached = 0;
-        let arrived = loop {
+        let status = loop {
             let at = *address.borrow();
             let attempt = attempt(&peers, id, at, &message, &data, &mut reached).await;
             match attempt {
-                Ok(()) => break true,
+                Ok(()) => break SnapshotStatus::Finish,
                 Err((error, advanced)) => {
                     if advanced {
                         progress = Instant::now();
@@ -170,13 +166,14 @@ pub(super) async fn send(
                 }
             }
             if progress.elapsed() > STALL_TIMEOUT {
-                break false;
+                break SnapshotStatus::Failure;
             }
             tokio::time::sleep(reconnect_delay(&mut backoff)).await;
         };
+        let arrived = status == SnapshotStatus::Finish;
         tracing::info!(member = id, arrived, "snapshot sent");
         if let Some(store) = peers.store.get() {
-            store.snapshot_sent(id, arrived);
+            store.snapshot_sent(id, status);
         }
     }
 }
@@ -192,7 +189,7 @@ pub(super) fn head(message: &Message, length: usize) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Sends over one connection. The error says whether it got further than the previous attempt.
+/// Sends the snapshot over one connection. The error says whether this attempt got further than the previous ones.
 async fn attempt(
     peers: &Peers,
     id: u64,

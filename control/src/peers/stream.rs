@@ -13,11 +13,11 @@ use tokio::{
 
 use super::{Peers, RECONNECT_BACKOFF, reconnect_delay};
 
-/// Exceeds any message: Raft sends at most 1 MiB of entries at once, or a single longer entry.
+/// The maximum frame length, which exceeds any message: Raft sends at most 1 MiB of entries at once, or a single longer entry.
 const MAX_FRAME_BYTES: usize = 64 << 20;
 /// The most messages per write.
 const BATCH: usize = 64;
-/// A connection that accepts no data for this long is reopened.
+/// The time after which a connection that accepts no data is reopened.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may be unreachable before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(2);
@@ -70,11 +70,11 @@ pub(super) async fn send(
             tokio::select! {
                 () = &mut pause => break,
                 _ = address.changed() => break,
-                // Messages queued meanwhile would be stale after reconnecting.
+                // Drop the messages that are queued meanwhile, which would be stale after reconnecting.
                 message = queue.recv() => if message.is_none() { return },
             }
         }
-        // Report it after the pause, since the messages dropped during it were lost too.
+        // Report the member as unreachable only after the pause, since the messages dropped during the pause were lost too.
         peers.unreachable(id);
     }
 }
@@ -151,7 +151,6 @@ pub(super) async fn receive(peers: &Peers, member: u64, stream: BoxStream) -> io
     }
 }
 
-/// Reads one frame.
 pub(super) async fn read_frame(
     stream: &mut (impl tokio::io::AsyncRead + Unpin),
     longest: usize,

@@ -29,13 +29,19 @@ pub(super) fn read_or_make(
     path: &Path,
     make: impl FnOnce() -> Result<String, PkiError>,
 ) -> Result<String, PkiError> {
+    if let Some(text) = read(path)? {
+        return Ok(text);
+    }
+    let text = make()?;
+    write_private(path, &text)?;
+    Ok(text)
+}
+
+/// Reads a file; `None` if it is missing.
+pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     match std::fs::read_to_string(path) {
-        Ok(text) => Ok(text),
-        Err(e) if e.kind() == ErrorKind::NotFound => {
-            let text = make()?;
-            write_private(path, &text)?;
-            Ok(text)
-        }
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(PkiError::File {
             operation: "read",
             path: path.into(),

@@ -146,7 +146,7 @@ pub fn id_of(token: &str) -> Option<&str> {
     is_created.then(|| &secret[..ID_DIGITS])
 }
 
-/// Whether the secret of a permanent or an expiring token has lost its end.
+/// Whether the secret of a permanent or an expiring token is truncated.
 pub fn is_cut_short(secret: &str) -> bool {
     let is_short = secret.len() < SECRET_DIGITS && secret.len() != SECRET_DIGITS - ID_DIGITS;
     is_short && secret.bytes().all(|byte| byte.is_ascii_hexdigit())

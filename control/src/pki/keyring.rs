@@ -10,7 +10,7 @@
 //! On disk, `ca.key` selects the signer: the certificate in `ca.crt` with that key. It is written last, so that
 //! [`Keys::install`](super::Keys::install) leaves either the old state or the new one at every moment.
 
-use std::{io::ErrorKind, path::Path, time::SystemTime};
+use std::{path::Path, time::SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ pub(super) const FORMER_FORMAT: Format = Format {
 const FIRST: u64 = 1;
 const CA_NAME: &str = "skiff-ca";
 
-/// The other credentials from before a rotation, which stay valid until it is finished.
+/// The credentials from before a rotation, other than the CA. They stay valid until the rotation is finished.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Former {
     /// Verifies service-account tokens.
@@ -49,9 +49,9 @@ pub struct Former {
 pub(super) struct Ca {
     pub pem: String,
     pub pin: String,
-    /// Its key's hash, as [`skiff_auth::authn::key_hash`] computes it.
+    /// The hash of the CA's key, as [`skiff_auth::authn::key_hash`] computes it.
     key: String,
-    /// Its key identifier, as it appears in the certificates that it signs.
+    /// The CA's key identifier, as it appears in the certificates that the CA signs.
     key_id: String,
     generation: u64,
 }
@@ -88,10 +88,10 @@ impl Keyring {
         let token = |name| files::read_or_make(&dir.join(name), || Ok(new_token()));
         let (mut cross, mut former) = (None, None);
         if trusted.len() > 1 {
-            cross = read(&dir.join(CROSS))?;
+            cross = files::read(&dir.join(CROSS))?;
             former = FORMER_FORMAT.read(&dir.join(FORMER))?;
         }
-        // A leftover of an interrupted rotation belongs to another key.
+        // A cross-signed certificate that an interrupted rotation left behind belongs to another key.
         let is_own = |pem: &String| parse(pem).is_ok_and(|cas| cas[0].key == own);
         Ok(Self {
             trusted,
@@ -119,7 +119,7 @@ impl Keyring {
         self.trusted.iter().map(|ca| ca.key_id.as_str())
     }
 
-    /// Returns the rotation stage: the signing CA's generation, and whether it is the only CA. Grows with each change.
+    /// Returns the rotation stage, which grows with each change: the signing CA's generation, and whether it is the only CA.
     pub fn stage(&self) -> (u64, bool) {
         (self.trusted[0].generation, self.trusted.len() == 1)
     }
@@ -165,7 +165,7 @@ pub(super) fn make_ca(
 
 /// Sets a CA's dates so that it stays valid when the clock of a machine's first start is corrected, in either direction.
 fn ca_validity(params: &mut CertificateParams, now: SystemTime) {
-    // A clock that shows less has not been set.
+    // A clock that shows an earlier date has not been set.
     let earliest = SystemTime::from(rcgen::date_time_ymd(2026, 1, 1));
     validity(params, CA_LIFETIME, now.max(earliest));
     params.not_before = (now - CA_LIFETIME).clamp(SystemTime::UNIX_EPOCH, earliest).into();
@@ -206,19 +206,7 @@ fn ca(block: &pem::Pem) -> Result<Ca, String> {
     })
 }
 
-fn read(path: &Path) -> Result<Option<String>, PkiError> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PkiError::File {
-            operation: "read",
-            path: path.into(),
-            source,
-        }),
-    }
-}
-
-fn unusable(path: &Path, reason: impl ToString) -> PkiError {
+pub(super) fn unusable(path: &Path, reason: impl ToString) -> PkiError {
     PkiError::Unusable {
         path: path.into(),
         reason: reason.to_string(),

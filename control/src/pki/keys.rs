@@ -29,10 +29,10 @@ pub struct Keys {
     service_account_key: String,
     join_token: String,
     server_token: String,
-    /// Base64. Empty in the store's copy, which is encrypted with it.
+    /// The key that encrypts Secrets, in Base64. It is empty in the store's copy, which is encrypted with it.
     #[serde(default)]
     secrets_key: String,
-    /// Base64 of the previous keys, concatenated. Empty in the store's copy.
+    /// The previous keys for Secrets, concatenated, in Base64. It is empty in the store's copy.
     #[serde(default)]
     former_secrets_keys: String,
     /// The CA's certificate, cross-signed by the previous CA while that one is still trusted. The previous CA's own
@@ -84,7 +84,7 @@ impl Pki {
             path,
             source,
         };
-        // In this order, so that a key replaced between the two reads is in at least one of them.
+        // Read the current key before the former ones, so that a key replaced between the two reads is in at least one of them.
         let secrets = read(SECRETS_KEY).map_err(failed)?;
         let former = match read(FORMER_SECRETS_KEYS) {
             Err((_, error)) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -97,7 +97,7 @@ impl Pki {
         })
     }
 
-    /// Returns the shared keys, without those that encrypt them.
+    /// Returns the keys that all members share, without those that encrypt Secrets.
     fn shared(&self) -> Keys {
         let keyring = self.keyring();
         Keys {
@@ -179,10 +179,7 @@ impl Pki {
     /// `File`, `Unusable`.
     pub fn adopt(&self, keys: &Keys) -> Result<bool, PkiError> {
         let mut keyring = self.keyring.write();
-        let unusable = |reason| PkiError::Unusable {
-            path: self.dir.join(keyring::CA),
-            reason,
-        };
+        let unusable = |reason| keyring::unusable(&self.dir.join(keyring::CA), reason);
         if keyring::stage_of(&keys.ca_certificate).map_err(unusable)? <= keyring.stage() {
             return Ok(false);
         }
@@ -224,10 +221,9 @@ impl Keys {
                 continue;
             }
             let path = dir.join(name);
-            let secrets = BASE64_STANDARD.decode(text).map_err(|error| PkiError::Unusable {
-                path: path.clone(),
-                reason: error.to_string(),
-            })?;
+            let secrets = BASE64_STANDARD
+                .decode(text)
+                .map_err(|error| keyring::unusable(&path, error))?;
             files::write_private_bytes(&path, &secrets)?;
         }
         let former = self
@@ -240,7 +236,7 @@ impl Keys {
             (keyring::SERVER_TOKEN, Some(&self.server_token)),
             (keyring::FORMER, former.as_ref()),
             (keyring::CROSS, self.cross.as_ref()),
-            // In this order: see `keyring.rs`.
+            // The CA's key must be written last: see `keyring.rs`.
             (keyring::CA, Some(&self.ca_certificate)),
             (keyring::CA_KEY, Some(&self.ca_key)),
         ] {
@@ -269,24 +265,12 @@ impl Keys {
 pub fn prepare_member_key(dir: &Path) -> Result<String, PkiError> {
     files::create_private_dir(dir)?;
     let path = dir.join(MEMBER_KEY);
-    let pem = match std::fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            files::read_or_make(&path, || new_key_pem("member"))?
-        }
-        other => other.map_err(|source| PkiError::File {
-            operation: "read",
-            path: path.clone(),
-            source,
-        })?,
-    };
+    let pem = files::read_or_make(&path, || new_key_pem("member"))?;
     key_hash(&path, &pem)
 }
 
 fn key_hash(path: &Path, pem: &str) -> Result<String, PkiError> {
-    let key = rcgen::KeyPair::from_pem(pem).map_err(|error| PkiError::Unusable {
-        path: path.into(),
-        reason: error.to_string(),
-    })?;
+    let key = rcgen::KeyPair::from_pem(pem).map_err(|error| keyring::unusable(path, error))?;
     Ok(super::key_name(&key))
 }
 
@@ -377,7 +361,7 @@ mod tests {
         assert!(!takes(&old, &after) && !takes(&new, &before));
         assert!(!pki.accepts(&node_token) && pki.accepts(&pki.join_token()));
         assert_eq!((pki.pins().len(), pki.service_account_keys().len()), (1, 1));
-        // A second rotation.
+        // Rotate the keys a second time.
         assert!(pki.adopt(&pki.renewed(SystemTime::now()).unwrap()).unwrap());
         assert!(takes(&new, &serving(pki)));
         assert_eq!(pki.stage().generation, 3);
@@ -434,7 +418,7 @@ mod tests {
                     }
                 }
                 let pki = Pki::open(dir.path()).unwrap();
-                // Clients that trust either the old CA or the new one keep working; then it catches up.
+                // Clients that trust either the old CA or the new one keep working; then the member catches up.
                 let shown = serving(&pki);
                 assert!(
                     takes(&before, &shown) || takes(&first.pki.ca_pem(), &shown),

@@ -27,8 +27,10 @@ pub fn member_name(id: u64) -> String {
 
 /// The id that a user claims as a member.
 pub fn member_of(user: &User) -> Option<u64> {
-    user.is_in(GROUP)
-        .then(|| user.name.strip_prefix(USER)?.parse().ok())?
+    if !user.is_in(GROUP) {
+        return None;
+    }
+    user.name.strip_prefix(USER)?.parse().ok()
 }
 
 impl Pki {

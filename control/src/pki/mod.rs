@@ -69,7 +69,7 @@ pub enum PkiError {
     Unusable {
         /// The file.
         path: PathBuf,
-        /// The defect.
+        /// The defect in the content.
         reason: String,
     },
     /// A JSON file is corrupt, or from a newer release.
@@ -78,7 +78,7 @@ pub enum PkiError {
     /// A certificate could not be issued.
     #[error("issue a certificate for {subject:?}")]
     Certificate {
-        /// Its subject.
+        /// The certificate's subject.
         subject: String,
         /// The cause.
         #[source]
@@ -188,7 +188,7 @@ impl Pki {
 
     /// Whether `token` (as made by [`Pki::join_token`]) is ours, or was until a rotation that is not finished.
     pub fn accepts(&self, token: &str) -> bool {
-        self.takes(token, 'K', |former| &former.join_token) || is_same(token, &self.join_token())
+        self.is_former_join_token(token) || is_same(token, &self.join_token())
     }
 
     /// Whether `token` (as made by [`Pki::server_token`]) is ours. One from before a rotation is refused, since it grants the
@@ -197,12 +197,12 @@ impl Pki {
         is_same(token, &self.server_token())
     }
 
-    fn takes(&self, given: &str, letter: char, secret: impl Fn(&keyring::Former) -> &str) -> bool {
+    fn is_former_join_token(&self, given: &str) -> bool {
         let keyring = self.keyring();
         let (Some(former), Some(ca)) = (&keyring.former, keyring.trusted.get(1)) else {
             return false;
         };
-        is_same(given, &token(letter, &ca.pin, secret(former)))
+        is_same(given, &token('K', &ca.pin, &former.join_token))
     }
 
     /// A client certificate for `common_name` in `organizations`, with a new key.
@@ -232,7 +232,8 @@ impl Pki {
         self.sign_node_in(None, node, csr_pem)
     }
 
-    /// As [`Pki::sign_node`], for the node beside this server. No server has checked that its name is free, so the certificate is marked.
+    /// Signs the request of the node beside this server, like [`Pki::sign_node`]. No server has checked that the node's name is free, so
+    /// the certificate is marked.
     ///
     /// # Errors
     /// As [`Pki::sign_node`].

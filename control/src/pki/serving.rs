@@ -238,10 +238,7 @@ fn nearest_valid_time(der: &[u8], now: UnixTime) -> Option<UnixTime> {
 pub(super) fn roots(pki: &Pki) -> Result<RootCertStore, PkiError> {
     let mut roots = RootCertStore::empty();
     for ca in CertificateDer::pem_slice_iter(pki.ca_pem().as_bytes()) {
-        let ca = ca.map_err(|e| PkiError::Unusable {
-            path: pki.dir().join("ca.crt"),
-            reason: e.to_string(),
-        })?;
+        let ca = ca.map_err(|error| super::keyring::unusable(&pki.dir().join("ca.crt"), error))?;
         roots.add(ca).map_err(PkiError::Tls)?;
     }
     Ok(roots)

@@ -29,12 +29,12 @@ use super::{
     record::{is_removed, refuse},
 };
 
-/// How long a request waits for its key to be recorded. Nodes read cached data and keep their tunnels without a quorum too.
+/// How long a request waits for its key to be recorded. Even without a quorum, nodes must read cached data and keep their tunnels.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 const SWEEP_RETRY: Duration = Duration::from_secs(5);
 
-/// Checks a node's key against the registration of its name, and registers it if it is due the name.
+/// Checks a node's key against the registration of its name, and registers the key if it is entitled to the name.
 pub(super) async fn admit(
     store: &Store,
     key: &str,
@@ -52,7 +52,7 @@ pub(super) async fn admit(
             certificate,
             is_revoked: is_removed(store, key),
         };
-        // The usual case needs no Node.
+        // In the usual case the key holds the name, and the Node need not be parsed.
         let is_holder = known.as_ref().is_some_and(|known| known.key == key);
         let facts = if is_holder { None } else { name.node() };
         let verdict = plan::judge(claimant, known.as_ref(), facts.as_ref());
@@ -63,7 +63,7 @@ pub(super) async fn admit(
                 registration.give_to(key, certificate.issued);
                 match tokio::time::timeout(BIND_TIMEOUT, name.put(&registration)).await {
                     Ok(Err(conflict @ Error::Conflict { .. })) => Err(conflict),
-                    // After a failure the next connection tries again.
+                    // If the write fails or times out, the next connection tries again.
                     _ => return Ok(()),
                 }
             }
@@ -92,7 +92,7 @@ pub(super) async fn admit(
     }
 }
 
-/// Checks that the key of an expired certificate holds its name. Unlike in [`admit`], it never gains one.
+/// Checks that the key of an expired certificate holds its node's name. Unlike in [`admit`], the key never gains a name.
 pub(super) async fn may_renew(store: &Store, key: &str, certificate: &NodeCertificate) -> Result<(), Status> {
     store.read_barrier().await?;
     let name = Name::read(store, &certificate.name);
@@ -156,12 +156,12 @@ pub(super) async fn register(store: &Store, node: &str, key: &str) -> Result<(),
     }
 }
 
-/// Refuses the key that holds a name from now on. The Node, if there is one, stays.
+/// Revokes the key that holds a node's name. The Node, if there is one, stays.
 pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
     store.read_barrier().await?;
     let name = Name::read(store, node);
     let facts = name.node();
-    // They differ after a join through an older server.
+    // The registration's key and the Node's differ after a join through an older server.
     let mut keys: Vec<String> = name.stored().map(|stored| stored.key).into_iter().collect();
     keys.extend(facts.as_ref().and_then(|facts| facts.key.clone()));
     keys.dedup();
@@ -206,7 +206,7 @@ fn undecided(node: &str) -> Status {
 }
 
 impl Membership {
-    /// Sweeps the registrations now and then every hour, until the store closes.
+    /// Sweeps the registrations at once and then every hour, until the store closes.
     pub async fn sweep_nodes(self: Arc<Self>) {
         loop {
             let pause = match record::sweep(&self.store, Timestamp::now().as_second()).await {

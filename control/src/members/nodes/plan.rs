@@ -1,12 +1,12 @@
 //! Decides which key holds a node's name. No clock, no I/O.
 //!
-//! A join through this release writes the registration itself. Other keys are met first in a request: those of a node beside a
-//! server, of a join through an older server, and of a join that a restored backup predates.
+//! A join through this release writes the registration itself. Other keys are first seen in a request: the key of a node beside a server,
+//! of a join through an older server, or of a join that a restored backup predates.
 
 use serde::{Deserialize, Serialize};
 use skiff_auth::authn::{NodeCertificate, Origin};
 
-/// How many displaced keys a name remembers. One that is forgotten still loses, because its certificate is older.
+/// How many displaced keys a registration remembers. A forgotten key still loses, because its certificate is older.
 const MAX_DISPLACED: usize = 16;
 
 /// The key that holds a node's name. Times are seconds since the epoch.
@@ -17,9 +17,9 @@ pub(super) struct Registration {
     pub key: String,
     /// When the key got the name. A certificate for another key that was issued later comes from a later join.
     pub since: i64,
-    /// The key was copied from the Node and has made no request yet. `since` is the Node's creation.
+    /// Whether the key was copied from the Node and has made no request yet. If so, `since` is the Node's creation time.
     pub is_presumed: bool,
-    /// Keys that lost the name, oldest first. None of them gets it again.
+    /// The keys that lost the name, oldest first. None of them gets the name again.
     pub displaced: Vec<String>,
     /// When the Node was first found missing.
     pub missing_since: Option<i64>,
@@ -31,7 +31,7 @@ pub(super) struct NodeFacts {
     /// The annotation `skiff.dev/key`.
     pub key: Option<String>,
     pub created: i64,
-    /// A node beside a server may take it over undeleted: its key is revoked, or its own server was replaced or restored.
+    /// Whether a node beside a server may take over this Node undeleted: its key is revoked, or its server was replaced or restored.
     pub is_abandoned: bool,
 }
 
@@ -46,19 +46,19 @@ pub(super) struct Claimant<'a> {
 /// The decision about a [`Claimant`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It is accepted, and nothing needs to be written.
+    /// The claimant is accepted, and nothing needs to be written.
     Accept,
-    /// It gets the name, which no other key holds.
+    /// The claimant gets the name, which no other key holds.
     Bind,
-    /// It takes the name from another key.
+    /// The claimant takes the name from another key.
     Replace,
-    /// As `Replace` if the holder is not connected, else as `Lose`.
+    /// The claimant takes the name if the holder is not connected, and otherwise loses it as in `Lose`.
     ReplaceUnlessConnected,
-    /// It loses the name for good, which is yet to be written.
+    /// The claimant loses the name for good, which is yet to be written.
     Lose,
-    /// It has lost the name for good.
+    /// The claimant has already lost the name for good.
     Displaced,
-    /// It is refused for now, and must not stop its pods.
+    /// The claimant is refused for now, and must not stop its pods.
     Undecided,
 }
 
@@ -96,7 +96,7 @@ impl Registration {
 
     /// Whether a certificate may act as the node without any change to the registration.
     pub fn admits(&self, key: &str, origin: Origin) -> bool {
-        // The Node may be one of a kubelet, which changes its key with each certificate.
+        // The Node may belong to a kubelet, which changes its key with each certificate.
         self.key == key || (origin == Origin::External && self.is_presumed && !self.has_displaced(key))
     }
 }
@@ -127,7 +127,7 @@ pub(super) fn judge(
     match certificate.origin {
         Origin::External => Verdict::Undecided,
         Origin::Local if has_written_node => Verdict::Replace,
-        // As for a join, a machine that is off or cut off keeps its name until its Node is deleted.
+        // As in a join, a machine that is off or cut off keeps its name until its Node is deleted.
         Origin::Local if node.is_some_and(|node| node.key.is_some() && !node.is_abandoned) => {
             Verdict::Undecided
         }

@@ -1,6 +1,6 @@
 //! Registrations in the store: `/skiff-nodes/<name>`. Earlier releases replicate and keep them without reading them.
 //!
-//! They are not below [`record::PREFIX`], where each change makes every server check all of its connections again. A write that
+//! Registrations are not below [`record::PREFIX`], where each change makes every server check all of its connections again. A write that
 //! needs this check also writes [`RECHECK`].
 
 use bytes::Bytes;
@@ -29,13 +29,10 @@ fn node_key(name: &str) -> Bytes {
 }
 
 fn unchanged(key: Bytes, entry: Option<&Entry>) -> Compare {
-    match entry {
-        Some(entry) => Compare::At(key, entry.mod_revision),
-        None => Compare::Absent(key),
-    }
+    record::unchanged_since(key, entry.map(|entry| entry.mod_revision))
 }
 
-/// One name, as applied here at one moment.
+/// The registration and the Node of one name, as applied on this member at one moment.
 pub(super) struct Name<'a> {
     store: &'a Store,
     name: &'a str,
@@ -63,7 +60,6 @@ impl<'a> Name<'a> {
         self.stored().or_else(|| Registration::presumed(&self.node()?))
     }
 
-    /// Parses the Node.
     pub fn node(&self) -> Option<NodeFacts> {
         let node: Value = serde_json::from_slice(&self.node.as_ref()?.value).ok()?;
         let metadata = &node["metadata"];
@@ -96,7 +92,8 @@ impl<'a> Name<'a> {
         self.commit(self.txn(registration)).await
     }
 
-    /// As [`Self::put`], and only if the Node is unchanged too. Every server then closes the connections of other keys.
+    /// Writes the registration, unless it or the Node has changed since it was read. Every server then closes the connections of other
+    /// keys.
     pub async fn transfer(&self, registration: &Registration) -> Result<(), Error> {
         let mut txn = self.txn(registration);
         txn.compare
@@ -148,7 +145,7 @@ pub(super) fn node_with_key(store: &Store, key: &str) -> Result<Option<String>, 
     Ok(names(store, node_key(""))?.into_iter().find(has_key))
 }
 
-/// Another writer has newer facts.
+/// Treats a conflict as success, because the other writer has newer facts.
 fn ignore_conflict(written: Result<(), Error>) -> Result<(), Error> {
     match written {
         Err(Error::Conflict { .. }) => Ok(()),
