@@ -160,8 +160,8 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                     Some(report) => written = Some(report),
                     // If the writer has exited, its last report, with the reason, is already in the channel.
                     None => {
-                        let sent = self.writer.as_ref().map(|writer| writer.send(task));
-                        if !matches!(sent, Some(Ok(()))) {
+                        let writer = self.writer.as_ref();
+                        if writer.is_none_or(|writer| writer.send(task).is_err()) {
                             tracing::debug!("the thread that writes the log has ended");
                         }
                     }

@@ -193,12 +193,7 @@ impl FileSystem for LogFiles {
             tracing::error!(%error, "failed to start a new log segment");
             self.full()
         })?;
-        Ok(LogFile {
-            file: self.freeing.adopt(file),
-            path: path.as_ref().to_owned(),
-            health: self.health.clone(),
-            cuts: self.cuts.clone(),
-        })
+        Ok(self.wrap(file, path.as_ref()))
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> io::Result<LogFile> {
@@ -206,12 +201,7 @@ impl FileSystem for LogFiles {
             .read(true)
             .write(perm == Permission::ReadWrite)
             .open(&path)?;
-        Ok(LogFile {
-            file: self.freeing.adopt(file),
-            path: path.as_ref().to_owned(),
-            health: self.health.clone(),
-            cuts: self.cuts.clone(),
-        })
+        Ok(self.wrap(file, path.as_ref()))
     }
 
     /// Deletes a file, unless an fsync has failed: then the data that replaces the file may not be on disk.
@@ -239,6 +229,15 @@ impl FileSystem for LogFiles {
 }
 
 impl LogFiles {
+    fn wrap(&self, file: File, path: &Path) -> LogFile {
+        LogFile {
+            file: self.freeing.adopt(file),
+            path: path.to_owned(),
+            health: self.health.clone(),
+            cuts: self.cuts.clone(),
+        }
+    }
+
     fn full(&self) -> io::Error {
         self.health.no_space.store(true, Ordering::Relaxed);
         no_space()

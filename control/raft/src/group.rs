@@ -218,6 +218,7 @@ pub enum Request<O> {
 }
 
 /// The state that a member publishes to its handles.
+#[derive(Default)]
 pub struct Shared {
     /// The group has one voter, this member, and it leads and has applied everything of earlier terms.
     pub(crate) solo: AtomicBool,
@@ -239,24 +240,6 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Creates the state of a member that has not started.
-    pub fn new(health: Arc<FileHealth>) -> Self {
-        Self {
-            solo: AtomicBool::new(false),
-            closed: Mutex::new(None),
-            full: AtomicBool::new(false),
-            applied: AtomicU64::new(0),
-            proposals: AtomicU64::new(0),
-            records: AtomicU64::new(0),
-            checkpoints: AtomicU64::new(0),
-            election_ticks: AtomicU64::new(0),
-            health,
-            leadership: watch::Sender::new(Leadership::default()),
-            members: watch::Sender::default(),
-            progress: Mutex::default(),
-        }
-    }
-
     /// Leadership as the member sees it now.
     pub fn leadership(&self) -> Leadership {
         self.leadership.borrow().clone()
@@ -338,17 +321,16 @@ impl<O: Send + 'static> Group<O> {
         S: StateMachine<Output = O>,
         T: Transport,
     {
-        let health = Arc::new(FileHealth::default());
-        let shared = Arc::new(Shared::new(health.clone()));
+        let shared = Arc::new(Shared::default());
         if let Some(reserve) = &config.reserve {
             match Reserve::open(reserve, shared.members.subscribe()) {
                 Ok(reserve) => {
-                    health.reserve.set(reserve).ok();
+                    shared.health.reserve.set(reserve).ok();
                 }
                 Err(error) => tracing::warn!(%error, "cannot open the reserve file"),
             }
         }
-        let log = Arc::new(Log::open(&config.dir, health)?);
+        let log = Arc::new(Log::open(&config.dir, shared.health.clone())?);
         let requests = driver::start(&config, log, machine, transport, shared.clone())?;
         Ok(Self {
             requests: Arc::new(RequestSender(requests)),

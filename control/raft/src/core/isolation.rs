@@ -30,6 +30,7 @@ pub(super) const LEADER_SILENCE_TICKS: usize = 6;
 const TAKEOVER_TICKS: u64 = 4;
 
 /// Tracks whether this member's messages get through.
+#[derive(Default)]
 pub(super) struct IsolationDetector {
     /// Ticks without responses from a majority after which a leader considers itself isolated.
     timeout_ticks: u64,
@@ -51,14 +52,7 @@ impl IsolationDetector {
     pub(super) fn new(timeout_ticks: usize) -> Self {
         Self {
             timeout_ticks: timeout_ticks as u64,
-            ticks: 0,
-            answered: BTreeMap::new(),
-            leads_in: 0,
-            leads_since: 0,
-            misses: 0,
-            commit: 0,
-            is_isolated: false,
-            handing_over: 0,
+            ..Self::default()
         }
     }
 

@@ -109,7 +109,7 @@ impl Member {
         let checkpoint = self.disk.checkpoint();
         let storage = Arc::new(self.disk.clone());
         let machine = Machine::new(store_config(), watched.clone(), storage.clone(), checkpoint);
-        let shared = Arc::new(Shared::new(Arc::default()));
+        let shared = Arc::new(Shared::default());
         let config = Config {
             first_start: FirstStart::Join,
             tick: Duration::from_micros(TICK),
