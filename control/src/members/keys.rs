@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use skiff_api::{AUTHORITY, Registry, Status};
 use skiff_store::{Error, Op, Txn};
 
-use super::{Membership, record};
+use super::{Membership, conflict, record};
 use crate::pki::Keys;
 
 const RECORD: &str = "/skiff/keys";
@@ -108,9 +108,7 @@ impl Membership {
         self.store.read_barrier().await?;
         self.take_keys().await?;
         if !self.pki.stage().is_settled {
-            return Err(Status::new(
-                409,
-                "Conflict",
+            return Err(conflict(
                 "the keys from before the last rotation are still valid: run `skiff server rotate-keys --finish` first",
             ));
         }
@@ -129,23 +127,17 @@ impl Membership {
         self.store.read_barrier().await?;
         self.take_keys().await?;
         if self.pki.stage().is_settled {
-            return Err(Status::new(
-                409,
-                "Conflict",
+            return Err(conflict(
                 "there is nothing to finish: no key rotation is in progress",
             ));
         }
         let registry = self.registry().await?;
         let missing = self.without_new_keys(registry).await?;
         if !missing.is_empty() && !force {
-            return Err(Status::new(
-                409,
-                "Conflict",
-                format!(
-                    "still using the previous keys: {}; try again later, remove those that are permanently gone, or pass --force to lock them out",
-                    missing.join(", ")
-                ),
-            ));
+            return Err(conflict(format!(
+                "still using the previous keys: {}; try again later, remove those that are permanently gone, or pass --force to lock them out",
+                missing.join(", ")
+            )));
         }
         registry.seal_by_present_file().await?;
         self.write_keys(&self.pki.settled(), registry.drop_file_key())

@@ -85,6 +85,10 @@ impl Membership {
     }
 }
 
+fn conflict(message: impl Into<String>) -> Status {
+    Status::new(409, "Conflict", message.into())
+}
+
 #[async_trait]
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {

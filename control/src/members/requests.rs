@@ -13,7 +13,7 @@ use skiff_api::{
 use skiff_schema::parse_json;
 
 use super::{
-    Membership,
+    Membership, conflict,
     record::{self, AddError},
     tasks::POLL_INTERVAL,
 };
@@ -123,7 +123,7 @@ impl Membership {
             .await
             .map_err(|error| match error {
                 AddError::Removed => Status::new(403, "Forbidden", error.to_string()),
-                AddError::TooOld(_) => Status::new(409, "Conflict", error.to_string()),
+                AddError::TooOld(_) => conflict(error.to_string()),
                 AddError::Store(error) => error.into(),
             })?;
         // Read the keys after adding the record: a rotation cannot finish until every recorded member has the new keys.
@@ -212,8 +212,7 @@ impl Membership {
                     None => return Ok(()),
                     Some(stored) if stored.record.removing => {}
                     Some(_) => {
-                        let refused = |why| Status::new(409, "Conflict", why);
-                        self.may_go(id).await.map_err(refused)?;
+                        self.may_go(id).await.map_err(conflict)?;
                         record::set_removing(&self.store, id, true).await?;
                         self.changed.notify_one();
                     }

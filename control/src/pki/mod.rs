@@ -353,11 +353,6 @@ pub fn der_pin(der: &[u8]) -> String {
     hex::encode(Sha256::digest(der))
 }
 
-/// Hex SHA-256 of a certificate (PEM): what a join token pins.
-pub fn ca_pin(ca_pem: &str) -> String {
-    der_pin(&pem::parse(ca_pem).map(|p| p.into_contents()).unwrap_or_default())
-}
-
 /// Returns the name of a public key: its hex SHA-256, as [`skiff_auth::authn::key_hash`] computes it for a certificate.
 pub fn key_name(key: &impl rcgen::PublicKeyData) -> String {
     der_pin(&key.subject_public_key_info())

@@ -25,7 +25,7 @@ use self::{
     record::Name,
 };
 use super::{
-    Membership,
+    Membership, conflict,
     record::{is_removed, refuse},
 };
 
@@ -62,7 +62,7 @@ pub(super) async fn admit(
             Verdict::Bind => {
                 registration.give_to(key, certificate.issued);
                 match tokio::time::timeout(BIND_TIMEOUT, name.put(&registration)).await {
-                    Ok(Err(conflict @ Error::Conflict { .. })) => Err(conflict),
+                    Ok(Err(error @ Error::Conflict { .. })) => Err(error),
                     // If the write fails or times out, the next connection tries again.
                     _ => return Ok(()),
                 }
@@ -168,11 +168,9 @@ pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
     if keys.is_empty() {
         return Err(match facts {
             None => Status::new(404, "NotFound", format!("nodes \"{node}\" not found")),
-            Some(_) => Status::new(
-                409,
-                "Conflict",
-                format!("node {node} has not reported its key; delete it with `kubectl delete node` instead"),
-            ),
+            Some(_) => conflict(format!(
+                "node {node} has not reported its key; delete it with `kubectl delete node` instead"
+            )),
         });
     }
     // A machine keeps its key when it is renamed.
@@ -180,7 +178,7 @@ pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
         && let Some(other) = record::node_with_key(store, &keys[0])?
     {
         let message = format!("the machine of node {node} is now node {other}; to refuse it, revoke {other}");
-        return Err(Status::new(409, "Conflict", message));
+        return Err(conflict(message));
     }
     for key in keys {
         refuse(store, &key, &serde_json::json!({ "node": node })).await?;
