@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -85,50 +85,97 @@ pub struct Member {
     membership: Arc<Membership>,
     tasks: Tasks,
     /// The controllers' threads outlast a term, because the API reuses the webhook connections that a controller has opened.
-    _controller_threads: Threads,
+    controller_threads: Threads,
 }
 
 /// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it is a voter.
 ///
 /// # Errors
 /// Names what could not be opened or created; nothing is left running.
-pub async fn start(config: Config) -> Result<Member> {
-    let Config {
-        data_dir,
-        listener,
-        advertise,
-        new_address,
-        names,
-        min_tls,
-        cluster_cidr,
-        node_cidr_mask_size,
-        service_cidr,
-        cluster_domain,
-        load_balancer_pool,
-        audit,
-        oidc,
-        acme,
-        disabled,
-        exposes_registry,
-        mut identity,
-        host,
-        local_node,
-        pki,
-    } = config;
-    let acme = acme
-        .map(skiff_acme::Config::load)
-        .transpose()
-        .context("set up automatic certificates")?;
+pub async fn start(mut config: Config) -> Result<Member> {
+    let acme = config.acme.take().map(skiff_acme::Config::load).transpose();
+    let acme = acme.context("set up automatic certificates")?;
     let now = SystemTime::now();
-    let id = identity.id;
+    let (id, pki) = (config.identity.id, config.pki.clone());
     let tls_to_members = Arc::new(Tls::start(&pki, id, now)?);
-    let peers = Peers::new(id, advertise, tls_to_members.clone());
+    let peers = Peers::new(id, config.advertise, tls_to_members.clone());
     let controller_threads =
         Threads::start("controllers", CONTROLLER_THREADS).context("start the controllers' threads")?;
-    peers.learn(&identity.members);
-    let store_config = skiff_store::Config {
-        member: id,
-        first_start: match &identity {
+    peers.learn(&config.identity.members);
+
+    let store = open_store(&config.data_dir, &config.identity, &peers).await?;
+    finish_recovery(&store, &config.data_dir, &mut config.identity).await?;
+    let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed_settings(&config));
+    let names_at = certificate_names(&config);
+    let (serving, tls) = Serving::start(&pki, names_at(config.advertise.ip()), config.min_tls, now)?;
+    let tasks = Tasks::default();
+    spawn_store_tasks(&config, &tasks, &store, &membership)?;
+
+    let signer = join_signer(&config, &membership);
+    let starting = Server::start(skiff_api::Config {
+        store: store.clone(),
+        listen: vec![config.listener],
+        tls,
+        service_account_keys: pki.service_account_keys(),
+        issuer: format!("https://kubernetes.default.svc.{}", config.cluster_domain),
+        service_cidr: config.service_cidr,
+        node_ports: 30000..=32767,
+        advertise: config.advertise,
+        secrets_key: pki.dir().join("secrets.key"),
+        join: Some(Arc::new(signer)),
+        members: Some(membership.clone()),
+        audit: config.audit,
+        oidc: config.oidc,
+        disabled: config.disabled.clone(),
+        exposes_registry: config.exposes_registry,
+        timeouts: skiff_api::Timeouts::default(),
+    });
+    let server = tokio::select! {
+        server = starting => server.context("start the API server")?,
+        why = peers.removed() => return Err(gone(&why)),
+    };
+    let member = Member {
+        server,
+        store,
+        peers,
+        membership,
+        tasks,
+        controller_threads,
+    };
+
+    member.spawn_registry_tasks(config.local_node);
+    let check_address = address_check(
+        member.peers.clone(),
+        serving.clone(),
+        config.new_address,
+        names_at,
+    );
+    let renewal = renew(serving, tls_to_members, check_address, pki.clone());
+    member
+        .tasks
+        .spawn_essential_until_stop("certificate renewal", renewal);
+    member.spawn_controllers(
+        pki,
+        config.cluster_cidr,
+        config.node_cidr_mask_size,
+        config.load_balancer_pool,
+        &config.disabled,
+        acme,
+    );
+    if config.identity.joined {
+        tokio::select! {
+            voter = wait_until_voter(&member.store, id) => voter?,
+            error = member.failed() => return Err(error),
+        }
+    }
+    Ok(member)
+}
+
+/// Opens the store, checks that this release can read its log, and lets the peers deliver messages to it.
+async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) -> Result<Store> {
+    let config = skiff_store::Config {
+        member: identity.id,
+        first_start: match identity {
             Identity { stored: true, .. } => FirstStart::Past,
             Identity { joined: true, .. } => FirstStart::Join,
             _ => FirstStart::Alone,
@@ -136,130 +183,122 @@ pub async fn start(config: Config) -> Result<Member> {
         reserve: true,
         ..skiff_store::Config::new(data_dir.join("store"))
     };
-    let store = Store::open_with(store_config, peers.transport())
+    let store = Store::open_with(config, peers.transport())
         .await
         .with_context(|| format!("open the store in {data_dir:?}"))?;
     Version::current().check(&store)?;
     peers.serve(store.clone());
-    if identity.recovered && store.members().borrow().is_only(id) {
-        record::forget_others(&store, id)
+    Ok(store)
+}
+
+/// Cleans up after a recovery, if there was one. Then saves in the identity that the store exists and needs no clean-up.
+async fn finish_recovery(store: &Store, data_dir: &Path, identity: &mut Identity) -> Result<()> {
+    if identity.recovered && store.members().borrow().is_only(identity.id) {
+        record::forget_others(store, identity.id)
             .await
             .context("delete the records of members dropped by recovery")?;
-        crate::restored::retain_volumes(&store)
+        crate::restored::retain_volumes(store)
             .await
             .context("retain the volumes whose deletion was pending in the restored state")?;
     }
     if identity.recovered || !identity.stored {
         (identity.recovered, identity.stored) = (false, true);
-        identity.save(&data_dir)?;
+        identity.save(data_dir)?;
     }
-    let fixed = serde_json::json!({
-        "cluster_cidr": cluster_cidr, "service_cidr": service_cidr, "cluster_domain": cluster_domain,
-    });
-    let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed);
-    let first_service = Ipv4Addr::from_bits(service_cidr.v4.network().to_bits() + 1);
-    let domain = cluster_domain.clone();
-    let names_at = move |address: IpAddr| {
+    Ok(())
+}
+
+/// Returns the settings that all members must have in common.
+fn fixed_settings(config: &Config) -> serde_json::Value {
+    serde_json::json!({
+        "cluster_cidr": config.cluster_cidr, "service_cidr": config.service_cidr, "cluster_domain": config.cluster_domain,
+    })
+}
+
+/// Returns a function that lists the names of the serving certificate, given the advertised address.
+fn certificate_names(config: &Config) -> impl Fn(IpAddr) -> Vec<String> + use<> {
+    let first_service = Ipv4Addr::from_bits(config.service_cidr.v4.network().to_bits() + 1);
+    let id = config.identity.id;
+    let (names, domain) = (config.names.clone(), config.cluster_domain.clone());
+    move |address| {
         let mut all = pki::server_names(&[address, first_service.into()], &names, &domain);
         all.push(pki::member_name(id));
         all
-    };
-    let (serving, tls) = Serving::start(&pki, names_at(advertise.ip()), min_tls, now)?;
+    }
+}
 
-    let tasks = Tasks::default();
-    // Before the server starts: in a larger group it needs the other members to find the leader.
-    let key = pki.member_key_hash()?;
-    let snapshots = crate::snapshots::take(store.clone(), data_dir.join("snapshots"));
+/// Spawns the snapshots and the tasks of the membership. Call it before the API server starts: in a larger group, that needs the other
+/// members to find the leader.
+fn spawn_store_tasks(
+    config: &Config,
+    tasks: &Tasks,
+    store: &Store,
+    membership: &Arc<Membership>,
+) -> Result<()> {
+    let key = config.pki.member_key_hash()?;
+    let snapshots = crate::snapshots::take(store.clone(), config.data_dir.join("snapshots"));
     tasks.spawn_essential_until_stop("snapshots", snapshots);
     // The tasks of the membership return when the store closes, after which the member still serves reads.
-    tasks.spawn_until_stop(membership.clone().follow(data_dir, identity.clone()));
-    tasks.spawn_until_stop(membership.clone().announce(host, key));
+    let (data_dir, identity) = (config.data_dir.clone(), config.identity.clone());
+    tasks.spawn_until_stop(membership.clone().follow(data_dir, identity));
+    tasks.spawn_until_stop(membership.clone().announce(config.host.clone(), key));
     tasks.spawn_until_stop(membership.clone().lead());
-    let starting = Server::start(skiff_api::Config {
-        store: store.clone(),
-        listen: vec![listener],
-        tls,
-        service_account_keys: pki.service_account_keys(),
-        issuer: format!("https://kubernetes.default.svc.{cluster_domain}"),
-        service_cidr,
-        node_ports: 30000..=32767,
-        advertise,
-        secrets_key: pki.dir().join("secrets.key"),
-        join: Some(Arc::new(Signer::new(
-            pki.clone(),
-            membership.clone(),
-            ClusterFacts {
-                cluster_cidr,
-                service_cidr,
-                cluster_domain,
-            },
-        ))),
-        members: Some(membership.clone()),
-        audit,
-        oidc,
-        disabled: disabled.clone(),
-        exposes_registry,
-        timeouts: skiff_api::Timeouts::default(),
-    });
-    let server = tokio::select! {
-        server = starting => server.context("start the API server")?,
-        why = peers.removed() => return Err(gone(&why)),
+    Ok(())
+}
+
+fn join_signer(config: &Config, membership: &Arc<Membership>) -> Signer {
+    let facts = ClusterFacts {
+        cluster_cidr: config.cluster_cidr,
+        service_cidr: config.service_cidr,
+        cluster_domain: config.cluster_domain.clone(),
     };
-    membership.publish_through(server.registry());
-    tasks.spawn_until_stop(membership.clone().follow_keys());
-    tasks.spawn_until_stop(membership.clone().sweep_nodes());
-    let role = crate::role::keep(store.clone(), server.registry(), id, local_node);
-    tasks.spawn_essential_until_stop("control-plane role", role);
-    let check_address = address_check(peers.clone(), serving.clone(), new_address, names_at);
-    let renewal = renew(serving, tls_to_members, check_address, pki.clone());
-    tasks.spawn_essential_until_stop("certificate renewal", renewal);
-    let metrics = skiff_controllers::Metrics::default();
-    let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
-    let (gateways, resolving) =
-        crate::gateways::start(&server, has_gateway, load_balancer_pool.as_ref(), metrics.clone());
-    tasks.spawn_essential_until_stop("Gateway resolver", resolving);
-    let controllers = skiff_controllers::Config {
-        gateways,
-        has_gateway,
-        root_ca: pki.follow_ca(),
-        certificate_authority: Some(pki.clone()),
-        pod_cidr: cluster_cidr.to_string(),
-        node_cidr_mask_size,
-        node_grace_seconds: 40,
-        load_balancer_pool,
-        has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
-        metrics,
-    };
-    let leading = lead(
-        store.clone(),
-        server.registry(),
-        server.extensions(),
-        controllers,
-        acme,
-        tasks.stop_token(),
-    );
-    {
-        let _runtime = controller_threads.handle().enter();
-        tasks.spawn_essential("controllers", leading);
-    }
-    let member = Member {
-        server,
-        store,
-        peers,
-        membership,
-        tasks,
-        _controller_threads: controller_threads,
-    };
-    if identity.joined {
-        tokio::select! {
-            wait_until_voter = wait_until_voter(&member.store, id) => wait_until_voter?,
-            error = member.failed() => return Err(error),
-        }
-    }
-    Ok(member)
+    Signer::new(config.pki.clone(), membership.clone(), facts)
 }
 
 impl Member {
+    /// Gives the API server's registry to the membership, and spawns the tasks that follow keys, sweep nodes and label the local node.
+    fn spawn_registry_tasks(&self, local_node: crate::FindLocalNode) {
+        self.membership.publish_through(self.registry());
+        self.tasks.spawn_until_stop(self.membership.clone().follow_keys());
+        self.tasks.spawn_until_stop(self.membership.clone().sweep_nodes());
+        let role = crate::role::keep(self.store(), self.registry(), self.peers.me(), local_node);
+        self.tasks.spawn_essential_until_stop("control-plane role", role);
+    }
+
+    /// Spawns the Gateway resolver, which runs on every member, and the task that runs the controllers while this member leads.
+    fn spawn_controllers(
+        &self,
+        pki: Arc<Pki>,
+        cluster_cidr: DualRange,
+        node_cidr_mask_size: u8,
+        load_balancer_pool: Option<skiff_controllers::Pool>,
+        disabled: &[skiff_api::Component],
+        acme: Option<Arc<skiff_acme::Settings>>,
+    ) {
+        let metrics = skiff_controllers::Metrics::default();
+        let has_gateway = !disabled.contains(&skiff_api::Component::Gateway);
+        let pool = load_balancer_pool.as_ref();
+        let (gateways, resolving) = crate::gateways::start(&self.server, has_gateway, pool, metrics.clone());
+        self.tasks
+            .spawn_essential_until_stop("Gateway resolver", resolving);
+        let config = skiff_controllers::Config {
+            gateways,
+            has_gateway,
+            root_ca: pki.follow_ca(),
+            certificate_authority: Some(pki),
+            pod_cidr: cluster_cidr.to_string(),
+            node_cidr_mask_size,
+            node_grace_seconds: 40,
+            load_balancer_pool,
+            has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
+            metrics,
+        };
+        let (extensions, stop) = (self.server.extensions(), self.tasks.stop_token());
+        let leading = lead(self.store(), self.registry(), extensions, config, acme, stop);
+        let _runtime = self.controller_threads.handle().enter();
+        self.tasks.spawn_essential("controllers", leading);
+    }
+
     /// Returns a handle of the member's store.
     pub fn store(&self) -> Store {
         self.store.clone()
@@ -434,7 +473,7 @@ async fn wait_until(leadership: &mut watch::Receiver<Leadership>, condition: fn(
 
 #[cfg(test)]
 mod tests {
-    use std::{path::Path, sync::mpsc, time::Instant};
+    use std::{sync::mpsc, time::Instant};
 
     use skiff_raft::{
         Transport as _,
@@ -500,7 +539,7 @@ mod tests {
         for _ in 0..CONTROLLER_THREADS {
             let ((begin, begun), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
             let block = async move { begin.send(()).map(|()| released.recv()) };
-            member._controller_threads.handle().spawn(block);
+            member.controller_threads.handle().spawn(block);
             begun.recv().unwrap();
             busy.push(release);
         }
