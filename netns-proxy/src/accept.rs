@@ -19,8 +19,8 @@ use crate::{
     succession::{self, Phase},
 };
 
-/// A spare file descriptor. With none left, it lets a pending connection be accepted and closed; otherwise the client
-/// would hang and the loop would spin on the still readable listener.
+/// A spare file descriptor. When no other is left, it lets a pending connection be accepted and closed; otherwise the client would hang and
+/// the loop would spin on the still readable listener.
 #[derive(Debug)]
 pub struct SpareDescriptor(Mutex<Option<File>>);
 
@@ -71,7 +71,7 @@ pub struct ShedCounter {
 }
 
 impl ShedCounter {
-    /// Starts at zero. `name` and `help` are those of the metric.
+    /// Creates a counter at zero, with the `name` and `help` of its metric.
     pub const fn new(name: &'static str, help: &'static str) -> Self {
         Self {
             name,
@@ -112,7 +112,7 @@ pub fn is_local_failure(error: &io::Error) -> bool {
         )
 }
 
-/// Like [`accept_unshared`], but only after the predecessor of this process, and until its successor.
+/// Accepts like [`accept_unshared`], but only after this process's predecessor has stopped, and until its successor takes over.
 pub async fn accept_all(
     listener: TcpListener,
     reserve: &SpareDescriptor,

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::succession::{self, Phase};
 
-/// The wait of connections, requests and datagrams. It outlasts an election.
+/// How long connections, requests and datagrams wait for endpoints. It outlasts an election.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One request for endpoints, which is made when a client first waits for it.
@@ -27,7 +27,7 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// `ask` is called once at most, and must not block.
+    /// Creates a request that calls `ask` once at most. `ask` must not block.
     pub fn new(ask: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             ask: Box::new(ask),
@@ -52,17 +52,17 @@ impl Fetch {
         self.released.cancel();
     }
 
-    /// Whether clients no longer wait for it.
+    /// Whether the clients have been released.
     pub fn is_released(&self) -> bool {
         self.released.is_cancelled()
     }
 
-    /// Asks, and waits for the release; returns false on a timeout, or if this process drains. Cancel-safe.
+    /// Asks for the endpoints, and waits for the release; returns false on a timeout, or if this process drains. Cancel-safe.
     pub async fn wait(&self) -> bool {
         self.wait_for(TIMEOUT).await
     }
 
-    /// The timeout counts from the first client, so that clients do not pile up while no server answers.
+    /// Waits like [`Self::wait`]. The timeout counts from the first client, so that clients do not pile up while no server answers.
     pub(crate) async fn wait_for(&self, timeout: Duration) -> bool {
         tokio::select! {
             biased;
@@ -77,7 +77,7 @@ impl Fetch {
         }
     }
 
-    /// Asks unless that has been done, and returns the time of the request.
+    /// Asks for the endpoints unless that has been done, and returns the time of the request.
     pub(crate) fn ask(&self) -> Instant {
         *self.asked.get_or_init(|| {
             (self.ask)();

@@ -1,8 +1,8 @@
 //! Listening sockets outlive the proxy: the service manager that restarts it (the keeper) stores them by the protocol of sd_notify(3), and
 //! passes them to the next one. Clients that arrive in between wait in the backlog.
 //!
-//! close(2) does not close a socket that the keeper also holds, so it is shut down first, as a [`worker`](crate::worker) does. The keeper
-//! notices and drops it, without a message.
+//! close(2) does not close a socket that the keeper also holds, so the socket is shut down first, as a [`worker`](crate::worker) does. The
+//! keeper notices and drops it, without a message.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -60,36 +60,35 @@ impl Handover {
                 Err(_) => sockets::inherit(name, socket),
                 Ok(_) if kept.contains(&sockets::file_id(&socket)) => {}
                 Ok(namespace) => {
-                    keeper = keeper.filter(|keeper| send(keeper, namespace, &socket).is_ok());
+                    if let Some(to) = keeper
+                        && send(to, namespace, &socket).is_err()
+                    {
+                        keeper = None;
+                    }
                     self.found.push((name, socket));
                 }
             }
         }
     }
 
-    /// Closes the sockets of all other namespaces, so that no socket keeps a namespace alive.
+    /// Closes the sockets of all namespaces but `namespaces`, so that no socket keeps a namespace alive.
     pub fn retain(&mut self, namespaces: &[u64]) {
         let is_known = |name: &str| name.parse().is_ok_and(|id| namespaces.contains(&id));
-        self.found.retain(|(name, socket)| {
-            let stays = is_known(name);
-            if !stays {
-                close(socket);
-            }
-            stays
-        });
+        for (_, socket) in self.found.extract_if(.., |(name, _)| !is_known(name)) {
+            close(socket);
+        }
     }
 
     /// Closes the sockets in `namespace` whose address `is_needed` elsewhere.
     pub fn release(&mut self, namespace: u64, is_needed: impl Fn(SocketAddr) -> bool) {
-        self.found.retain(|(name, socket)| {
+        let unwanted = self.found.extract_if(.., |(name, socket)| {
             let address = rustix::net::getsockname(socket).ok();
             let address = address.and_then(|address| SocketAddr::try_from(address).ok());
-            let goes = name.parse() == Ok(namespace) && address.is_some_and(&is_needed);
-            if goes {
-                close(socket);
-            }
-            !goes
+            name.parse() == Ok(namespace) && address.is_some_and(&is_needed)
         });
+        for (_, socket) in unwanted {
+            close(socket);
+        }
     }
 }
 
@@ -123,19 +122,20 @@ impl Listeners {
                 found.insert((namespace, address), socket);
             }
         }
-        let start = |keeper: UnixDatagram| {
-            keeper.set_nonblocking(true)?;
+        let mut keeper = None;
+        if let Some(socket) = handover.keeper {
+            socket.set_nonblocking(true)?;
             let (sender, sockets) = unbounded_channel();
-            tokio::spawn(store(tokio::net::UnixDatagram::from_std(keeper)?, sockets));
-            io::Result::Ok(sender)
-        };
+            tokio::spawn(store(tokio::net::UnixDatagram::from_std(socket)?, sockets));
+            keeper = Some(sender);
+        }
         Ok(Self {
             found: Mutex::new(found),
-            keeper: handover.keeper.map(start).transpose()?,
+            keeper,
         })
     }
 
-    /// Like [`Namespace::listener`], but the socket outlives this process if there is a keeper.
+    /// Listens like [`Namespace::listener`], but the socket outlives this process if there is a keeper.
     pub async fn listener(
         &self,
         namespace: &Namespace,
@@ -183,7 +183,9 @@ impl Listeners {
         if !self.found.lock().is_empty() {
             tokio::time::sleep(GRACE).await;
         }
-        self.found.lock().drain().for_each(|(_, socket)| close(socket));
+        for (_, socket) in self.found.lock().drain() {
+            close(socket);
+        }
     }
 }
 
@@ -193,7 +195,7 @@ fn take(found: &mut InheritedListeners, namespace: u64, address: SocketAddr) -> 
     if taken.is_none() {
         found.retain(|(other, at), socket| {
             let overlaps = at.ip().is_unspecified() || address.ip().is_unspecified();
-            // Without IPv6, this one is requested next.
+            // On a machine without IPv6, the IPv4 wildcard is requested next, so its socket stays.
             let may_be_next = address.is_ipv6() && at.is_ipv4() && at.ip().is_unspecified();
             let is_in_the_way =
                 *other == namespace && at.port() == address.port() && overlaps && !may_be_next;

@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 
 use crate::{Protocol, metrics::add, port::Shared};
 
-/// Connections allowed between two resets by a backend for the resets to count as consecutive.
+/// The most connections between two resets by a backend with which the resets still count as consecutive.
 const BETWEEN_RESETS: u64 = 3;
 
 /// A service address that the kernel may translate.
@@ -45,11 +45,11 @@ pub struct Front {
 /// How a backend failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// Nothing listens there.
+    /// Nothing listens at the backend's address.
     Refused,
     /// It has not answered for a second.
     Silent,
-    /// It accepted the connection and reset it without an answer.
+    /// The backend accepted the connection and reset it without an answer.
     Reset,
 }
 
@@ -147,22 +147,22 @@ pub trait Translator: Send + Sync + 'static {
 struct FrontState {
     port: Arc<Shared>,
     turns: Turns,
-    /// The kernel refused the last change.
+    /// Whether the kernel refused the last change.
     is_stale: bool,
     /// The connection count at the last check.
     connections: u64,
     in_flight: HashMap<SocketAddrV4, u64>,
 }
 
-/// Interval between rebalancing checks, which give more turns to backends with fewer connections. It grows while no new
-/// connections arrive.
+/// Bounds of the interval between rebalancing checks, which give more turns to backends with fewer connections. The interval grows while no
+/// new connections arrive.
 const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REBALANCE_INTERVAL: Duration = Duration::from_secs(16);
 
 /// Keeps the kernel's turns in sync with the balancers.
 pub(crate) struct Carrier {
     translator: Arc<dyn Translator>,
-    /// Held during kernel updates, so that the last update is the newest.
+    /// The programmed fronts. The lock is held during kernel updates, so that the last update is the newest.
     fronts: Mutex<HashMap<Front, FrontState>>,
     changed: UnboundedSender<Arc<Shared>>,
 }
@@ -259,7 +259,7 @@ impl Carrier {
                 carried.turns = turns;
             }
         }
-        // Replaces the previous timer.
+        // Assigning the new timer cancels the previous one.
         *port.pause.lock() = ends.map(|until| {
             let (changed, port) = (self.changed.clone(), Arc::downgrade(port));
             AbortOnDropHandle::new(tokio::spawn(async move {
@@ -381,7 +381,7 @@ impl Carrier {
         }
     }
 
-    /// Counts a reset; those with answered connections between them are not consecutive.
+    /// Counts a backend's reset. Resets with answered connections between them are not consecutive.
     async fn reset(&self, port: &Shared, failure: &Failure) {
         let counts = self.counts().await;
         let given = counts
@@ -415,16 +415,13 @@ impl Carrier {
 
     /// Returns the kernel's counters.
     pub async fn counts(&self) -> HashMap<Front, Counts> {
-        match self.translator.counts().await {
-            Ok(counts) => counts,
-            Err(error) => {
-                warn!(
-                    error = &error as &dyn std::error::Error,
-                    "failed to read the kernel's forwarding counters"
-                );
-                HashMap::new()
-            }
-        }
+        self.translator.counts().await.unwrap_or_else(|error| {
+            warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to read the kernel's forwarding counters"
+            );
+            HashMap::new()
+        })
     }
 }
 

@@ -6,8 +6,16 @@
 //!
 //! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks `balance` for backends until
 //! one accepts, and moves the bytes with `pump`. `udp` does the same for datagrams. Connections that the kernel can forward by itself
-//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`). Clients of a Service that
-//! sleeps wait in [`hold`].
+//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`). Clients of a Service that sleeps
+//! wait in [`hold`].
+//!
+//! The crate's own terms:
+//!
+//! - A *front* is a Service address that the kernel may translate, and a *turn* is a slot in the kernel's round robin for it.
+//! - A *gate* counts and holds the clients of one Service, a *visit* is one such client, and a *demand* asks to wake the Service.
+//! - A *fetch* is a request for endpoints that this node does not have yet.
+//! - The *predecessor* and the *successor* are the processes before and after this one in a graceful restart. The *keeper* is the
+//!   service manager, which stores listening sockets across a restart.
 
 pub mod accept;
 mod balance;
@@ -55,6 +63,7 @@ pub use metrics::{BackendReport, PortReport};
 use parking_lot::RwLock;
 use port::{Environment, RunningPort, Shared};
 pub use predial::{Predial, Predialer};
+use rustix::net::sockopt::set_socket_reuseport;
 use tokio_util::task::AbortOnDropHandle;
 pub use weights::WeightedGroup;
 use worker::Workers;
@@ -216,8 +225,8 @@ impl Proxy {
         affected
     }
 
-    /// Adds or replaces a service. When this returns, its listeners are there (or gone, for ports without ready
-    /// backends that [hold] no clients). Established connections stay unless their backend is gone from the list and the protocol is UDP.
+    /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports without ready backends that
+    /// [hold] no clients). Established connections stay unless their backend is gone from the list and the protocol is UDP.
     ///
     /// # Errors
     /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
@@ -225,8 +234,8 @@ impl Proxy {
         self.set_weighted(service, &[]).await
     }
 
-    /// Like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`. A service with groups claims its
-    /// ports as a [`Claimant::Gateway`].
+    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`. A service with groups claims
+    /// its ports as a [`Claimant::Gateway`].
     ///
     /// # Errors
     /// As [`Self::set`].
@@ -291,9 +300,9 @@ impl Proxy {
             self.environment
                 .check(Claimant::External(name), protocol, address)?;
         }
-        let holder = listened.port_at(protocol, address, false);
+        let holder = listened.port_at(protocol, address, port::ListenerScope::Host);
         if holder.is_some_and(|port| names.contains(&port.service))
-            || protocol == Protocol::Tcp && listeners.is_unclaimed(host, address)
+            || (protocol == Protocol::Tcp && listeners.is_unclaimed(host, address))
         {
             return Ok(());
         }
@@ -328,14 +337,17 @@ impl Proxy {
         let Environment { listeners, host, .. } = &*self.environment;
         self.environment.check(Claimant::Server, Protocol::Tcp, address)?;
         // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share of the clients.
-        let reuse = |socket, is_on| rustix::net::sockopt::set_socket_reuseport(socket, is_on);
-        siblings.iter().try_for_each(|socket| reuse(socket, true))?;
+        for socket in siblings {
+            set_socket_reuseport(socket, true)?;
+        }
         let bind = netns::Bind {
             foreign,
             overlapping: !siblings.is_empty(),
         };
         let listener = listeners.listener(host, address, bind).await;
-        siblings.iter().try_for_each(|socket| reuse(socket, false))?;
+        for socket in siblings {
+            set_socket_reuseport(socket, false)?;
+        }
         listener
     }
 

@@ -17,7 +17,7 @@ const BOUNDS: [f64; 16] = [
 /// A histogram of connect times.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// One per bound, and one for slower connects.
+    /// One count per bound, and one for slower connects.
     counts: [AtomicU64; BOUNDS.len() + 1],
     total_micros: AtomicU64,
 }
@@ -59,7 +59,7 @@ impl Histogram {
 pub(crate) struct PortMetrics {
     /// Connections accepted, or UDP flows begun.
     pub connections: AtomicU64,
-    /// Those that are still open.
+    /// The connections and UDP flows that are still open.
     pub in_flight: AtomicI64,
     /// Connections that no backend accepted.
     pub failures: AtomicU64,
@@ -91,7 +91,7 @@ pub struct PortReport {
     pub protocol: &'static str,
     /// Connections accepted and UDP flows begun.
     pub connections: u64,
-    /// Those that are still open.
+    /// The connections and UDP flows that are still open.
     pub in_flight: u64,
     /// Connections that no backend accepted.
     pub failures: u64,
@@ -116,9 +116,9 @@ pub struct PortReport {
 pub struct BackendReport {
     /// Address and port.
     pub address: SocketAddr,
-    /// Connections and UDP flows assigned to it since it became a backend.
+    /// The connections and UDP flows assigned to the backend since it became one.
     pub connections: u64,
-    /// Those that are still open.
+    /// The backend's connections and UDP flows that are still open.
     pub in_flight: u64,
     /// Whether its last connection failed.
     pub failing: bool,

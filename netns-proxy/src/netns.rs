@@ -8,10 +8,9 @@
 
 use std::{
     any::Any,
-    cell::Cell,
     fs::File,
     io,
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
@@ -27,7 +26,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::source::{keep_client, kept};
 
-/// Jobs create sockets, use netlink and write sysctls; none of that needs a deep stack.
+/// The stack of a namespace's thread. Jobs create sockets, use netlink and write sysctls; none of that needs a deep stack.
 const STACK_BYTES: usize = 128 * 1024;
 
 /// Connections that wait to be accepted; the kernel caps it at net.core.somaxconn.
@@ -42,7 +41,7 @@ pub const KEPT_CLIENT: u32 = 0x5c1e;
 struct Job {
     /// The namespace to enter; `None` on a dedicated thread.
     netns: Option<Arc<OwnedFd>>,
-    /// Called with the result of entering the namespace.
+    /// The work, which is called with the result of entering the namespace.
     work: Box<dyn FnOnce(io::Result<()>) + Send>,
 }
 
@@ -67,7 +66,7 @@ fn own_netns() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
 
-/// Starts a thread that runs `jobs` until all senders are dropped. `enter` runs first and decides whether it starts.
+/// Starts a thread that runs jobs until all senders are dropped. `enter` runs first; if it fails, the thread exits.
 fn start_thread(
     name: &str,
     enter: impl FnOnce() -> io::Result<OwnedFd> + Send + 'static,
@@ -98,16 +97,16 @@ fn start_thread(
     Ok(jobs)
 }
 
-/// The thread's main loop: runs jobs in order, each in its namespace if it names one, and returns home when idle.
+/// Runs a thread's jobs in order, each in its namespace if it names one, and returns home when idle.
 fn serve(queue: &Receiver<Job>, home: &OwnedFd) {
-    let away = Cell::new(false);
+    let mut away = false;
     loop {
         let job = match queue.try_recv() {
             Ok(job) => job,
             Err(TryRecvError::Disconnected) => return,
             Err(TryRecvError::Empty) => {
-                if away.get() && setns(home, CloneFlags::CLONE_NEWNET).is_ok() {
-                    away.set(false);
+                if away {
+                    away = setns(home, CloneFlags::CLONE_NEWNET).is_err();
                 }
                 match queue.recv() {
                     Ok(job) => job,
@@ -116,9 +115,10 @@ fn serve(queue: &Receiver<Job>, home: &OwnedFd) {
             }
         };
         let entered = match &job.netns {
-            Some(netns) => setns(netns, CloneFlags::CLONE_NEWNET).map(|()| away.set(true)),
+            Some(netns) => setns(netns, CloneFlags::CLONE_NEWNET),
             None => Ok(()),
         };
+        away |= job.netns.is_some() && entered.is_ok();
         (job.work)(entered.map_err(io::Error::from));
     }
 }
@@ -131,7 +131,7 @@ pub struct SharedThread {
 
 impl SharedThread {
     /// Starts the thread in a home namespace that it is allowed to re-enter, which the host's is not for an unprivileged user. A thread
-    /// that cannot return home would keep the last pod's namespace alive. It ends with the last handle and the last namespace.
+    /// that cannot return home would keep the last pod's namespace alive. The thread ends with the last handle and the last namespace.
     ///
     /// # Errors
     /// As [`Namespace::enter`].
@@ -158,9 +158,9 @@ impl SharedThread {
 /// Options for binding a TCP listener.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bind {
-    /// The address need not be assigned in the namespace yet.
+    /// Whether the address may be one that is not assigned in the namespace yet.
     pub foreign: bool,
-    /// It may overlap with those of sockets that have `SO_REUSEPORT`.
+    /// Whether the address may overlap with those of sockets that have `SO_REUSEPORT`.
     pub overlapping: bool,
 }
 
@@ -176,12 +176,7 @@ impl Namespace {
             setns(&target, CloneFlags::CLONE_NEWNET)?;
             own_netns()
         })?;
-        Ok(Arc::new(Self {
-            name: name.to_owned(),
-            netns,
-            jobs,
-            hops: false,
-        }))
+        Ok(Self::dedicated(name, netns, jobs))
     }
 
     /// The namespace of the calling thread.
@@ -191,12 +186,7 @@ impl Namespace {
     pub fn current(name: &str) -> io::Result<Arc<Self>> {
         let netns = Arc::new(own_netns()?);
         let jobs = start_thread(name, own_netns)?;
-        Ok(Arc::new(Self {
-            name: name.to_owned(),
-            netns,
-            jobs,
-            hops: false,
-        }))
+        Ok(Self::dedicated(name, netns, jobs))
     }
 
     /// A new, empty namespace, owned by the caller's user namespace.
@@ -213,12 +203,16 @@ impl Namespace {
         let netns = made
             .recv()
             .map_err(|_| io::Error::other("the namespace thread returned no namespace"))?;
-        Ok(Arc::new(Self {
+        Ok(Self::dedicated(name, Arc::new(netns), jobs))
+    }
+
+    fn dedicated(name: &str, netns: Arc<OwnedFd>, jobs: Sender<Job>) -> Arc<Self> {
+        Arc::new(Self {
             name: name.to_owned(),
-            netns: Arc::new(netns),
+            netns,
             jobs,
             hops: false,
-        }))
+        })
     }
 
     /// Returns the name used in logs.
@@ -252,7 +246,7 @@ impl Namespace {
                 reply(outcome);
             }),
         };
-        // Fails only if the thread is gone; the reply is then dropped, which the caller sees.
+        // The send fails only if the thread is gone; the reply is then dropped, which the caller sees.
         let _ = self.jobs.send(job);
     }
 
@@ -267,7 +261,7 @@ impl Namespace {
         outcome.await.unwrap_or_else(|_| Err(gone(&self.name)))
     }
 
-    /// Like [`Namespace::run`], for callers outside of async code.
+    /// Runs `work` like [`Namespace::run`], for callers outside of async code.
     ///
     /// # Errors
     /// As [`Namespace::run`].
@@ -296,14 +290,10 @@ impl Namespace {
         self.listener(address, Bind::default()).await
     }
 
-    /// Like [`Self::tcp_listener`], with options.
+    /// Creates a listener like [`Self::tcp_listener`], with options.
     pub(crate) async fn listener(&self, address: SocketAddr, bind: Bind) -> io::Result<TcpListener> {
         self.run(move || {
-            let socket = Socket::new(
-                Domain::for_address(address),
-                Type::STREAM.nonblocking(),
-                Some(Protocol::TCP),
-            )?;
+            let socket = tcp_socket(address)?;
             socket.set_reuse_address(true)?;
             socket.set_reuse_port(bind.overlapping)?;
             if bind.foreign {
@@ -325,8 +315,9 @@ impl Namespace {
     /// # Errors
     /// As connect(2).
     pub async fn tcp_connect(&self, to: SocketAddr, from: Option<SocketAddr>) -> io::Result<TcpStream> {
-        self.connect_with(to, move |socket| {
-            from.map_or(Ok(()), |from| socket.bind(&from.into()))
+        self.connect_with(to, move |socket| match from {
+            Some(from) => socket.bind(&from.into()),
+            None => Ok(()),
         })
         .await
     }
@@ -352,11 +343,7 @@ impl Namespace {
     ) -> io::Result<TcpStream> {
         let socket: std::net::TcpStream = self
             .run(move || {
-                let socket = Socket::new(
-                    Domain::for_address(to),
-                    Type::STREAM.nonblocking(),
-                    Some(Protocol::TCP),
-                )?;
+                let socket = tcp_socket(to)?;
                 prepare(&socket)?;
                 set_tcp_options(&socket)?;
                 io::Result::Ok(socket.into())
@@ -388,7 +375,7 @@ impl Namespace {
         self.udp(bind, false).await
     }
 
-    /// Like [`Self::udp_socket`]. A `foreign` address need not be assigned in this namespace yet.
+    /// Creates a socket like [`Self::udp_socket`]. A `foreign` address need not be assigned in this namespace yet.
     pub(crate) async fn udp(&self, bind: SocketAddr, foreign: bool) -> io::Result<UdpSocket> {
         self.run(move || {
             let socket = Socket::new(
@@ -414,6 +401,20 @@ impl AsFd for Namespace {
     /// The namespace's file descriptor, for `IFLA_NET_NS_FD` and the like.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.netns.as_fd()
+    }
+}
+
+/// Creates a non-blocking TCP socket of the family of `address`, in the calling thread's namespace.
+pub(crate) fn tcp_socket(address: SocketAddr) -> io::Result<Socket> {
+    let domain = Domain::for_address(address);
+    Socket::new(domain, Type::STREAM.nonblocking(), Some(Protocol::TCP))
+}
+
+/// Returns the wildcard address of the family of `ip`.
+pub(crate) fn unspecified(ip: IpAddr) -> IpAddr {
+    match ip {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 

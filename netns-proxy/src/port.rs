@@ -36,9 +36,9 @@ pub(crate) struct Shared {
     pub balancer: Mutex<Balancer>,
     pub dialer: Arc<dyn Dialer>,
     pub metrics: PortMetrics,
-    /// The addresses that the kernel translates for it.
+    /// The addresses that the kernel translates for this port.
     pub fronts: Mutex<Vec<Front>>,
-    /// Notified when the balancer's view of a backend changes; `None` if the kernel translates nothing.
+    /// Gets the port when the balancer's view of a backend changes; `None` if the kernel translates nothing.
     pub changed: Option<UnboundedSender<Arc<Self>>>,
     /// The timer that notifies `changed` when the next backend pause ends.
     pub pause: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -55,7 +55,7 @@ type ListenerKey = (Protocol, ListenerScope, SocketAddr);
 pub(crate) struct ListenerRegistry(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 
 impl ListenerRegistry {
-    /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own`: whether `to` is an address of the connecting
+    /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own` says whether `to` is an address of the connecting
     /// namespace.
     pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
         let listened = self.0.read();
@@ -70,14 +70,14 @@ impl ListenerRegistry {
             (ListenerScope::Host, Ipv6Addr::UNSPECIFIED.into()),
         ];
         is_listened(ListenerScope::Node, to.ip())
-            || of_host.into_iter().any(|(place, ip)| is_listened(place, ip)) && is_own()
+            || (of_host.into_iter().any(|(place, ip)| is_listened(place, ip)) && is_own())
     }
 
-    /// Finds the port that listens at `to`: a cluster address if `inside`, else an address of this host.
-    pub fn port_at(&self, protocol: Protocol, to: SocketAddr, inside: bool) -> Option<Arc<Shared>> {
+    /// Finds the port that listens at `to`: a cluster address in the scope `Node`, else any address of this host.
+    pub fn port_at(&self, protocol: Protocol, to: SocketAddr, scope: ListenerScope) -> Option<Arc<Shared>> {
         let listened = self.0.read();
         let at = |place, ip| listened.get(&(protocol, place, SocketAddr::new(ip, to.port())));
-        let port = if inside {
+        let port = if scope == ListenerScope::Node {
             at(ListenerScope::Node, to.ip())
         } else {
             at(ListenerScope::External, to.ip())
@@ -105,7 +105,10 @@ impl Shared {
     /// Counts a client, unless it is outside the allowed ranges.
     pub fn visit(&self, client: IpAddr, via: Via) -> Option<Visit> {
         let is_admitted = self.balancer.lock().admits(client.to_canonical());
-        is_admitted.then(|| self.gate.enter(self.port, client, via))
+        if !is_admitted {
+            return None;
+        }
+        Some(self.gate.enter(self.port, client, via))
     }
 
     /// Returns the port's counters, including the kernel's.
@@ -190,7 +193,7 @@ impl Shared {
 pub(crate) struct ConnectionGuard {
     pub port: Arc<Shared>,
     pub load: Arc<Load>,
-    /// Covers both sockets of a TCP connection, once the backend has accepted it.
+    /// The descriptors for both sockets of a TCP connection, once the backend has accepted it.
     pub permit: Option<Permit>,
     pub visit: Option<Visit>,
 }
@@ -255,10 +258,10 @@ impl Environment {
         protocol: Protocol,
         address: SocketAddr,
     ) -> Result<(), Reserved> {
-        let guard = self.guard.read();
-        guard
-            .as_ref()
-            .map_or(Ok(()), |guard| guard.check(claimant, protocol, address))
+        match &*self.guard.read() {
+            Some(guard) => guard.check(claimant, protocol, address),
+            None => Ok(()),
+        }
     }
 }
 
@@ -329,7 +332,7 @@ impl RunningPort {
     fn wanted_listeners(&self, service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
         let is_deferred = self.shared.gate.fetch().is_some_and(|fetch| !fetch.has_arrived());
         let mut wanted = wanted_listeners(service, port, is_deferred || self.shared.holds());
-        // Only the backends tell whether a host-network pod needs that port.
+        // External addresses wait for the endpoints: only the backends tell whether a host-network pod needs that port.
         wanted.retain(|(place, _)| !is_deferred || *place != ListenerScope::External);
         wanted
     }
@@ -445,35 +448,35 @@ impl RunningPort {
     ) -> io::Result<Listener> {
         let namespace = environment.namespace(place);
         let shared = Arc::clone(&self.shared);
+        let inside = place == ListenerScope::Node;
+        let foreign = place == ListenerScope::External;
         match shared.protocol {
             Protocol::Tcp => {
                 let bind = Bind {
-                    foreign: place == ListenerScope::External,
+                    foreign,
                     overlapping: false,
                 };
                 let listen = |address| environment.listeners.listener(namespace, address, bind);
                 let listener = match listen(address).await {
-                    Err(error) if no_ipv6(&error, address) => listen(ipv4_instead(address)).await?,
+                    Err(error) if no_ipv6(&error, address) => {
+                        listen((Ipv4Addr::UNSPECIFIED, address.port()).into()).await?
+                    }
                     other => other?,
                 };
-                let inside = place == ListenerScope::Node;
-                Ok(Listener::Tcp(environment.workers.listen(
-                    listener.into(),
-                    &shared,
-                    inside,
-                )))
+                let id = environment.workers.listen(listener.into(), &shared, inside);
+                Ok(Listener::Tcp(id))
             }
             Protocol::Udp => {
-                let flows = Arc::new(udp::Flows::new(place == ListenerScope::Node));
-                let mut socket = udp::listen(namespace, address, place == ListenerScope::External).await?;
-                socket.inside = place == ListenerScope::Node;
+                let flows = Arc::new(udp::Flows::new(inside));
+                let mut socket = udp::listen(namespace, address, foreign).await?;
+                socket.inside = inside;
                 let task = Task::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
                 Ok(Listener::Udp { task, flows })
             }
         }
     }
 
-    /// Returns the state that its connections share.
+    /// Returns the state that the port's connections share.
     pub fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
@@ -495,17 +498,13 @@ impl RunningPort {
 }
 
 /// Whether binding a wildcard address failed because the machine has no IPv6.
-pub(crate) fn no_ipv6(error: &io::Error, address: SocketAddr) -> bool {
+fn no_ipv6(error: &io::Error, address: SocketAddr) -> bool {
     address.is_ipv6()
         && address.ip().is_unspecified()
         && matches!(
             error.raw_os_error(),
             Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)
         )
-}
-
-pub(crate) fn ipv4_instead(address: SocketAddr) -> SocketAddr {
-    SocketAddr::from(([0, 0, 0, 0], address.port()))
 }
 
 /// The cluster addresses of a port that the kernel may translate.
@@ -521,7 +520,7 @@ fn fronts(service: &Service, port: &Port) -> Vec<Front> {
     addresses.map(front).collect()
 }
 
-/// No backends, no listeners: a connection is then refused at once. A port that `holds` clients always listens.
+/// Returns a port's listeners. Without backends there are none, so a connection is refused at once, unless the port `holds` clients.
 fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(ListenerScope, SocketAddr)> {
     if port.backends.is_empty() && !holds {
         return Vec::new();
@@ -537,7 +536,7 @@ fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(Listene
             let all = match port.protocol {
                 // IPv4 too.
                 Protocol::Tcp => SocketAddr::from(([0_u16; 8], node_port)),
-                // One socket per family: each reports the destination address differently.
+                // UDP has one socket per family, because each reports the destination address differently.
                 Protocol::Udp if is_v6 => SocketAddr::from(([0_u16; 8], node_port)),
                 Protocol::Udp => SocketAddr::from(([0_u8; 4], node_port)),
             };

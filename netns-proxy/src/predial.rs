@@ -7,7 +7,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket},
     sync::{Arc, Weak},
 };
 
@@ -49,7 +49,7 @@ impl Predialer {
     /// Pre-dials for a connection from `client` to the cluster address `to`.
     pub async fn cluster_address(&self, client: SocketAddr, to: SocketAddr) -> Predial {
         match self.0.upgrade() {
-            Some(environment) => predial(&environment, client, to, true).await,
+            Some(environment) => predial(&environment, client, to, ListenerScope::Node).await,
             None => Predial::Proceed(None),
         }
     }
@@ -67,7 +67,7 @@ impl Predialer {
                 is_local: true,
             }) => {
                 let client = SocketAddr::new(local_source.unwrap_or(source), 0);
-                predial(&environment, client, to, false).await
+                predial(&environment, client, to, ListenerScope::Host).await
             }
             Ok(Route { source, .. }) => environment.dialer.predial_remote(source, to).await,
             // The connection itself will fail the same way.
@@ -82,21 +82,22 @@ impl Predialer {
         if !route(&environment, to.ip()).await.ok()?.is_local {
             return None;
         }
-        Some(predial(&environment, SocketAddr::new(client, 0), to, false).await)
+        Some(predial(&environment, SocketAddr::new(client, 0), to, ListenerScope::Host).await)
     }
 }
 
-async fn predial(environment: &Environment, client: SocketAddr, to: SocketAddr, inside: bool) -> Predial {
-    let place = if inside {
-        ListenerScope::Node
-    } else {
-        ListenerScope::Host
-    };
-    // Checked first: a listener moves from the inherited ones to the registered ones.
+async fn predial(
+    environment: &Environment,
+    client: SocketAddr,
+    to: SocketAddr,
+    place: ListenerScope,
+) -> Predial {
+    let inside = place == ListenerScope::Node;
+    // The inherited listeners are checked first, because a listener moves from them to the registered ones.
     let is_inherited = environment
         .listeners
         .is_unclaimed(environment.namespace(place), to);
-    let Some(port) = environment.listened.port_at(Protocol::Tcp, to, inside) else {
+    let Some(port) = environment.listened.port_at(Protocol::Tcp, to, place) else {
         return if is_inherited {
             Predial::NotReady
         } else {
@@ -128,10 +129,7 @@ async fn route(environment: &Arc<Environment>, to: IpAddr) -> io::Result<Route> 
         io::Result::Ok(socket.local_addr()?.ip())
     };
     let look_up = move || {
-        let source = source_from(match to {
-            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        })?;
+        let source = source_from(crate::netns::unspecified(to))?;
         // The route to a secondary IPv4 address has the primary one as its source.
         let is_local = source == to || to.is_ipv4() && source_from(to).is_ok();
         Ok(Route { source, is_local })

@@ -26,7 +26,7 @@ use rustix::{
 use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use skiff_sys::net::is_at_urgent_mark;
 
-/// Size of one read, and the amount read before splicing is considered.
+/// The size of one read, and the amount read before splicing is considered.
 const SCRATCH_BYTES: usize = 64 * 1024;
 /// Requested sizes of the first pipes (the limit for unprivileged users) and of further ones. A large segment fits into the former
 /// at once. The kernel counts pipes, even empty ones, against a per-user limit (`pipe-user-pages-soft`, 64 MiB by default), beyond
@@ -71,11 +71,13 @@ impl Pipe {
         }
         let permit = DESCRIPTORS.take(Pool::Cache, Holder::Process, 2).ok()?;
         let (read, write) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
-        let mut is_large = LARGE.fetch_add(1, Relaxed) < LARGE_PIPES;
-        is_large = is_large && fcntl_setpipe_size(&write, LARGE_PIPE_BYTES).is_ok();
+        let mut is_large = false;
+        if LARGE.fetch_add(1, Relaxed) < LARGE_PIPES {
+            is_large = fcntl_setpipe_size(&write, LARGE_PIPE_BYTES).is_ok();
+        }
         if !is_large {
             LARGE.fetch_sub(1, Relaxed);
-            // Smaller is slower, not wrong. With 64 KiB pages, a new pipe is larger already.
+            // A failure only makes the pipe slower. With 64 KiB pages, a new pipe is larger already.
             if fcntl_getpipe_size(&write).is_ok_and(|bytes| bytes < PIPE_BYTES) {
                 let _ = fcntl_setpipe_size(&write, PIPE_BYTES);
             }
@@ -133,7 +135,7 @@ pub(crate) struct End<'a> {
 pub(crate) enum Progress {
     /// Waits for one of the streams.
     Blocked,
-    /// Could continue, but yields to other connections.
+    /// The direction could continue, but yields to other connections.
     Again,
     /// End of file was passed on.
     Closed,
@@ -172,20 +174,18 @@ fn unless_blocked<T>(outcome: rustix::io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Reads the urgent byte from the source, which is at its mark, and sends it as urgent data. Returns false if it is announced but
-/// has not arrived; its arrival is another event.
+/// Reads the urgent byte from the source, which is at its mark, and sends it as urgent data. Returns false if the byte is announced but has
+/// not arrived; its arrival is another event.
 fn carry_urgent(from: &mut End<'_>, to: &mut End<'_>) -> io::Result<bool> {
     let mut byte = [0; 1];
     match recv(from.stream, &mut byte, RecvFlags::OOB) {
         Err(rustix::io::Errno::AGAIN) => return Ok(false),
-        // Already read.
+        // The urgent byte was already read.
         Err(_) => {}
         // Without room even for one byte it is lost, as urgent bytes are when the next one comes too soon.
-        Ok(_) => drop(unless_blocked(send(
-            to.stream,
-            &byte,
-            SendFlags::OOB | SendFlags::NOSIGNAL,
-        ))?),
+        Ok(_) => {
+            unless_blocked(send(to.stream, &byte, SendFlags::OOB | SendFlags::NOSIGNAL))?;
+        }
     }
     Ok(true)
 }
@@ -203,8 +203,8 @@ impl Direction {
                 State::Closed => return Ok(Progress::Closed),
                 State::Held { .. } => !to.ready.writable,
                 State::Splicing { inside, .. } if *inside > 0 => !to.ready.writable,
-                // A full destination could not take the next read.
                 State::Splicing { .. } => false,
+                // Copying also waits while the destination is full, because it could not take the next read.
                 State::Copying { .. } => !from.ready.readable || !to.ready.writable,
             };
             if waits {
@@ -236,8 +236,8 @@ impl Direction {
         Ok(Progress::Again)
     }
 
-    /// Like [`Self::copy_once`], for a source that sends urgent bytes. A read that begins at one loses it, so this reads only when it
-    /// knows the next byte. An empty source is not at a mark, but an urgent byte may arrive there before the read.
+    /// Copies like [`Self::copy_once`], from a source that sends urgent bytes. A read that begins at an urgent byte loses it, so this reads
+    /// only when it knows the next byte. An empty source is not at a mark, but an urgent byte may arrive there before the read.
     fn copy_with_urgent(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<()> {
         let has_input = unless_blocked(recv(from.stream, &mut [0; 1], RecvFlags::PEEK))?.is_some();
         let may_read = match is_at_urgent_mark(from.stream)? {

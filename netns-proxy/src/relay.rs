@@ -159,8 +159,8 @@ pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> i
             }
         }
         // A stream is not read after its end of file, so no call would return its error while the other side is silent.
-        if forward.is_closed() && first_failure.as_mut().poll(cx).is_ready()
-            || back.is_closed() && second_failure.as_mut().poll(cx).is_ready()
+        if (forward.is_closed() && first_failure.as_mut().poll(cx).is_ready())
+            || (back.is_closed() && second_failure.as_mut().poll(cx).is_ready())
         {
             return Poll::Ready(Ok(()));
         }

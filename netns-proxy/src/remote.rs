@@ -37,7 +37,7 @@ pub trait RemoteStream: AsyncRead + AsyncWrite + Send + Unpin {
     }
 }
 
-/// A path that needs no encryption.
+/// A plain socket is the stream on a path that needs no encryption.
 impl RemoteStream for TcpStream {}
 
 /// A connection to a backend.
@@ -224,7 +224,7 @@ fn fill(
             Poll::Pending if before == 0 => return Poll::Pending,
             Poll::Ready(Err(error)) if before == 0 => return Poll::Ready(Err(error)),
             Poll::Ready(Err(error)) => return Poll::Ready(Ok(Some(error))),
-            // The next read sees an end of file again.
+            // Stop with the bytes so far. An end of file is not lost, because the next read sees it again.
             Poll::Pending => break,
             Poll::Ready(Ok(())) if buffer.filled().len() == before || far.is_urgent() => break,
             Poll::Ready(Ok(())) => {}

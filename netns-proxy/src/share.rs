@@ -7,8 +7,8 @@ use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool, subtract};
 
 /// A fixed number of slots, with a limit per address.
 ///
-/// A few pods of one namespace can take all of them. So a quarter as many are reserved for the pods of namespaces that hold less
-/// than a sixteenth.
+/// A few pods of one namespace can take all slots. So a quarter as many are reserved for the pods of namespaces that hold less than a
+/// sixteenth.
 #[derive(Debug)]
 pub struct SlotLimiter {
     most: usize,
@@ -18,13 +18,12 @@ pub struct SlotLimiter {
     taken: Mutex<Usage>,
 }
 
-/// The slots in use.
 #[derive(Debug, Default)]
 struct Usage {
     all: usize,
-    /// Per holder that has any.
+    /// The number of slots of each holder that has any.
     by: HashMap<Holder, usize>,
-    /// The sums of the holders that are pods, by their namespace.
+    /// The number of slots that pods hold, by their namespace.
     by_namespace: HashMap<Holder, usize>,
 }
 
@@ -43,7 +42,7 @@ impl SlotLimiter {
         Self::with_cost(most, most_of_one, None)
     }
 
-    /// Like [`Self::new`], but each slot also draws `descriptors` from a pool of the process's budget.
+    /// Creates slots like [`Self::new`], each of which also draws `descriptors` from a pool of the process's budget.
     pub fn budgeted(most: usize, most_of_one: usize, pool: Pool, descriptors: usize) -> Arc<Self> {
         Self::with_cost(most, most_of_one, Some((pool, descriptors)))
     }
@@ -62,7 +61,7 @@ impl SlotLimiter {
         self.take_for(Holder::pod(whose))
     }
 
-    /// Like [`Self::take`], for any holder.
+    /// Takes a slot like [`Self::take`], for any holder.
     pub fn take_for(self: &Arc<Self>, whose: Holder) -> Option<Share> {
         let namespace = whose.pod_namespace();
         let mut taken = self.taken.lock();
@@ -74,10 +73,10 @@ impl SlotLimiter {
         if own >= self.most_of_one || (taken.all >= self.most && !namespace.is_some_and(may_use_reserve)) {
             return None;
         }
-        let permit = self
-            .cost
-            .map(|(pool, count)| DESCRIPTORS.take(pool, whose, count));
-        let permit = permit.transpose().ok()?;
+        let permit = match self.cost {
+            Some((pool, count)) => Some(DESCRIPTORS.take(pool, whose, count).ok()?),
+            None => None,
+        };
         taken.all += 1;
         taken.by.insert(whose, own + 1);
         if let Some(namespace) = namespace {

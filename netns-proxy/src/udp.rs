@@ -31,7 +31,7 @@ use crate::{
     accept::is_local_failure,
     balance::Requester,
     metrics::add,
-    netns::Namespace,
+    netns::{Namespace, unspecified},
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, SlotLimiter},
@@ -44,13 +44,13 @@ pub(crate) const IDLE: Duration = Duration::from_secs(60);
 /// Flows per listener: each costs a descriptor.
 const MAX_FLOWS: usize = 8192;
 
-/// Flows per client address: a flood from many ports of one pod leaves room for the others.
+/// The limit on the flows of one client address, so that a flood from many ports of one pod leaves room for the others.
 const MAX_FLOWS_PER_CLIENT: usize = 2048;
 
-/// A client with this many flows evicts only its own.
+/// The number of flows from which a client evicts only its own.
 const HEAVY_CLIENT: usize = 64;
 
-/// When no slot is free, flows that have been idle this long are evicted: resolvers start one per query.
+/// The idle time after which a flow may be evicted when no slot is free. It is short, because resolvers start a flow per query.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// Interval between eviction scans, so that a flood does not cause a scan of all flows per datagram.
@@ -62,9 +62,9 @@ const TURNS: usize = 64;
 /// A listening UDP socket that replies from the address that the client sent to.
 pub(crate) struct ServiceSocket {
     socket: UdpSocket,
-    /// Whether it is bound to all addresses; each datagram then carries its destination address.
+    /// Whether the socket is bound to all addresses; each datagram then carries its destination address.
     wildcard: bool,
-    /// Whether it is at a cluster address.
+    /// Whether the socket is at a cluster address.
     pub inside: bool,
 }
 
@@ -218,7 +218,7 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
-    /// `inside`: the listener is at a cluster address.
+    /// Creates an empty table. `inside` says that the listener is at a cluster address.
     pub fn new(inside: bool) -> Self {
         let pool = if inside { Pool::ClusterIp } else { Pool::HostUdp };
         Self {
@@ -237,10 +237,11 @@ impl Flows {
     /// Takes a slot for another flow of `client`.
     fn place(&self, table: &mut HashMap<Key, Flow>, client: IpAddr) -> Option<Share> {
         let client = (self.holder)(client);
-        self.shares.take_for(client).or_else(|| {
-            self.make_room(table, client);
-            self.shares.take_for(client)
-        })
+        if let Some(share) = self.shares.take_for(client) {
+            return Some(share);
+        }
+        self.make_room(table, client);
+        self.shares.take_for(client)
     }
 
     /// Evicts the longest idle flows, an eighth at most: the client's own if it has many.
@@ -275,7 +276,7 @@ impl Flows {
 }
 
 enum Received {
-    /// Forwarded on its flow, or dropped.
+    /// The datagram was forwarded on its flow, or dropped.
     Done,
     /// The first datagram of a new flow that is admitted.
     First(Key, Share, Box<[u8]>),
@@ -369,7 +370,7 @@ async fn begin(
     };
     let Some(load) = picked else { return };
     let backend = load.address;
-    // Owns the count from here on, even if the flow is denied.
+    // The guard owns the backend's count from here on, even if the flow is denied.
     let held = ConnectionGuard::new(port, load);
     if !port.dialer.allows(crate::Protocol::Udp, key.client, backend) {
         return;
@@ -414,10 +415,7 @@ async fn begin(
 }
 
 async fn connect(port: &Shared, client: IpAddr, backend: SocketAddr) -> io::Result<UdpSocket> {
-    let any = match backend.ip() {
-        IpAddr::V4(_) => SocketAddr::from(([0_u8; 4], 0)),
-        IpAddr::V6(_) => SocketAddr::from(([0_u16; 8], 0)),
-    };
+    let any = SocketAddr::new(unspecified(backend.ip()), 0);
     let namespace = port.dialer.origin(client, backend.ip());
     let socket = namespace.udp_socket(any).await?;
     socket.connect(backend)?;
@@ -442,7 +440,7 @@ async fn answers(
         let deadline = *used.lock() + IDLE;
         match timeout_at(deadline, readable(&from_backend)).await {
             Ok(Ok(())) => {}
-            // Nothing listens there (ICMP).
+            // An ICMP error says that nothing listens at the backend's address.
             Ok(Err(error)) => {
                 debug!(service = %port.service, backend = %held.load.address, %error, "UDP backend refused");
                 port.failed(held.load.address);
@@ -463,7 +461,7 @@ async fn answers(
         match received {
             Ok(()) => *used.lock() = Instant::now(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            // Handled by `readable`.
+            // `readable` handles the socket's errors.
             Err(_) => {}
         }
         tokio::task::consume_budget().await;

@@ -7,9 +7,9 @@ use rand::{Rng, seq::IndexedRandom as _};
 /// Backends that together get a share of the flows. The share of a group without members is dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WeightedGroup {
-    /// Its share, relative to the other groups'.
+    /// The group's share, relative to those of the other groups.
     pub weight: u32,
-    /// The addresses of its backends.
+    /// The addresses of the group's backends.
     pub members: HashSet<SocketAddr>,
 }
 

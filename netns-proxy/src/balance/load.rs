@@ -5,8 +5,8 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
 
-/// Consecutive connections that a backend resets without answering before it is paused too. A server that refuses one client, or that
-/// is restarting, resets fewer.
+/// The number of consecutive connections that a backend may reset without answering before it is paused. A server that refuses one client,
+/// or that is restarting, resets fewer.
 pub(super) const MAX_RESETS: u32 = 3;
 
 /// The lock-free connection counters of one backend.
@@ -15,17 +15,17 @@ pub(crate) struct Load {
     pub address: SocketAddr,
     /// Open connections (or UDP flows).
     pub in_flight: AtomicU32,
-    /// Total connections assigned. Breaks ties, so that short exchanges spread evenly too.
+    /// The total of connections assigned. It breaks ties, so that short exchanges spread evenly too.
     pub(super) given: AtomicU64,
-    /// Connections assigned since it became a backend.
+    /// The connections assigned since the address became a backend.
     pub connections: AtomicU64,
     /// Consecutive failures.
     pub(super) failures: AtomicU32,
-    /// Consecutive connections that it accepted and reset without an answer.
+    /// The consecutive connections that the backend accepted and reset without an answer.
     pub(super) resets: AtomicU32,
-    /// The number of connections that the kernel had assigned to it at the last such reset.
+    /// The number of connections that the kernel had assigned to the backend at its last reset.
     given_at_reset: AtomicU64,
-    /// It was added during a wake, and has accepted no connection yet.
+    /// Whether the backend was added during a wake, and has accepted no connection yet.
     pub(super) is_starting: AtomicBool,
 }
 
@@ -48,26 +48,26 @@ impl Load {
         self.failures.load(Relaxed) > 0
     }
 
-    /// Whether it is expected to accept the next connection.
+    /// Whether the backend is expected to accept the next connection.
     pub fn is_proven(&self) -> bool {
         !self.has_failed() && !self.is_starting.load(Relaxed)
     }
 
-    /// Whether it resets the connections that it accepts.
+    /// Whether the backend resets the connections that it accepts.
     pub fn resets(&self) -> bool {
         self.resets.load(Relaxed) >= MAX_RESETS
     }
 
-    /// Records that it sent data on a connection.
+    /// Records that the backend sent data on a connection.
     pub fn answered(&self) {
-        // Usually only a read, so the cache line stays shared between threads.
+        // The usual case only reads the counter, so its cache line stays shared between threads.
         if self.resets.load(Relaxed) > 0 {
             self.resets.store(0, Relaxed);
         }
     }
 
-    /// Records a reset at a point when the kernel had assigned it `given` connections. If more than `between` were assigned since the
-    /// last reset, it has answered some.
+    /// Records a reset at a point when the kernel had assigned the backend `given` connections. If more than `between` were assigned since
+    /// the last reset, the backend has answered some.
     pub fn reset_after(&self, given: u64, between: u64) {
         let before = self.given_at_reset.swap(given, Relaxed);
         if given.saturating_sub(before) > between {

@@ -27,7 +27,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Affinity entries are swept when their number has doubled since the last sweep, beginning here.
 const FIRST_SWEEP: usize = 1024;
 
-/// Random draws of two backends of the best class before a full scan: enough when few are paused or terminating.
+/// The random draws of two backends of the best class before a full scan: enough when few are paused or terminating.
 const MAX_DRAWS: u32 = 4;
 
 #[derive(Debug)]
@@ -35,12 +35,12 @@ struct Candidate {
     load: Arc<Load>,
     terminating: bool,
     paused_until: Option<Instant>,
-    /// Whether it gets its share of the connections to cluster addresses from the kernel's round robin.
+    /// Whether the backend gets its share of the connections to cluster addresses from the kernel's round robin.
     has_turns: bool,
 }
 
 impl Candidate {
-    /// Counts a connection on it.
+    /// Counts a connection on this backend.
     fn assign(&self) -> Arc<Load> {
         self.load.in_flight.fetch_add(1, Relaxed);
         self.load.given.fetch_add(1, Relaxed);
@@ -48,7 +48,7 @@ impl Candidate {
         Arc::clone(&self.load)
     }
 
-    /// Whether it is skipped at `now`, provided that there is another backend.
+    /// Whether this backend is skipped at `now`, provided that there is another.
     fn pauses(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| until > now)
     }
@@ -65,7 +65,7 @@ struct Preference {
 pub(crate) struct Requester {
     /// Address of the client.
     pub client: IpAddr,
-    /// Whether it connects to a cluster address, where backends with turns get connections without being picked.
+    /// Whether the client connects to a cluster address, where backends with turns get connections without being picked.
     pub inside: bool,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Requester {
 pub(crate) struct Balancer {
     /// The allowed client ranges; `None` allows all.
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
-    /// For UDP; empty if all backends are alike.
+    /// The groups among which UDP flows are split; empty if all backends are alike.
     pub groups: Vec<crate::WeightedGroup>,
     /// Whether new backends get turns only after they have accepted a connection: they may not listen yet.
     pub is_waking: bool,
@@ -168,7 +168,10 @@ impl Balancer {
     /// Counts a connection on `backend`, if it is ready and not paused.
     pub fn pick_address(&mut self, backend: SocketAddr, now: Instant) -> Option<Arc<Load>> {
         let candidate = self.candidate(backend)?;
-        (!candidate.terminating && !candidate.pauses(now)).then(|| candidate.assign())
+        if candidate.terminating || candidate.pauses(now) {
+            return None;
+        }
+        Some(candidate.assign())
     }
 
     fn preferred(&self, client: IpAddr, tried: &[SocketAddr], now: Instant) -> Option<usize> {
@@ -242,7 +245,7 @@ impl Balancer {
         }
     }
 
-    /// Records that the backend accepted the connection. May be skipped if it [is proven](Load::is_proven).
+    /// Records that the backend accepted the connection. The call may be skipped if the backend [is proven](Load::is_proven).
     pub fn succeeded(&mut self, backend: &Load) {
         backend.failures.store(0, Relaxed);
         backend.is_starting.store(false, Relaxed);
@@ -260,7 +263,7 @@ impl Balancer {
         self.forget_preferences(backend);
     }
 
-    /// Records that the backend accepted a connection and reset it without answering. Several consecutive resets pause it. A
+    /// Records that the backend accepted a connection and reset it without answering. Several consecutive resets pause the backend. A
     /// successful connect does not end the streak; an [answer](Load::answered) does.
     pub fn reset(&mut self, backend: SocketAddr, now: Instant) {
         let Some(candidate) = self.candidate(backend) else {

@@ -11,9 +11,9 @@ use super::{Balancer, MAX_PAUSE};
 use crate::{Protocol, kernel::Turns};
 
 impl Balancer {
-    /// Returns the backends for the kernel's round robin: ready ones that it reaches and that have not failed since their last
-    /// successful connection. Those with fewer connections get more turns (`carried`: the connections that the kernel forwards). Also
-    /// returns when to call again, if a pause will end. With client affinity no backend gets turns.
+    /// Returns the backends for the kernel's round robin: ready ones that the kernel reaches and that have not failed since their last
+    /// successful connection. Backends with fewer connections get more turns (`carried` counts those that the kernel forwards). The second
+    /// result is when to call again, if a pause will end. With client affinity no backend gets turns.
     ///
     /// For UDP the proxy cannot substitute for the kernel: another node's policy knows the client's address, not the proxy's. So a
     /// backend regains its turns after its pause, or at once if all are paused, and is healthy after a further [`MAX_PAUSE`] without
@@ -55,7 +55,7 @@ impl Balancer {
             if pauses && !(is_udp && all_pause) {
                 continue;
             }
-            let is_sound = is_udp || load.is_proven() && !load.resets();
+            let is_sound = is_udp || (load.is_proven() && !load.resets());
             match load.address {
                 SocketAddr::V4(address) if is_sound && reaches(load.address.ip()) => {
                     candidate.has_turns = true;
@@ -81,7 +81,7 @@ impl Balancer {
 /// Computes turns from the backends' in-flight counts: one each if the counts are alike, up to four times as many for a backend below
 /// the mean. Each of `others` gets the mean share.
 pub(super) fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
-    /// Differences between counts below this are noise.
+    /// The count below which differences are noise.
     const FEW: u64 = 8;
     let counted: Vec<u64> = in_flight.iter().map(|count| (*count).max(FEW)).collect();
     let mean = counted.iter().sum::<u64>() / (counted.len() as u64).max(1);

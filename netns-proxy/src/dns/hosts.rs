@@ -6,12 +6,12 @@ use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::PTR};
 
 use super::zone::{Answer, reverse_address};
 
-/// Addresses of one name, and names of one address. A block list has thousands of names for `0.0.0.0`.
+/// The limit on the addresses of one name, and on the names of one address. A block list has thousands of names for `0.0.0.0`.
 const MAX_RECORDS: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Hosts {
-    /// Seconds.
+    /// The TTL of the records, in seconds.
     pub ttl: u32,
     addresses: HashMap<Name, Vec<IpAddr>>,
     names: HashMap<IpAddr, Vec<Name>>,
@@ -25,20 +25,17 @@ impl Hosts {
         }
     }
 
-    /// Adds an address record and, with `reverse`, a PTR record.
-    pub fn insert(&mut self, name: Name, address: IpAddr, reverse: bool) {
-        fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
-            if list.len() < MAX_RECORDS && !list.contains(&item) {
-                list.push(item);
-            }
-        }
-        if reverse {
-            add(self.names.entry(address).or_default(), name.clone());
-        }
+    /// Adds an address record and a PTR record.
+    pub fn insert(&mut self, name: Name, address: IpAddr) {
+        add(self.names.entry(address).or_default(), name.clone());
+        self.insert_without_ptr(name, address);
+    }
+
+    pub fn insert_without_ptr(&mut self, name: Name, address: IpAddr) {
         add(self.addresses.entry(name).or_default(), address);
     }
 
-    /// Returns `None` for an unknown name, and no records for a known one that lacks this type.
+    /// Looks up a name. Returns `None` for an unknown name, and no records for a known one that lacks this type.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Option<Answer> {
         let data: Vec<RData> = if kind == RecordType::PTR {
             let names = self.names.get(&reverse_address(name)?)?;
@@ -58,6 +55,12 @@ impl Hosts {
             answers: records.filter(|record| record.record_type() == kind).collect(),
             additionals: Vec::new(),
         })
+    }
+}
+
+fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    if list.len() < MAX_RECORDS && !list.contains(&item) {
+        list.push(item);
     }
 }
 

@@ -42,11 +42,11 @@ pub struct ServiceRecord {
     pub endpoints: Vec<Endpoint>,
     /// Ports of the cluster addresses.
     pub ports: Vec<NamedPort>,
-    /// Set while `endpoints` is incomplete. Queries for the service's names wait for it.
+    /// The request for the endpoints, while `endpoints` is incomplete. Queries for the service's names wait for it.
     pub fetch: Option<Arc<Fetch>>,
 }
 
-/// Returns the request for the headless services that have an address, unless they are known. The flag says that it is a node's.
+/// Returns the request for the headless services that have an address, unless they are known. The flag says that the address is a node's.
 pub type AddressFetcher = Box<dyn Fn(IpAddr, bool) -> Option<Arc<Fetch>> + Send + Sync>;
 
 /// A port for SRV: name, protocol, port.
@@ -70,7 +70,7 @@ impl ServiceRecord {
         self.ports.iter().chain(of_endpoints)
     }
 
-    /// Whether its name resolves.
+    /// Whether the service's name resolves.
     fn has_name(&self) -> bool {
         self.external_name.is_some() || !self.addresses.is_empty() || !self.endpoints.is_empty()
     }
@@ -162,8 +162,8 @@ impl Dns {
         *self.server.custom.write() = custom;
     }
 
-    /// Replaces the names of nodes, of which this one is `own`. Each gets its first address of either family, except loopback, which
-    /// would lead a pod to itself.
+    /// Replaces the names of nodes, of which this one is `own`. Each name gets its node's first address of either family, except loopback,
+    /// which would lead a pod to itself.
     pub fn set_nodes<'a>(&self, own: &str, nodes: impl Iterator<Item = (&'a str, &'a [IpAddr])>) {
         let mut table = hosts::Hosts::new(NODE_TTL);
         for (node, addresses) in nodes.filter(|(node, _)| *node != HOST_NAME) {
@@ -174,12 +174,12 @@ impl Dns {
             };
             for &address in [true, false].into_iter().filter_map(first) {
                 if let Some(name) = hosts::absolute(node) {
-                    table.insert(name, address, true);
+                    table.insert(name, address);
                 }
                 if node == own
                     && let Some(name) = hosts::absolute(HOST_NAME)
                 {
-                    table.insert(name, address, false);
+                    table.insert_without_ptr(name, address);
                 }
             }
         }

@@ -59,13 +59,20 @@ pub(crate) struct Server {
     upstream: Upstream,
 }
 
+/// Distinguishes the two lookups of a question, which waits for endpoints only once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    First,
+    AfterFetch,
+}
+
 /// The result of a zone lookup.
 enum Lookup {
-    /// A complete answer.
+    /// The answer is complete.
     Ready(Message),
-    /// Needs upstream servers.
+    /// The answer needs upstream servers.
     Upstream(Box<Partial>),
-    /// Needs endpoints, after which this question is looked up again.
+    /// The answer needs endpoints, after which this question is looked up again.
     Deferred(Arc<Fetch>, Box<Message>),
 }
 
@@ -103,7 +110,7 @@ impl Server {
                 continue;
             };
             let limit = payload(question.as_ref().ok());
-            match self.look_up(question, true) {
+            match self.look_up(question, Pass::First) {
                 Lookup::Ready(answer) => send(&socket, client, &answer, limit).await,
                 lookup => {
                     let (server, socket) = (Arc::clone(&self), Arc::clone(&socket));
@@ -151,20 +158,20 @@ impl Server {
             let Some(question) = parse(&buffer) else {
                 return Ok(());
             };
-            let answer = self.finish(client, self.look_up(question, true)).await;
+            let answer = self.finish(client, self.look_up(question, Pass::First)).await;
             let bytes = encode(&answer, u16::MAX);
             let mut framed = Vec::with_capacity(bytes.len() + 2);
             framed.extend(u16::try_from(bytes.len()).unwrap_or(0).to_be_bytes());
             framed.extend(bytes);
             timeout(IDLE, stream.write_all(&framed)).await??;
-            // The records are no longer updated.
+            // A draining process closes the connection, because its records are not updated any more.
             if succession::phase() == Phase::Draining {
                 return Ok(());
             }
         }
     }
 
-    /// Waits for whatever a lookup lacks.
+    /// Completes a lookup by waiting for the endpoints or the upstream answer that it lacks.
     async fn finish(&self, client: IpAddr, mut lookup: Lookup) -> Message {
         loop {
             match lookup {
@@ -175,7 +182,7 @@ impl Server {
                     if let Some(_share) = self.deferred.take(client) {
                         fetch.wait_for(FETCH_TIMEOUT).await;
                     }
-                    lookup = self.look_up(Ok(*question), false);
+                    lookup = self.look_up(Ok(*question), Pass::AfterFetch);
                 }
             }
         }
@@ -188,35 +195,31 @@ impl Server {
     }
 
     /// Answers from the zone as far as possible.
-    fn look_up(&self, question: Result<Message, Message>, may_wait: bool) -> Lookup {
+    fn look_up(&self, question: Result<Message, Message>, pass: Pass) -> Lookup {
         let question = match question {
             Ok(question) => question,
             Err(refusal) => return Lookup::Ready(refusal),
         };
-        let mut answer = response(&question, ResponseCode::NoError);
         let [query] = question.queries.as_slice() else {
-            answer.metadata.response_code = ResponseCode::FormErr;
-            return Lookup::Ready(answer);
+            return Lookup::Ready(response(&question, ResponseCode::FormErr));
         };
         if question.metadata.op_code != OpCode::Query {
-            answer.metadata.response_code = ResponseCode::NotImp;
-            return Lookup::Ready(answer);
+            return Lookup::Ready(response(&question, ResponseCode::NotImp));
         }
         if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
-            answer.metadata.response_code = ResponseCode::BADVERS;
-            return Lookup::Ready(answer);
+            return Lookup::Ready(response(&question, ResponseCode::BADVERS));
         }
         if query.query_class() != DNSClass::IN {
-            answer.metadata.response_code = ResponseCode::Refused;
-            return Lookup::Ready(answer);
+            return Lookup::Ready(response(&question, ResponseCode::Refused));
         }
+        let mut answer = response(&question, ResponseCode::NoError);
         let (zone, custom, nodes) = (self.zone.read(), self.custom.read(), self.nodes.read());
         let mut name = query.name().clone();
         for _ in 0..MAX_ALIASES {
             let Some(route) = custom.route(&zone, &nodes, &name, query.query_type()) else {
                 break;
             };
-            if may_wait
+            if pass == Pass::First
                 && query.query_type() == RecordType::PTR
                 && !zone.is_complete()
                 && let Some(fetch) = self.fetch_address(&route.name, &nodes)
@@ -254,7 +257,9 @@ impl Server {
                     answer.add_additionals(additionals);
                     ResponseCode::NoError
                 }
-                Answer::Deferred(fetch) if may_wait => return Lookup::Deferred(fetch, Box::new(question)),
+                Answer::Deferred(fetch) if pass == Pass::First => {
+                    return Lookup::Deferred(fetch, Box::new(question));
+                }
                 Answer::NotYet | Answer::Deferred(_) => ResponseCode::ServFail,
                 negative => {
                     answer.metadata.authoritative = true;
@@ -308,7 +313,7 @@ fn parse(bytes: &[u8]) -> Option<Result<Message, Message>> {
     match Message::from_vec(bytes) {
         Ok(message) if message.metadata.message_type == MessageType::Query => Some(Ok(message)),
         Ok(_) => None,
-        // Needs a whole header, and must not be a response: two such servers would loop forever.
+        // FORMERR is sent only for a whole header that is not a response's: two such servers would otherwise loop forever.
         Err(_) if bytes.len() >= 12 && bytes[2] & 0x80 == 0 => {
             let id = u16::from_be_bytes([bytes[0], bytes[1]]);
             Some(Err(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)))
@@ -346,9 +351,8 @@ fn payload(question: Option<&Message>) -> u16 {
     asked.unwrap_or(PLAIN_PAYLOAD).clamp(PLAIN_PAYLOAD, MAX_PAYLOAD)
 }
 
-/// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as needed, which
-/// sets the truncation bit (RFC 2181, section 9). So does dropping DNSSEC proofs, or the records needed to cache a negative
-/// answer.
+/// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as needed, which sets the
+/// truncation bit (RFC 2181, section 9). Dropping DNSSEC proofs, or the records needed to cache a negative answer, sets it too.
 fn encode(answer: &Message, limit: u16) -> Vec<u8> {
     let bytes = answer.to_vec().unwrap_or_else(|error| {
         debug!(%error, "DNS answer cannot be encoded");

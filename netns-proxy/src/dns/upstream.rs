@@ -28,7 +28,10 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{netns::Namespace, share::SlotLimiter};
+use crate::{
+    netns::{Namespace, unspecified},
+    share::SlotLimiter,
+};
 
 /// Limits on concurrent queries, in total and per client. Further ones get SERVFAIL at once.
 const MAX_QUERIES: usize = 1024;
@@ -38,18 +41,18 @@ const MAX_QUERIES_PER_CLIENT: usize = 256;
 const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// The servers that one query has time for.
+/// The number of servers that one query has time for.
 const SERVERS_PER_QUERY: usize = (TOTAL_TIMEOUT.as_millis() / SERVER_TIMEOUT.as_millis()) as usize;
-/// How long a server that has timed out is asked last, in a longer list. A shorter one keeps its order: one slow name must not send
-/// all others to a fallback that does not know them.
+/// How long a server that has timed out is asked last, in a list longer than [`SERVERS_PER_QUERY`]. A shorter list keeps its order: one
+/// slow name must not send all others to a fallback that does not know them.
 const SILENT_PENALTY: Duration = Duration::from_secs(30);
 
-/// Larger answers are not cached. One over TCP can have 4,000 records, which take a megabyte once parsed.
+/// Limits on a cached answer. An answer over TCP can have 4,000 records, which take a megabyte once parsed.
 const MAX_CACHED_RECORDS: usize = 32;
 const MAX_CACHED_BYTES: usize = 2048;
-/// Cache entries; most are a few hundred bytes.
+/// The number of cache entries; most take a few hundred bytes.
 const CACHE_ENTRIES: usize = 2048;
-/// Caps the time in the cache, whatever the answer's TTL.
+/// The longest time in the cache, whatever the answer's TTL.
 const MAX_CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The payload that fits into one unfragmented datagram on any path (DNS flag day 2020).
@@ -62,7 +65,7 @@ const FAILURE_TTL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
     pub address: SocketAddr,
-    /// The address in the node namespace from which a pod or Service is queried; `None`: use the host's namespace.
+    /// The address in the node namespace from which a pod or Service is queried; with `None` the query leaves the host's namespace.
     pub source: Option<IpAddr>,
 }
 
@@ -102,7 +105,7 @@ struct CacheEntry {
 
 #[derive(Default)]
 struct Servers {
-    /// Length and mtime of the file that they were read from.
+    /// The length and mtime of the file that the addresses were read from.
     version: Option<(u64, SystemTime)>,
     addresses: Arc<[Target]>,
 }
@@ -120,7 +123,7 @@ pub(crate) struct Upstream {
     /// The queries that wait for stub domains. Each holds a slot.
     pending: Mutex<HashMap<Key, Pending>>,
     slots: Arc<SlotLimiter>,
-    /// Stub domains get only half of the slots, so that a silent one leaves room for other names.
+    /// The slots for stub domains. They get only half of all slots, so that a silent stub domain leaves room for other names.
     stub_slots: Arc<SlotLimiter>,
     /// The last timeout of each server that has not answered since.
     timed_out: Mutex<HashMap<Target, Instant>>,
@@ -177,7 +180,8 @@ impl Upstream {
         Some(message)
     }
 
-    /// Shares one exchange among equal queries. A query that a server sends back here therefore waits, and does not go round again.
+    /// Queries a stub domain, sharing one exchange among equal queries. A query that a server sends back here therefore waits, and does not
+    /// go round again.
     async fn ask_stub(&self, client: IpAddr, stub: &Stub, key: &Key, query: &Query) -> Option<Message> {
         let pending = Arc::clone(self.pending.lock().entry(key.clone()).or_default());
         let exchange = || async move {
@@ -231,7 +235,7 @@ impl Upstream {
         );
     }
 
-    /// Returns the servers that the file currently lists.
+    /// Returns the servers that `resolv.conf` currently lists.
     fn servers(&self) -> Arc<[Target]> {
         let version = std::fs::metadata(&self.resolv_conf)
             .and_then(|meta| Ok((meta.len(), meta.modified()?)))
@@ -310,10 +314,7 @@ impl Upstream {
         let (server, from) = (target.address, target.source.map(|ip| SocketAddr::new(ip, 0)));
         let namespace = if from.is_some() { &self.node } else { &self.host };
         // A separate socket has its own port, so an answer cannot be forged by guessing the ID alone.
-        let any = match server.ip() {
-            IpAddr::V4(_) => SocketAddr::from(([0_u8; 4], 0)),
-            IpAddr::V6(_) => SocketAddr::from(([0_u16; 8], 0)),
-        };
+        let any = SocketAddr::new(unspecified(server.ip()), 0);
         let question = question(query, dnssec);
         let bytes = question.to_vec().map_err(io::Error::other)?;
         let socket = namespace.udp_socket(from.unwrap_or(any)).await?;
@@ -330,18 +331,13 @@ impl Upstream {
             match Message::from_vec(&buffer[..length]) {
                 Ok(answer) if !answers(&answer, &question) => {}
                 Ok(answer) if !answer.metadata.truncation => return Ok(answer),
-                // Truncated, or unparsable because it was: fetch the whole answer over TCP.
+                // The answer is truncated, or unparsable because it was, so fetch the whole answer over TCP.
                 _ => break,
             }
         }
         let mut stream = namespace.tcp_connect(server, from).await?;
-        stream
-            .write_all(
-                &u16::try_from(bytes.len())
-                    .map_err(io::Error::other)?
-                    .to_be_bytes(),
-            )
-            .await?;
+        let prefix = u16::try_from(bytes.len()).map_err(io::Error::other)?;
+        stream.write_all(&prefix.to_be_bytes()).await?;
         stream.write_all(&bytes).await?;
         let length = stream.read_u16().await?;
         buffer.resize(usize::from(length), 0);
@@ -574,7 +570,7 @@ mod tests {
         let server = async {
             let mut buffer = [0_u8; 512];
             let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
-            // The flag of a response.
+            // Set the QR bit, which makes the query a response.
             buffer[2] |= 0x80;
             let (looped, sent) = tokio::join!(
                 upstream.resolve(CLIENT, &query, false, Some(&stub)),

@@ -14,7 +14,7 @@ use crate::succession;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_REPEAT: Duration = Duration::from_millis(50);
-/// Limits the load that a denied client puts on the servers.
+/// The delay before a denied client's next demand, which limits the load that the client puts on the servers.
 const DELAY_AFTER_DENIAL: Duration = Duration::from_millis(250);
 
 /// A request to wake a Service. It is repeated while its clients wait, also if it is dropped without an answer.
@@ -50,7 +50,7 @@ impl Demand {
 /// The port and the client of a demand.
 pub(super) type Key = (u16, Option<IpAddr>);
 
-/// Gets a value when a verdict ends the hold.
+/// The receiver of the error with which a verdict ends a hold.
 pub(super) type Refusal = watch::Receiver<Option<HoldError>>;
 
 struct Asker {
@@ -58,7 +58,7 @@ struct Asker {
     _task: AbortOnDropHandle<()>,
 }
 
-/// One task per distinct demand of a Service, shared by the clients that it speaks for.
+/// The tasks that repeat a Service's demands: one per distinct demand, shared by all clients with that demand.
 #[derive(Default)]
 pub(super) struct Askers(HashMap<Key, Asker>);
 

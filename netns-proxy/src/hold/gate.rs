@@ -20,7 +20,7 @@ use crate::Fetch;
 const DENIAL_TTL: Duration = Duration::from_secs(2);
 const MAX_DENIALS: usize = 256;
 
-/// The settings of a Service that may sleep.
+/// The hold settings of a Service that may sleep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The longest time for which a client is held.
@@ -29,13 +29,13 @@ pub struct Settings {
     pub excluded: Vec<IpNet>,
 }
 
-/// Counts the clients of a Service, and holds them if it has [`Settings`]. Every Service has one, so that connections which are older
-/// than the settings count too.
+/// Counts the clients of a Service, and holds them if the Service has [`Settings`]. Every Service has a gate, so that connections which are
+/// older than the settings count too.
 pub struct Gate {
     pub(crate) service: String,
     pub(super) gates: Arc<Gates>,
     pub(super) state: Mutex<State>,
-    /// Tells held clients to try again. Each has one receiver.
+    /// Tells held clients to try again. Each held client has one receiver.
     pub(super) retry: watch::Sender<()>,
     pub(super) pacer: Pacer,
 }
@@ -43,14 +43,14 @@ pub struct Gate {
 pub(super) struct State {
     pub settings: Option<Settings>,
     fetch: Option<Arc<Fetch>>,
-    /// The counted visits.
+    /// The number of counted visits.
     pub open: usize,
-    /// The held visits that have not half-closed.
+    /// The number of held visits that have not half-closed.
     pub held: usize,
     pub last_used: Instant,
     pub backends_changed: Instant,
     pub askers: Askers,
-    /// Ended holds, by their metric label.
+    /// The number of ended holds, by their metric label.
     pub outcomes: BTreeMap<&'static str, u64>,
     denials: HashMap<(u16, IpAddr), Instant>,
 }
@@ -101,14 +101,14 @@ impl Gate {
     /// deadlines.
     pub fn configure(&self, settings: Option<Settings>) {
         let mut state = self.state.lock();
-        // The kernel has recorded nothing so far.
+        // The idle time starts with the first settings, because the kernel has recorded nothing so far.
         if std::mem::replace(&mut state.settings, settings).is_none() {
             state.last_used = Instant::now();
         }
     }
 
-    /// Makes clients wait for the Service's endpoints. From the next [`Proxy::set`](crate::Proxy::set) on, its cluster addresses and node
-    /// ports listen without backends.
+    /// Makes clients wait for the Service's endpoints. From the next [`Proxy::set`](crate::Proxy::set) on, the Service's cluster addresses
+    /// and node ports listen without backends.
     pub fn defer(&self, fetch: Arc<Fetch>) {
         self.state.lock().fetch = Some(fetch);
     }

@@ -1,7 +1,7 @@
 //! Tells an agent which Services its draining predecessors still use.
 //!
-//! Each has a read lock on one byte of an empty file per Service. The kernel releases them however a process ends, and they outlast a
-//! successor that crashes. The offsets are part of the protocol between releases.
+//! A predecessor holds a read lock on one byte of an empty file for each Service that it uses. The kernel releases the locks however a
+//! process ends, and they outlast a successor that crashes. The offsets are part of the protocol between releases.
 
 use std::{
     collections::HashSet,
@@ -39,7 +39,7 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    /// Claims every Service.
+    /// Locks the byte that stands for every Service.
     pub fn all(path: &Path) -> io::Result<Self> {
         let file = File::options()
             .read(true)
@@ -54,7 +54,7 @@ impl Locks {
         })
     }
 
-    /// Claims these Services, and then releases the others.
+    /// Locks the bytes of these Services, and then unlocks the others.
     pub fn set<'a>(&mut self, services: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let wanted: HashSet<_> = services.map(offset).collect();
         let added = wanted.difference(&self.locked).map(|at| byte(libc::F_RDLCK, *at));

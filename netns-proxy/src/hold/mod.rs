@@ -39,7 +39,7 @@ const MAX_PER_SERVICE: usize = 2048;
 const MAX_PER_CLIENT: usize = 1024;
 const MAX_HALF_CLOSED: usize = 4096;
 
-/// Further demands wait with their clients, and end with them.
+/// The capacity of the queue of demands. Further demands wait with their clients, and end with them.
 const QUEUED_DEMANDS: usize = 32;
 
 /// The gates of one proxy, and the state that they share.
@@ -119,7 +119,7 @@ impl Gates {
 }
 
 impl Proxy {
-    /// Returns the gate of the Service `namespace/name`. It keeps its settings while a port or a caller has it.
+    /// Returns the gate of the Service `namespace/name`. The gate keeps its settings while a port or a caller has it.
     pub fn gate(&self, service: &str) -> Arc<Gate> {
         self.environment.gates.get(service)
     }
@@ -135,11 +135,11 @@ impl Proxy {
         }
     }
 
-    /// Returns the time since each gate's last client left, on any path. `None` means that it has a client, may have one, or has no
+    /// Returns the time since each gate's last client left, on any path. `None` means that the gate has a client, may have one, or has no
     /// [`Settings`].
     pub async fn idle_times(&self, gates: &[Arc<Gate>]) -> Vec<Option<Duration>> {
         let is_serving = crate::succession::phase() == Phase::Serving;
-        // In this order, because clients move from a predecessor and from the kernel to this process.
+        // This process's own count is read last, because clients move from a predecessor and from the kernel to this process.
         let predecessors = locks::Reader::open(self.environment.gates.lock_file.get());
         let may_be_idle =
             |gate: &Gate| is_serving && gate.idle_time().is_some() && !predecessors.uses(&gate.service);

@@ -10,10 +10,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The concurrent dials. It is below the common backlog of 5, so this many clients need no pacing.
+/// The number of concurrent dials. It is below the common backlog of 5, so this many clients need no pacing.
 pub(super) const WINDOW: usize = 4;
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
-/// The interval while the window is full, so that dials which hang do not stop the others.
+/// The interval between dials while the window is full, so that dials which hang do not stop the others.
 const MAX_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The queue of one Service's released clients.

@@ -1,6 +1,6 @@
 //! Passes held clients to the successor of a draining process, which would never see their backends.
 //!
-//! Both ends of one datagram socket pair go from process to process. Any draining one writes, and the one that serves reads:
+//! Both ends of one datagram socket pair go from process to process. Any draining process writes, and the one that serves reads:
 //!
 //! | message | meaning |
 //! | --- | --- |
@@ -36,7 +36,7 @@ use crate::{
 
 const ENDS: [&str; 2] = ["held/any/writer", "held/any/reader"];
 const USED: &str = "used ";
-/// In the order of declaration.
+/// The name of each [`Via`] in messages. It is indexed by the variant, so the order is that of the declaration.
 const PATHS: [(Via, &str); 4] = [
     (Via::ClusterAddress, "cluster"),
     (Via::HostAddress, "host"),
@@ -60,7 +60,7 @@ impl Proxy {
         let _ = self.environment.gates.lock_file.set(path);
     }
 
-    /// Prepares to pass held clients on, and to report the others. Call it before a successor can fetch the sockets.
+    /// Prepares to pass held clients on, and to report the Services in use. Call it before a successor can fetch the sockets.
     ///
     /// # Errors
     /// The lock file or the sockets cannot be created.
@@ -117,10 +117,10 @@ impl Visit {
         Ok(())
     }
 
-    /// Hands over one end of a new connection, and returns the other. It is TCP, so that resets pass.
+    /// Hands over one end of a new connection, and returns the other. The connection is TCP, so that resets pass.
     pub(super) async fn connect_to_successor(&mut self) -> io::Result<TcpStream> {
         let gate = Arc::clone(&self.gate);
-        // The node namespace drops packets for its loopback.
+        // The pair is made in the host namespace, because the node namespace drops packets for its loopback.
         let [near, far] = gate.gates.host.run(connected_pair).await??;
         self.hand_over(&gate.service, (self.client, 0).into(), far)
             .await?;
@@ -170,7 +170,8 @@ fn adopt(environment: &Environment, text: &str, socket: OwnedFd) {
         Some((via, port, from.parse::<SocketAddr>().ok()?))
     };
     let Some((via, port, from)) = parse() else {
-        return abort(&socket);
+        abort(&socket);
+        return;
     };
     let visit = port.visit(from.ip(), via);
     let from = match via {
@@ -181,7 +182,7 @@ fn adopt(environment: &Environment, text: &str, socket: OwnedFd) {
     environment.workers.adopt(port, socket, from, visit);
 }
 
-/// Keeps the locks equal to the Services that have clients. It begins with the drain, when new clients are
+/// Keeps the locks equal to the Services that have clients, from the start of the drain, when new clients are
 /// [superseded](Visit::is_superseded).
 async fn report_use(gates: Arc<Gates>, mut locks: Locks) {
     succession::reached(Phase::Draining).await;

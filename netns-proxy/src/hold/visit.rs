@@ -25,14 +25,14 @@ use crate::{
 
 /// The client that a [`Dialer`](crate::Dialer) sees for [`Via::OwnRoute`]. No real client has port 0.
 pub const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-/// The same for [`Via::ForeignRoute`].
+/// The client that a [`Dialer`](crate::Dialer) sees for [`Via::ForeignRoute`].
 pub const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
 /// Bounds of the pause between dials, which is an eighth of the time for which the client has tried these backends.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// The last part of a hold, in which a client no longer waits for its turn.
+/// The last part of a hold, in which a client does not wait for its turn.
 const UNPACED: Duration = Duration::from_secs(2);
 
 /// How long the policies and routes of a node may lag behind a new pod.
@@ -47,7 +47,7 @@ pub enum Via {
     HostAddress,
     /// A route to which the backend's NetworkPolicies do not apply.
     OwnRoute,
-    /// A route of another namespace, to which they apply.
+    /// A route of another namespace, to which the backend's NetworkPolicies apply.
     ForeignRoute,
 }
 
@@ -80,7 +80,7 @@ pub enum HoldError {
     TimedOut,
 }
 
-/// Keeps a Service from being idle until it is dropped.
+/// One client of a Service. It keeps the Service from being idle until it is dropped.
 pub struct Visit {
     pub(super) gate: Arc<Gate>,
     pub(super) port: u16,
@@ -88,9 +88,9 @@ pub struct Visit {
     pub(crate) via: Via,
     is_excluded: bool,
     is_counted: bool,
-    /// The Service had settings when the client arrived.
+    /// Whether the Service had settings when the client arrived.
     may_sleep: bool,
-    /// Set until the node has the endpoints.
+    /// The request for the Service's endpoints, until the node has them.
     fetch: Option<Arc<Fetch>>,
     hold: Option<Box<Hold>>,
 }
@@ -133,7 +133,7 @@ impl Gate {
 }
 
 impl Visit {
-    /// Holds the client until another dial is worthwhile. `has_backends`: there were some, and all refused. Cancel-safe.
+    /// Holds the client until another dial is worthwhile. `has_backends` says that there were backends, and all refused. Cancel-safe.
     ///
     /// # Errors
     /// The client is to be refused.
@@ -146,7 +146,7 @@ impl Visit {
         connected.map(Next::Successor).map_err(|_| HoldError::Unavailable)
     }
 
-    /// Like [`Self::wait`], but leaves a [superseded](Self::is_superseded) client to the caller.
+    /// Waits like [`Self::wait`], but leaves a [superseded](Self::is_superseded) client to the caller.
     pub(crate) async fn pause(&mut self, has_backends: bool) -> Result<(), HoldError> {
         if let Some(fetch) = &self.fetch {
             if fetch.wait().await {
@@ -169,7 +169,7 @@ impl Visit {
         hold.turn = None;
         let released = async {
             tokio::select! {
-                // It stays unseen until the turn has come, in case the wait is cancelled.
+                // The change stays marked as unseen until the turn has come, in case the wait is cancelled.
                 _ = hold.retry.changed() => hold.retry.mark_changed(),
                 () = sleep(pause), if has_backends => {}
             }
@@ -236,8 +236,8 @@ impl Visit {
         *state.outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// Moves a held client that has sent its FIN to separate slots. It has probably left, but may have half-closed, and only sending
-    /// it data would tell.
+    /// Moves a held client that has sent its FIN to separate slots. The client has probably left, but may have half-closed, and only
+    /// sending it data would tell.
     pub(crate) fn half_closed(&mut self) -> Result<(), HoldError> {
         let holder = self.holder();
         if let Some(hold) = &mut self.hold
@@ -257,7 +257,8 @@ impl Visit {
 
     /// Records that a backend has accepted the client.
     pub fn connected(&mut self) {
-        if !self.is_excluded && !std::mem::replace(&mut self.is_counted, true) {
+        if !self.is_excluded && !self.is_counted {
+            self.is_counted = true;
             self.gate.state.lock().open += 1;
         }
         if self.is_held() {
@@ -291,7 +292,7 @@ impl Visit {
     }
 
     pub(crate) fn may_be_held(&self) -> bool {
-        self.fetch.is_some() || self.may_sleep && !self.is_excluded
+        self.fetch.is_some() || (self.may_sleep && !self.is_excluded)
     }
 
     pub(crate) fn is_overdue(&self) -> bool {

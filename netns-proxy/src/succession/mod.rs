@@ -5,7 +5,7 @@
 //!                              │ sockets        ▲ loaded    │ stopped
 //! new process:                 └──► Loading ────┘           └──► Serving
 //! ```
-//! Both have the same [`sockets`], and one at a time reads them. The state is global, like the signal that changes it. A process
+//! Both processes have the same [`sockets`], and one at a time reads them. The phase is global, like the signal that changes it. A process
 //! that never changes it is [`Phase::Serving`], and uses the caller's runtime.
 
 pub mod sockets;
@@ -17,13 +17,13 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 /// A stage in the life of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Its predecessor still serves.
+    /// The process's predecessor still serves.
     Loading,
-    /// It serves, and follows the cluster.
+    /// The process serves, and follows the cluster.
     Serving,
-    /// It serves with its last configuration until a successor has loaded.
+    /// The process serves with its last configuration until a successor has loaded.
     Retired,
-    /// It only carries the connections that it has.
+    /// The process only carries the connections that it has.
     Draining,
 }
 
@@ -63,12 +63,12 @@ pub fn in_runtime<T>(register: impl FnOnce() -> T) -> T {
     register()
 }
 
-/// Keeps the predecessor serving until it is dropped.
+/// A guard that keeps the predecessor serving until the guard is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it reports that the part has loaded"]
 pub struct Loading(&'static str);
 
-/// Records that `part` could not serve its clients yet.
+/// Records that `part` cannot serve its clients until the returned guard is dropped.
 pub fn loading(part: &'static str) -> Loading {
     LOADING.send_modify(|parts| parts.push(part));
     Loading(part)
@@ -84,7 +84,7 @@ impl Drop for Loading {
     }
 }
 
-/// Follows the names of the parts that are [`loading`].
+/// Subscribes to the names of the parts that are [`loading`].
 pub fn loading_parts() -> watch::Receiver<Vec<&'static str>> {
     LOADING.subscribe()
 }
@@ -127,7 +127,7 @@ impl Drop for Task {
     }
 }
 
-/// Wraps a task of the caller's runtime, which ends with that.
+/// Wraps a task of the caller's runtime. The task ends with that runtime.
 impl From<JoinHandle<()>> for Task {
     fn from(task: JoinHandle<()>) -> Self {
         Self(task)

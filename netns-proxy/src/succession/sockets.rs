@@ -25,7 +25,8 @@ use crate::netns::Namespace;
 /// Device and inode.
 pub(crate) type FileId = (u64, u64);
 
-/// By number, because a duplicate would keep a port open after its owner has closed it. An entry is stale if its file differs.
+/// The offered descriptors. They are kept by number, because a duplicate would keep a port open after its owner has closed it. An entry is
+/// stale if the number's file differs.
 static OFFERED: Mutex<BTreeMap<RawFd, (String, FileId)>> = Mutex::new(BTreeMap::new());
 static INHERITED: Mutex<BTreeMap<String, OwnedFd>> = Mutex::new(BTreeMap::new());
 
@@ -108,7 +109,7 @@ pub fn close_unclaimed() {
     INHERITED.lock().clear();
 }
 
-/// Like [`Namespace::tcp_listener`], but the socket passes from process to process.
+/// Listens like [`Namespace::tcp_listener`], but the socket passes from process to process.
 ///
 /// # Errors
 /// As bind(2) and listen(2).
@@ -122,7 +123,7 @@ pub async fn tcp_listener(namespace: &Namespace, address: SocketAddr) -> io::Res
     super::in_runtime(|| tokio::net::TcpListener::from_std(listener))
 }
 
-/// Like [`Namespace::udp_socket`], but the socket passes from process to process. A `foreign` address need not be assigned yet.
+/// Binds like [`Namespace::udp_socket`], but the socket passes from process to process. A `foreign` address need not be assigned yet.
 ///
 /// # Errors
 /// As bind(2).

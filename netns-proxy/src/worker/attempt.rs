@@ -59,9 +59,9 @@ pub(super) struct Attempt {
     pub inside: bool,
     begun: Instant,
     tried: Vec<SocketAddr>,
-    /// How many of them policies denied.
+    /// The number of tried backends that policies denied.
     denials: usize,
-    /// `None` for a client outside the allowed ranges.
+    /// The client's visit; `None` for a client outside the allowed ranges.
     pub visit: Option<Visit>,
     /// The backend being tried.
     pub held: Option<ConnectionGuard>,
@@ -70,14 +70,12 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub fn new(port: Arc<Shared>, client: Client, from: SocketAddr, inside: bool) -> Self {
-        let visit = port.visit(
-            from.ip(),
-            if inside {
-                Via::ClusterAddress
-            } else {
-                Via::HostAddress
-            },
-        );
+        let via = if inside {
+            Via::ClusterAddress
+        } else {
+            Via::HostAddress
+        };
+        let visit = port.visit(from.ip(), via);
         Self::of_visit(port, client, from, visit)
     }
 
@@ -118,7 +116,9 @@ impl Attempt {
         let mut held = self.held.take()?;
         held.permit = self.permit.take();
         held.visit = self.visit.take();
-        held.visit.iter_mut().for_each(Visit::connected);
+        if let Some(visit) = &mut held.visit {
+            visit.connected();
+        }
         self.port.metrics.connect.observe(self.begun.elapsed());
         if !held.load.is_proven() {
             self.port.succeeded(&held.load);
@@ -156,15 +156,15 @@ impl Attempt {
         (self.denials, self.begun) = (0, Instant::now());
     }
 
-    /// Whether to give up on the backend being tried, whose second has passed. With no other backend left, failing early
-    /// would not help the client.
+    /// Whether to give up on the backend being tried, whose connect timeout has passed. With no other backend left, failing early would not
+    /// help the client.
     pub fn is_late(&self) -> bool {
         let backend = self.held.as_ref().map(|held| held.load.address);
         let balancer = self.port.balancer.lock();
         let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
         self.begun.elapsed() >= MAX_CONNECT_TIME
             || self.visit.as_ref().is_some_and(Visit::is_overdue)
-            || self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
+            || (self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address)))
     }
 
     /// Picks and counts the next backend that policies allow; none when all have been tried.

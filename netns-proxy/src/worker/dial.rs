@@ -2,14 +2,14 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket},
     os::fd::OwnedFd,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 use tracing::warn;
 
 use super::{
@@ -20,16 +20,15 @@ use super::{
 use crate::{
     accept::is_exhaustion,
     metrics::add,
-    netns::{Namespace, set_tcp_options},
+    netns::{Namespace, set_tcp_options, tcp_socket, unspecified},
     port::Shared,
     source::{keep_client, kept},
 };
 
-/// How long one backend may take to accept before the next one is tried. If there is none, the interval for checking that the client
-/// still waits.
+/// How long one backend may take to accept before the next one is tried. Without a next one, this is the interval for checking that the
+/// client still waits.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connect in progress.
 pub(super) struct PendingConnect {
     attempt: Box<Attempt>,
     socket: OwnedFd,
@@ -37,19 +36,14 @@ pub(super) struct PendingConnect {
 
 /// Whether an address is one of the calling thread's namespace. Sends nothing.
 fn is_own(ip: IpAddr) -> bool {
-    let any: IpAddr = if ip.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let from = UdpSocket::bind((any, 0)).and_then(|socket| {
+    let from = UdpSocket::bind((unspecified(ip), 0)).and_then(|socket| {
         socket.connect((ip, 9))?;
         socket.local_addr()
     });
     from.is_ok_and(|from| from.ip() == ip)
 }
 
-/// Like [`make_socket`], for a destination that may be the proxy itself.
+/// Creates a socket like [`make_socket`], for a destination that may be the proxy itself.
 fn make_outward_socket(port: &Shared, to: SocketAddr) -> io::Result<Socket> {
     if port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {
         return Err(Errno::LOOP.into());
@@ -59,11 +53,7 @@ fn make_outward_socket(port: &Shared, to: SocketAddr) -> io::Result<Socket> {
 
 /// A socket to connect with, in the calling thread's namespace.
 fn make_socket(to: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(to),
-        Type::STREAM.nonblocking(),
-        Some(Protocol::TCP),
-    )?;
+    let socket = tcp_socket(to)?;
     set_tcp_options(&socket)?;
     Ok(socket)
 }
@@ -73,7 +63,8 @@ impl Worker {
     pub(super) fn dial(&mut self, mut attempt: Box<Attempt>) {
         loop {
             let Some(backend) = attempt.next_backend() else {
-                return self.hold(attempt);
+                self.hold(attempt);
+                return;
             };
             if let Some(opener) = attempt.port.dialer.remote(backend.ip()) {
                 let mailbox = Arc::clone(self.mailbox());
@@ -81,7 +72,7 @@ impl Worker {
                 return;
             }
             let namespace = attempt.port.dialer.namespace(backend.ip());
-            let from = namespace.is_pod().then(|| kept(attempt.from, backend)).flatten();
+            let from = kept(attempt.from, backend).filter(|_| namespace.is_pod());
             let Some(made) = self.make_socket(&attempt.port, &namespace, backend, from) else {
                 let (mailbox, port) = (Arc::clone(self.mailbox()), Arc::clone(&attempt.port));
                 namespace.send(
@@ -117,13 +108,11 @@ impl Worker {
         if let Err(error) = self.enter(&Arc::clone(netns)) {
             return Some(Err(error));
         }
-        let socket = make_socket(to).map(|socket| {
-            if let Some(from) = from {
-                keep_client(&socket, from);
-            }
-            socket.into()
-        });
-        Some(socket)
+        let socket = make_socket(to);
+        if let (Ok(socket), Some(from)) = (&socket, from) {
+            keep_client(socket, from);
+        }
+        Some(socket.map(OwnedFd::from))
     }
 
     /// Continues with a socket that another thread created.
@@ -203,7 +192,7 @@ impl Worker {
             Ok(Ok(())) if rustix::net::getpeername(&dialling.socket).is_err() => {}
             Ok(Ok(())) => {
                 if let Some(Entry::PendingConnect(dialling)) = self.remove(index) {
-                    // It is registered again under its new token.
+                    // The socket is registered again under its new token.
                     let _ = rustix::event::epoll::delete(&self.epoll, &dialling.socket);
                     let PendingConnect { attempt, socket } = *dialling;
                     self.connected(*attempt, socket);
@@ -269,7 +258,7 @@ impl Worker {
                     .spawn(relayed::move_bytes(client, dialled.held, stream));
             }
             (Client::Pending(sender), transport) => {
-                drop(sender.send(BackendConnection { transport, ..dialled }))
+                let _ = sender.send(BackendConnection { transport, ..dialled });
             }
         }
     }

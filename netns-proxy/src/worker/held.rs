@@ -28,8 +28,12 @@ impl Worker {
     /// Holds or refuses a client that no backend has accepted.
     pub(super) fn hold(&self, mut attempt: Box<Attempt>) {
         let is_denied = attempt.is_denied();
-        let waits = |visit: &mut Visit| visit.may_be_held() && (!is_denied || visit.outlasts_denial());
-        if attempt.visit.as_mut().is_some_and(waits) {
+        let waits = match attempt.visit.as_mut().filter(|visit| visit.may_be_held()) {
+            Some(visit) if is_denied => visit.outlasts_denial(),
+            Some(_) => true,
+            None => false,
+        };
+        if waits {
             self.runtime.spawn(wait(attempt, Arc::clone(self.mailbox())));
         } else {
             attempt.give_up();
@@ -60,10 +64,11 @@ async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
         (Err(error), _) => Err(error),
         (Ok(()), _) if !visit.is_superseded() => {
             attempt.start_over();
-            return worker.post(Command::Serve(attempt, None));
+            worker.post(Command::Serve(attempt, None));
+            return;
         }
         (Ok(()), Client::Accepted(socket)) => visit.hand_over(&port.service, *from, &*socket).await,
-        // Its SYN is released to the successor's listener.
+        // The client's SYN is released to the successor's listener.
         (Ok(()), Client::Pending(_)) => Ok(()),
     };
     if let Err(error) = outcome {
@@ -72,7 +77,7 @@ async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
     }
 }
 
-/// Like [`Visit::pause`], but fails when the client resets the connection. Its data stays in the socket.
+/// Waits like [`Visit::pause`], but fails when the client resets the connection. The client's data stays in the socket.
 async fn pause_while_connected(
     visit: &mut Visit,
     socket: BorrowedFd<'_>,
@@ -84,7 +89,7 @@ async fn pause_while_connected(
         while let Ok(ready) = socket.ready(Interest::READABLE).await
             && !ready.is_read_closed()
         {
-            // Clears the readiness without reading.
+            // Clear the readiness without reading.
             let _ = socket.try_io(Interest::READABLE, || {
                 Err::<(), _>(io::ErrorKind::WouldBlock.into())
             });

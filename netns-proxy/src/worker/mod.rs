@@ -60,7 +60,7 @@ const STACK_BYTES: usize = 256 * 1024;
 /// More threads than this gain nothing on pods of one node.
 const MAX_WORKERS: usize = 8;
 
-/// Connections accepted before other ready events are handled.
+/// The most connections that are accepted before other ready events are handled.
 const ACCEPTS: usize = 16;
 
 /// Events taken at once.
@@ -69,7 +69,6 @@ const EVENTS: usize = 128;
 /// The difference in connection counts at which a worker hands new connections to another.
 const IMBALANCE: usize = 8;
 
-/// A message to a worker.
 enum Command {
     Listen {
         id: u32,
@@ -80,16 +79,16 @@ enum Command {
         id: u32,
         _done: mpsc::Sender<()>,
     },
-    /// A connection from a busier worker with what was pre-dialled for it, a pre-dial, or a held client.
+    /// Serve a connection from a busier worker with what was pre-dialled for it, a pre-dial, or a held client.
     Serve(Box<Attempt>, Option<BackendConnection>),
-    /// A connection that another process has accepted.
+    /// Admit and serve a connection that another process has accepted.
     Take(Box<Attempt>),
     /// The socket for an attempt, made in a namespace that workers don't enter.
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// The result of asking another node for a connection.
     Opened(Box<Attempt>, io::Result<OwnedFd>),
     StartAccepting,
-    /// The sender is dropped once the worker has stopped.
+    /// Stop accepting. The sender is dropped once the worker has done so.
     StopAccepting(mpsc::Sender<()>),
     Stop,
 }
@@ -98,7 +97,7 @@ enum Command {
 struct Mailbox {
     commands: Mutex<Vec<Command>>,
     wake: OwnedFd,
-    /// Its open connections.
+    /// The number of the worker's open connections.
     load: AtomicUsize,
 }
 
@@ -114,6 +113,10 @@ impl Mailbox {
             let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
         }
     }
+}
+
+fn least_loaded(mailboxes: &[Arc<Mailbox>]) -> Option<&Arc<Mailbox>> {
+    mailboxes.iter().min_by_key(|mailbox| mailbox.load.load(Relaxed))
 }
 
 /// The running threads; dropping it ends them and their connections.
@@ -176,13 +179,15 @@ impl Workers {
     }
 
     /// Returns when the socket is closed. Its connections stay.
-    pub async fn unlisten(&self, listening: ListenerId) {
+    pub async fn unlisten(&self, ListenerId(id): ListenerId) {
+        self.post_and_wait(|_done| Command::Unlisten { id, _done }).await;
+    }
+
+    /// Posts a command to every worker, and waits until all have run it.
+    async fn post_and_wait(&self, command: impl Fn(mpsc::Sender<()>) -> Command) {
         let (done, mut all_done) = mpsc::channel(1);
         for mailbox in &*self.mailboxes {
-            mailbox.post(Command::Unlisten {
-                id: listening.0,
-                _done: done.clone(),
-            });
+            mailbox.post(command(done.clone()));
         }
         drop(done);
         // Ends when every worker has dropped its sender.
@@ -191,12 +196,7 @@ impl Workers {
 
     /// Returns when no worker accepts any more. The sockets stay open.
     pub async fn stop_accepting(&self) {
-        let (done, mut all_done) = mpsc::channel(1);
-        for mailbox in &*self.mailboxes {
-            mailbox.post(Command::StopAccepting(done.clone()));
-        }
-        drop(done);
-        let _ = all_done.recv().await;
+        self.post_and_wait(Command::StopAccepting).await;
     }
 
     /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if none takes it.
@@ -211,11 +211,7 @@ impl Workers {
         if attempt.admit().is_err() {
             add(&self.shed, 1);
             attempt.give_up();
-        } else if let Some(least) = self
-            .mailboxes
-            .iter()
-            .min_by_key(|mailbox| mailbox.load.load(Relaxed))
-        {
+        } else if let Some(least) = least_loaded(&self.mailboxes) {
             least.post(Command::Serve(Box::new(attempt), None));
         }
         dialled
@@ -230,9 +226,9 @@ impl Workers {
 /// Lets the workers accept once the predecessor of this process has stopped.
 async fn start_accepting(mailboxes: Arc<[Arc<Mailbox>]>) {
     succession::reached(Phase::Serving).await;
-    mailboxes
-        .iter()
-        .for_each(|mailbox| mailbox.post(Command::StartAccepting));
+    for mailbox in &*mailboxes {
+        mailbox.post(Command::StartAccepting);
+    }
 }
 
 impl Drop for Workers {
@@ -297,7 +293,6 @@ impl Token {
     }
 }
 
-/// A listening socket.
 struct Listener {
     socket: OwnedFd,
     port: Arc<Shared>,
@@ -333,7 +328,7 @@ struct Worker {
     away: Option<Arc<OwnedFd>>,
     reserve: Arc<SpareDescriptor>,
     shed: Arc<AtomicU64>,
-    /// For connections that other nodes relay.
+    /// The runtime for connections that other nodes relay, and for held clients.
     runtime: tokio::runtime::Handle,
 }
 
@@ -373,7 +368,7 @@ impl Worker {
         &self.mailboxes[self.number]
     }
 
-    /// The thread's main loop.
+    /// Runs the thread's event loop until the worker is stopped.
     fn run(mut self, node: &Namespace) {
         match setns(node, CloneFlags::CLONE_NEWNET) {
             Ok(()) => self.home = Some(Arc::clone(node.descriptor())),
@@ -478,9 +473,9 @@ impl Worker {
 
     fn set_accepting(&mut self, accepts: bool) {
         if std::mem::replace(&mut self.accepts, accepts) != accepts {
-            self.listeners
-                .iter()
-                .for_each(|(id, listener)| self.register(*id, listener));
+            for (id, listener) in &self.listeners {
+                self.register(*id, listener);
+            }
         }
     }
 
@@ -542,11 +537,11 @@ impl Worker {
         add(&attempt.port.metrics.connections, 1);
         let Ok(parked) = attempt.admit() else {
             add(&self.shed, 1);
-            return attempt.give_up();
+            attempt.give_up();
+            return;
         };
         let own = self.mailbox().load.load(Relaxed);
-        let least = self.mailboxes.iter().min_by_key(|other| other.load.load(Relaxed));
-        match least {
+        match least_loaded(&self.mailboxes) {
             Some(other) if other.load.load(Relaxed) + IMBALANCE < own => {
                 other.post(Command::Serve(attempt, parked))
             }
@@ -586,7 +581,7 @@ impl Worker {
                     self.pump(index);
                 }
             },
-            // A stale event of a connection that ended earlier in this round.
+            // The event is stale: its connection ended earlier in this round.
             _ => {}
         }
     }

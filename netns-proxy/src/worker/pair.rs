@@ -59,7 +59,7 @@ impl Pair {
         &self.backend
     }
 
-    /// Records an event.
+    /// Updates the readiness of one socket from an epoll event.
     pub fn note(&mut self, side: Side, flags: EventFlags) {
         self.has_failed[side as usize] |= flags.contains(EventFlags::ERR);
         let ready = &mut self.ready[side as usize];
@@ -101,8 +101,8 @@ impl Pair {
         })
     }
 
-    /// Reports a backend that accepts connections and resets them to the balancer. Its socket is checked to find which
-    /// side failed: the error may have come from either, and before any event.
+    /// Tells the balancer if the backend has reset the connection without answering. The backend's socket is checked to find which side
+    /// failed: the error may have come from either, and before any event.
     fn blame(&self) {
         if !self.answered && has_hung_up(&self.backend) {
             self.held.port.reset(self.held.load.address);

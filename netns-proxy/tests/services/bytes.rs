@@ -48,7 +48,7 @@ async fn a_connection_ends_when_one_side_vanishes_after_its_half_close_and_the_o
         gone.shutdown().await?;
         ensure!(timeout(SOON, silent.read(&mut [0])).await?? == 0);
         ensure!(proxy.report().await[0].in_flight == 1);
-        // As its kernel answers a keepalive once it has forgotten the connection.
+        // Reset the connection, as a peer's kernel answers a keepalive once it has forgotten the connection.
         skiff_netns_proxy::relay::abort(&gone);
         drop(gone);
         let ended = async {

@@ -58,7 +58,7 @@ async fn a_backend_that_refuses_or_hangs_is_not_noticed_by_clients() -> Result<(
     for _ in 0..50 {
         ensure!(ask(to).await? == 7);
     }
-    // One second at most for each time the hanging backend is tried; it is skipped after that.
+    // Each try of the hanging backend takes one second at most; the backend is skipped after that.
     skiff_test_skip::record_time(
         "connections-past-hanging-backend",
         started.elapsed(),
@@ -179,7 +179,7 @@ async fn a_backend_that_nobody_can_stand_in_for_may_take_longer() -> Result<()> 
         ensure!(Instant::now() < deadline, "not asked");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // Now there is room. TCP retransmits after a second.
+    // Accepting makes room in the queue. TCP retransmits after a second.
     let _first = listener.accept().await?;
     client.write_u8(7).await?;
     let (mut server, _) = timeout(SOON, listener.accept()).await??;

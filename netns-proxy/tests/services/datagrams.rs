@@ -77,7 +77,7 @@ async fn a_flood_of_datagrams_from_one_client_leaves_room_for_others() -> Result
     let mut sockets = Vec::new();
     let report = async || proxy.report().await.remove(0);
     let deadline = Instant::now() + SOON;
-    // None of them is idle for long enough to be evicted.
+    // With the clock paused, no flow is idle for long enough to be evicted.
     tokio::time::pause();
     // Each socket is a flow, until the client reaches its limit.
     while report().await.failures == 0 {
@@ -85,7 +85,7 @@ async fn a_flood_of_datagrams_from_one_client_leaves_room_for_others() -> Result
         let socket = UdpSocket::bind((flooder, 0)).await?;
         socket.send_to(b"flood", to).await?;
         sockets.push(socket);
-        // One at a time: datagrams that overflow the listener's buffer would be lost.
+        // Send one datagram at a time: those that overflow the listener's buffer would be lost.
         loop {
             let report = report().await;
             if report.connections + report.failures >= sockets.len() as u64 {
@@ -114,7 +114,7 @@ async fn a_client_with_a_socket_for_each_question_gets_all_answers() -> Result<(
     let proxy = proxy()?;
     let to = echo(&proxy).await?;
     let from = address();
-    // A thousand a second, for longer than the slots last.
+    // Start a thousand flows a second, for longer than the slots last.
     for second in 0..4 {
         for port in 0..1000 {
             let client = UdpSocket::bind((from, 20_000 + second * 1000 + port)).await?;

@@ -72,7 +72,7 @@ async fn an_outside_address_may_come_after_the_service() -> Result<()> {
     let (backend, _) = backend(4).await?;
     let to = service_address();
     let mut web = service(to, Protocol::Tcp, ready(&[backend]));
-    // From the documentation range, so no host has it. The other one is local.
+    // The first external address is from the documentation range, so no host has it. The other one is local.
     let here = address();
     web.external = vec!["192.0.2.33".parse()?, here.into()];
     proxy.set(web.clone()).await?;
@@ -176,7 +176,7 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
     proxy.remove("default/web").await;
     ensure!(hung_up()?);
     ensure!(ask(wanted).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
-    // Its address is free for the next listener, even while others hold the socket.
+    // The socket's address is free for the next listener, even while others hold the socket.
     proxy
         .set(service(wanted, Protocol::Tcp, ready(&[backend])))
         .await?;

@@ -201,7 +201,7 @@ fn in_proc(address: SocketAddr) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())
 }
 
-/// A listener with a full accept queue: the kernel lets further connections hang until the queued one is accepted.
+/// Returns a listener with a full accept queue: the kernel lets further connections hang until the queued one is accepted.
 async fn hanging() -> Result<(TcpListener, SocketAddr, TcpStream)> {
     let listener = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
     listener.bind(&SocketAddr::from((address(), 0)).into())?;

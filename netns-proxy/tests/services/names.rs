@@ -112,7 +112,7 @@ async fn malformed_questions_neither_stop_nor_stall_the_name_server() -> Result<
                 _ if bytes.is_empty() => {}
                 _ => {
                     let at = random.random_range(0..bytes.len());
-                    // Favours invalid lengths, pointers and counts.
+                    // These values favour invalid lengths, pointers and counts.
                     bytes[at] = [0, 0xc0, 0xff, 63, random.random()][random.random_range(0..5)];
                 }
             }

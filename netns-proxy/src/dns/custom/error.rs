@@ -1,6 +1,6 @@
 //! The faults of a custom configuration.
 
-/// A fault and its place.
+/// A fault, with the key and line at which it was found.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}, line {line}: {fault}")]
 pub struct Error {

@@ -26,7 +26,7 @@ use super::{
 /// A valid configuration. The default changes nothing.
 #[derive(Default)]
 pub struct Custom {
-    /// The `*.override` keys, and blocks for the root zone.
+    /// The rules of the `*.override` keys, and of blocks for the root zone.
     root: Block,
     zones: Vec<(Name, Arc<Block>)>,
 }
@@ -63,7 +63,7 @@ pub(super) struct Route {
     pub answer: Answer,
     /// The name after rewrites.
     pub name: Name,
-    /// The servers for [`Answer::Elsewhere`]; `None`: the host's.
+    /// The servers for [`Answer::Elsewhere`]; `None` stands for the host's.
     pub stub: Option<Arc<Stub>>,
 }
 

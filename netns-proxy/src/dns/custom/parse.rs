@@ -21,7 +21,7 @@ use crate::dns::{
     upstream::{Stub, Target},
 };
 
-/// Zones and directives together. A query may be compared with each.
+/// The limit on zones and directives together, because a query may be compared with each.
 const MAX_RULES: usize = 1024;
 const MAX_HOSTS: usize = 10_000;
 const MAX_IGNORED: usize = 16;
@@ -65,10 +65,10 @@ pub fn parse(files: &BTreeMap<String, String>, cluster: &Cluster) -> Result<(Cus
 struct Parser<'a> {
     files: &'a BTreeMap<String, String>,
     cluster: &'a Cluster,
-    /// The current place.
+    /// The key and line that are being parsed.
     key: &'a str,
     line: usize,
-    /// Counts towards the limits.
+    /// The rules and host names so far, which count towards the limits.
     rules: usize,
     hosts: usize,
     /// The keys that have been read.
@@ -121,7 +121,7 @@ impl<'a> Parser<'a> {
         for word in server.words.iter().flat_map(|word| word.split_terminator(',')) {
             let zone = word.trim_start_matches("dns://").trim_end_matches(":53");
             if zone.contains(':') && zone.parse::<IpNet>().is_err() {
-                // Another port or protocol.
+                // The zone names another port or protocol.
                 self.unsupported(word);
             } else {
                 zones.extend(self.zones(&[zone])?);
@@ -152,9 +152,9 @@ impl<'a> Parser<'a> {
                 "hosts" => block.hosts.push(self.hosts(zones, directive)?),
                 "forward" => block.forwards.extend(self.forward(zones, directive)?),
                 "rewrite" => block.rewrites.extend(self.rewrite(directive)?),
-                // Without them, the block would be open to every pod. A snippet may hold either.
+                // Ignoring `acl` or `view` would open the block to every pod, and an imported snippet may hold either.
                 name @ ("acl" | "view" | "import") => return Err(Fault::Unsupported(name.to_owned())),
-                // Nearly every example has these, and they change no answer.
+                // Nearly every example has these directives, and they change no answer.
                 "cache" | "errors" | "loadbalance" | "loop" | "reload" => {}
                 "kubernetes" if directive.words.contains(&self.cluster.domain.as_str()) => {}
                 other => self.unsupported(other),
@@ -174,7 +174,7 @@ impl<'a> Parser<'a> {
             .block
             .iter()
             .any(|option| option.words[0] == "no_reverse");
-        // Files of the node are never read.
+        // A hosts file must be a key of the ConfigMap; files of the node are never read.
         if let Some(&path) = directive.words.get(1) {
             let (file, key) = (path.rsplit('/').next().unwrap_or(path), self.key);
             if self.files.contains_key(file) {
@@ -206,7 +206,7 @@ impl<'a> Parser<'a> {
         Ok((Scope { zones, except }, hosts))
     }
 
-    /// Adds a line of a hosts file. A bad one does not spoil the others.
+    /// Adds a line of a hosts file. A bad line does not spoil the others.
     fn host(
         &mut self,
         hosts: &mut Hosts,
@@ -230,7 +230,8 @@ impl<'a> Parser<'a> {
         };
         for word in names {
             match absolute(word).filter(|name| is_within(zones, name) && !word.contains('*')) {
-                Some(name) => hosts.insert(name, address, reverse),
+                Some(name) if reverse => hosts.insert(name, address),
+                Some(name) => hosts.insert_without_ptr(name, address),
                 None => self.ignore(expected("a name in the block's zones, without wildcards", word)),
             }
         }
@@ -282,7 +283,7 @@ impl<'a> Parser<'a> {
         Ok((to_host || stub.is_some()).then_some((scope, stub)))
     }
 
-    /// Parses a server. `tls://` is an error, so that its queries do not go out in clear text unnoticed.
+    /// Parses a server's address. `tls://` is an error, so that its queries do not go out in clear text unnoticed.
     fn target(&mut self, word: &str) -> Result<Option<Target>, Fault> {
         let text = word.trim_start_matches("dns://");
         let address = text
@@ -316,7 +317,7 @@ impl<'a> Parser<'a> {
         match rule {
             ["name", from, to] => Rewrite::new("exact", from, to, continues).map(Some),
             ["name", kind, from, to, rest @ ..] => {
-                // Answers always get the name that was asked for.
+                // The `answer` options are needless, because answers always get the name that was asked for.
                 if !matches!(rest, [] | ["answer", "auto"] | ["answer", "name", _, _]) {
                     self.unsupported(&rest.join(" "));
                 }

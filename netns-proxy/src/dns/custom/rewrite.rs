@@ -1,4 +1,4 @@
-//! The rules of `rewrite name`. They work on lower-case names with the final dot. Source: CoreDNS, `plugin/rewrite/name.go`.
+//! The rules of `rewrite name`, which work on lower-case names with the final dot. Source: CoreDNS, `plugin/rewrite/name.go`.
 
 use hickory_proto::rr::Name;
 use regex::bytes::{Regex, RegexBuilder};
@@ -6,7 +6,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use super::error::{Fault, expected};
 use crate::dns::hosts::absolute;
 
-/// Bytes of a compiled expression, and of its cache.
+/// The limit on the bytes of a compiled expression, and of its cache.
 const MAX_REGEX_SIZE: usize = 64 << 10;
 const MAX_WORD_LENGTH: usize = 1024;
 

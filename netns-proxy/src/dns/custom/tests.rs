@@ -32,7 +32,7 @@ fn ask(custom: &Custom, name: &str) -> String {
     );
     let mut nodes = Hosts::new(60);
     for (name, address) in [("n1", "192.0.2.100"), (WEB, "192.0.2.101"), ("n3", "10.96.0.7")] {
-        nodes.insert(absolute(name).unwrap(), ip(address), true);
+        nodes.insert(absolute(name).unwrap(), ip(address));
     }
     let (name, kind) = match name.parse::<IpAddr>() {
         Ok(address) => (Name::from(address), RecordType::PTR),

@@ -20,7 +20,7 @@ use hickory_proto::{
 use super::{Endpoint, NamedPort, ServiceRecord};
 use crate::{Fetch, Protocol};
 
-/// TTL in seconds; short, because endpoints come and go.
+/// The TTL of records in seconds. It is short, because endpoints come and go.
 const TTL: u32 = 5;
 
 /// Seconds that clients may cache a negative answer (the SOA's minimum).
@@ -40,9 +40,9 @@ pub(crate) enum Answer {
     NoData,
     /// No such name.
     NoName,
-    /// A name of this zone, before any services are known.
+    /// The name is in this zone, but no services are known yet.
     NotYet,
-    /// A name of a service whose endpoints the node lacks.
+    /// The name belongs to a service whose endpoints the node lacks.
     Deferred(Arc<Fetch>),
     /// Not a name of this zone.
     Elsewhere,
@@ -108,7 +108,7 @@ impl Zone {
         }
     }
 
-    /// Whether it has the names of every endpoint's address.
+    /// Whether the zone has the names of every endpoint's address.
     pub fn is_complete(&self) -> bool {
         self.deferred == 0
     }

@@ -13,7 +13,7 @@ fn zone() -> Zone {
     zone.set(
         "default/db",
         Some(ServiceRecord {
-            // From two slices: ports of the same name have different numbers in each pod.
+            // The endpoints come from two slices: ports of the same name have different numbers in each pod.
             endpoints: vec![
                 Endpoint {
                     host: Some("db-0".into()),
