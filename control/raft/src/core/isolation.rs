@@ -30,6 +30,7 @@ pub(super) const LEADER_SILENCE_TICKS: usize = 6;
 const TAKEOVER_TICKS: u64 = 4;
 
 /// Tracks whether this member's messages get through.
+#[derive(Default)]
 pub(super) struct IsolationDetector {
     /// Ticks without responses from a majority after which a leader considers itself isolated.
     timeout_ticks: u64,
@@ -42,7 +43,6 @@ pub(super) struct IsolationDetector {
     misses: usize,
     /// The commit index of the latest heartbeat.
     commit: u64,
-    /// Whether this member is isolated.
     is_isolated: bool,
     /// Ticks since this leader first asked a follower to take over.
     handing_over: u64,
@@ -52,14 +52,7 @@ impl IsolationDetector {
     pub(super) fn new(timeout_ticks: usize) -> Self {
         Self {
             timeout_ticks: timeout_ticks as u64,
-            ticks: 0,
-            answered: BTreeMap::new(),
-            leads_in: 0,
-            leads_since: 0,
-            misses: 0,
-            commit: 0,
-            is_isolated: false,
-            handing_over: 0,
+            ..Self::default()
         }
     }
 
@@ -69,7 +62,7 @@ impl IsolationDetector {
 }
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Updates the state from a received message, before Raft steps it.
+    /// Updates the isolation state from a received message, before Raft steps the message.
     pub(super) fn update_isolation(&mut self, message: &Message) {
         let raft = &self.raw.raft;
         let isolation = &mut self.isolation;
@@ -80,8 +73,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 isolation.answered.insert(message.from, isolation.ticks);
             }
             MessageType::MsgHeartbeat if message.term >= raft.term => {
-                // The index also lags while this member's disk is slow, and under steady writes while its link is. A full disk
-                // may never catch up, so its clients are sent elsewhere too.
+                // The heartbeat's commit index also lags while this member's disk is slow, and under steady writes while its link is. A
+                // full disk may never catch up, so its clients are sent elsewhere too.
                 let log = &raft.raft_log;
                 let expected = match self.shared.full.load(Ordering::Relaxed) {
                     true => log.committed,
@@ -100,7 +93,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Advances by one tick. Call it after Raft's tick.
+    /// Checks, once per tick, whether a majority still answers this leader. Call it after Raft's tick.
     pub(super) fn tick_isolation(&mut self) {
         let raft = &self.raw.raft;
         let isolation = &mut self.isolation;
