@@ -13,7 +13,7 @@ use crate::{
     messages::{Map, NodeInfo},
 };
 
-/// A JSON object from driver names to node IDs.
+/// The Node annotation that holds a JSON object from driver names to node IDs.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// How long the drivers of an earlier agent have to register again.
@@ -74,7 +74,7 @@ pub(crate) async fn sync(context: &Context, driver: &str) -> Result<(), Error> {
     let instance = context.instance(driver);
     let info = instance.as_ref().map(|instance| &instance.info);
     let node = context.api.get(&context.node_path()).await?;
-    // The labels first: provisioners expect one for each topology key in the CSINode.
+    // The labels are written first, because provisioners expect one for each topology key in the CSINode.
     if let Some(patch) = node_patch(&node["metadata"], driver, info)? {
         context
             .api
@@ -107,7 +107,9 @@ fn node_patch(metadata: &Value, driver: &str, info: Option<&NodeInfo>) -> Result
     let mut labels = Map::new();
     for (key, value) in topology(info) {
         match metadata["labels"][&key].as_str() {
-            None => drop(labels.insert(key, value)),
+            None => {
+                labels.insert(key, value);
+            }
             Some(known) if known == value => {}
             Some(_) => return Err(Error::Topology { key, value }),
         }
@@ -144,7 +146,7 @@ async fn write_csi_node(
     let collection = format!("{STORAGE}/csinodes");
     let path = format!("{collection}/{name}");
     let mut object = api.get_or_null(&path).await?;
-    // The garbage collector may be about to delete that of an earlier Node.
+    // A CSINode that an earlier Node owns is replaced, because the garbage collector may be about to delete it.
     if !object.is_null() && object["metadata"]["ownerReferences"][0]["uid"] != *node_uid {
         api.send(Method::DELETE, &path, Value::Null).await?;
         context.announce.notify_one();

@@ -14,7 +14,7 @@ use crate::{error::Error, messages::Map};
 pub(crate) const STORAGE: &str = "/apis/storage.k8s.io/v1";
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Limits the watches, which share a connection with the node's lease.
+/// Limits the number of watches, because they share a connection with the node's lease.
 static WATCHES: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(32)));
 
 pub(crate) struct Api(pub kube::Client);
@@ -67,7 +67,7 @@ impl Api {
         Ok(self.get_or_null(&format!("{STORAGE}/csidrivers/{name}")).await?["spec"].take())
     }
 
-    /// Returns the data of a Secret; none without a reference.
+    /// Returns the data of the referenced Secret, or an empty map if there is no reference.
     pub async fn secrets(&self, reference: Option<&SecretReference>) -> Result<Map, Error> {
         let Some(SecretReference {
             name: Some(name),
@@ -115,7 +115,7 @@ impl Api {
 const NOT_IN_NAMES: &percent_encoding::AsciiSet =
     &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-/// Returns the elements of an array; none for any other value.
+/// Returns the elements of an array, or an empty slice for any other value.
 pub(crate) fn items(array: &Value) -> &[Value] {
     array.as_array().map_or(&[], Vec::as_slice)
 }

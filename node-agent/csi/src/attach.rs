@@ -1,4 +1,4 @@
-//! The node's part in attaching.
+//! The node's part in attaching a volume.
 //!
 //! The controller detaches only a volume that is not in the Node's `volumesInUse`, and first takes it out of `volumesAttached`. The
 //! node writes the former and then reads the latter, so it never stages a volume that is being detached.
@@ -19,7 +19,7 @@ use crate::{
     request::Request,
 };
 
-/// The wait after which the pod gets an event.
+/// How long a pod waits for an attachment before it gets an event.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn status(node: &Option<Arc<Node>>) -> Option<&NodeStatus> {
@@ -56,10 +56,14 @@ pub(crate) async fn report_in_use(context: Arc<Context>) {
             }
             backoff.reset();
             context.in_use.send_if_modified(|names| {
-                let new = names
-                    .iter_mut()
-                    .filter(|(name, is_reported)| !**is_reported && wanted.contains(*name));
-                new.map(|(_, is_reported)| *is_reported = true).count() > 0
+                let mut is_changed = false;
+                for (name, is_reported) in names {
+                    if !*is_reported && wanted.contains(name) {
+                        *is_reported = true;
+                        is_changed = true;
+                    }
+                }
+                is_changed
             });
         }
         tokio::select! {
@@ -83,20 +87,23 @@ pub(crate) async fn wait(context: &Context, name: &str, request: &Request) -> Re
         drop(in_use.wait_for(|names| names.get(name) == Some(&true)).await);
         drop(own.wait_for(is_listed).await);
     });
-    let is_listed = listed.await.is_ok() && {
-        // The watch may be behind the report.
+    let is_listed = if listed.await.is_ok() {
+        // The Node is read again, because the watch may lag behind the report of `volumesInUse`.
         let node = context.api.get(&context.node_path()).await?;
         items(&node["status"]["volumesAttached"])
             .iter()
             .any(|volume| volume["name"] == name)
+    } else {
+        false
     };
     let publish_context = publish_context(context, request).await?;
-    is_listed
-        .then_some(publish_context)
-        .ok_or_else(|| Error::NotAttached {
-            name: request.attachment(&context.node.name),
-            reason: "the Node's status does not list it yet".into(),
-        })
+    if is_listed {
+        return Ok(publish_context);
+    }
+    Err(Error::NotAttached {
+        name: request.attachment(&context.node.name),
+        reason: "the Node's status does not list it yet".into(),
+    })
 }
 
 /// Returns the publish context of an attached volume.

@@ -25,7 +25,7 @@ use crate::{
 
 /// The longest wait for a driver when the node stops.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Covers the registration that follows a start of the agent.
+/// How long a call waits for its driver to register, as drivers do after each start of the agent.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One registration of a driver. A rolling update may run two.
@@ -38,7 +38,7 @@ pub(crate) struct Context {
     pub data_dir: PathBuf,
     pub node: Arc<NodeContext>,
     pub api: Api,
-    /// By name, the newest instance last. A driver without instances is yet to be removed from the CSINode.
+    /// The instances of each driver by its name, the newest last. A driver without instances is yet to be removed from the CSINode.
     pub drivers: watch::Sender<BTreeMap<String, Vec<Arc<Instance>>>>,
     /// Held while the CSINode is written.
     pub announcing: tokio::sync::Mutex<()>,
@@ -49,17 +49,17 @@ pub(crate) struct Context {
     /// The records that could not be read at the start.
     pub unreadable: Vec<PathBuf>,
     pub shutdown: CancellationToken,
-    /// By unique name. Locked before [`Volume::pods`].
+    /// The volumes by unique name. This lock is taken before [`Volume::pods`].
     volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
 }
 
 /// A volume that a pod needs, or that is yet to be unstaged.
 pub(crate) struct Volume {
-    /// The unique name.
+    /// The volume's name in the Node's status.
     pub name: String,
-    /// The UIDs of the pods that have asked for it and were not released.
+    /// The UIDs of the pods that have asked for the volume and were not released.
     pub pods: Mutex<BTreeSet<String>>,
-    /// Wakes its followers.
+    /// Wakes the volume's followers.
     pub refresh: watch::Sender<()>,
     /// Held during each call that changes the volume, because CSI allows one at a time.
     pub state: tokio::sync::Mutex<State>,
@@ -70,7 +70,7 @@ pub(crate) struct State {
     pub record: Record,
     /// Whether this agent has seen the staging succeed. A staging path need not be a mount point, so a new agent cannot tell.
     pub is_staged: bool,
-    /// The tasks of the published targets. They are dropped under the lock, and so never during such a call.
+    /// The followers of the published targets. They are dropped under the volume's lock, so never during a call that changes the volume.
     pub followers: BTreeMap<Target, AbortOnDropHandle<()>>,
     /// The number of consecutive set-ups that failed in the driver, by pod.
     pub failures: BTreeMap<String, u32>,
@@ -78,7 +78,7 @@ pub(crate) struct State {
     pub size: Option<i64>,
     /// Set when the driver cannot expand the volume while it is in use.
     pub expands_offline_only: bool,
-    /// Counts the tasks that were started to unstage the volume. Only the latest goes on.
+    /// Counts the tasks that were started to unstage the volume. Only the latest task keeps retrying.
     pub retirements: u64,
 }
 
@@ -98,7 +98,7 @@ impl Volume {
 }
 
 impl Context {
-    /// Reads the records. Blocks.
+    /// Reads the volume records. Blocks.
     pub fn load(data_dir: &Path, node: Arc<NodeContext>) -> Self {
         let (records, unreadable) = Record::all(data_dir);
         let (mut in_use, mut volumes) = (BTreeMap::new(), BTreeMap::new());

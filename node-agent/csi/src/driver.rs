@@ -11,12 +11,12 @@ use crate::{
     messages::{Capabilities, Capability, VolumePath},
 };
 
-/// The kubelet's timeout.
+/// The timeout of calls that change a volume, as in the kubelet.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// For calls that change nothing.
+/// The timeout of calls that change nothing.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A driver that has just responded.
+/// A driver and the capabilities that it has just reported.
 pub(crate) struct Driver {
     pub client: Client,
     pub capabilities: Vec<i32>,

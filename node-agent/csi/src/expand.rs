@@ -146,7 +146,7 @@ fn conditions_except(claim: &Value, kinds: &[&str]) -> Vec<Value> {
     conditions
 }
 
-/// Returns the patch of the status after a success.
+/// Returns the patch of the claim's status after a successful expansion.
 fn finished(claim: &Value, size: &Value) -> Value {
     let conditions = Some(conditions_except(claim, &CONDITIONS)).filter(|left| !left.is_empty());
     let statuses = claim["status"]["allocatedResourceStatuses"].as_object();
@@ -155,8 +155,8 @@ fn finished(claim: &Value, size: &Value) -> Value {
     json!({"capacity": {"storage": size}, "conditions": conditions, "allocatedResourceStatuses": statuses})
 }
 
-/// Returns the patch of the status after a refusal. An infeasible size goes back to the resizer, and so does one that the user has
-/// since changed.
+/// Returns the patch of the claim's status after the driver has refused. An infeasible size goes back to the resizer, and so does a size
+/// that the user has since changed.
 fn failed(claim: &Value, size: &Value, error: &Error) -> Value {
     let mut conditions = conditions_except(claim, &[ERROR]);
     conditions.push(json!({

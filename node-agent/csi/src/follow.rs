@@ -24,12 +24,19 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Limits the calls that a tenant can cause by editing a pod or a claim.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The task of one published target.
+/// The task that republishes, expands and measures one published target.
 pub(crate) struct Follower {
     context: Arc<Context>,
     volume: Arc<Volume>,
     request: Arc<Request>,
     is_republish_due: bool,
+}
+
+/// The way in which this agent came by a published target.
+#[derive(PartialEq)]
+pub(crate) enum Origin {
+    Published,
+    Adopted,
 }
 
 impl Follower {
@@ -38,13 +45,13 @@ impl Follower {
         context: &Arc<Context>,
         volume: &Arc<Volume>,
         request: &Arc<Request>,
-        is_adopted: bool,
+        origin: Origin,
     ) -> AbortOnDropHandle<()> {
         let follower = Self {
             context: Arc::clone(context),
             volume: Arc::clone(volume),
             request: Arc::clone(request),
-            is_republish_due: is_adopted,
+            is_republish_due: origin == Origin::Adopted,
         };
         AbortOnDropHandle::new(tokio::spawn(follower.run()))
     }
@@ -88,7 +95,8 @@ impl Follower {
         }
     }
 
-    /// Returns the version of the claim, if it is to be watched. The lock is released between the calls, for a waiting teardown.
+    /// Republishes, expands and measures the volume once. Returns the version of the claim, if the claim is to be watched. The volume's
+    /// lock is released between the calls, so that a waiting teardown can take it.
     async fn round(&mut self) -> Result<Option<Value>, Error> {
         let mut operation = Operation::new(&self.context, &self.request).await?;
         let republished = self.republish(&mut operation).await;

@@ -30,7 +30,7 @@ pub(crate) fn digest(parts: &[&str]) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     kubelet: PathBuf,
-    /// The other paths are relative to `kubelet`.
+    /// The staging or publish path. This path and those below are relative to `kubelet`.
     path: String,
     /// The node creates a staging path, and the driver a publish path.
     is_staging: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Place {
 #[derive(Clone, Debug)]
 enum Companion {
     VolData(String),
-    /// A symlink to the path.
+    /// A symlink to the staging or publish path.
     Link(String),
 }
 

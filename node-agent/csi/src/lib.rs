@@ -6,9 +6,12 @@
 //! release.rs:  NodeUnpublish ─► NodeUnstage after the last pod ─► volumesInUse
 //! ```
 //!
-//! A step is in the volume's record (`record.rs`) before its call, and stays there until the driver has undone it. Records outlive
-//! pod directories, so a later agent finishes what a shutdown or a crash left. Each volume has a lock (`context.rs`) that is held
-//! during its calls; no lock of the node is.
+//! A step is in the volume's record (`record.rs`) before its call, and stays there until the driver has undone it. Records outlive pod
+//! directories, so a later agent finishes what a shutdown or a crash left. Each volume has a lock (`context.rs`) that is held during its
+//! calls; no node-wide lock is held then.
+//!
+//! A *target* is one publication of a volume for a pod, a *place* is a staging or publish path with its accompanying files, and a
+//! *follower* is the task that looks after a published target.
 
 mod announce;
 mod api;
@@ -72,7 +75,7 @@ impl Csi {
     /// `leaving` ends the waits, but not a call to the driver.
     ///
     /// # Errors
-    /// The caller retries, or calls [`Self::release`].
+    /// After an error, the caller must retry or call [`Self::release`].
     pub async fn publish(&self, request: Request, leaving: &CancellationToken) -> Result<PathBuf, Error> {
         let published = Box::pin(publish::publish(&self.0, Arc::new(request), leaving));
         self.0.until_shutdown(published).await
@@ -81,7 +84,7 @@ impl Csi {
     /// Unpublishes the volumes of a stopped pod, and unstages those that no other pod uses. Idempotent.
     ///
     /// # Errors
-    /// The first one, after trying all volumes. None after [`Self::begin_shutdown`]: the next agent does the rest.
+    /// Returns the first error, after trying all volumes. Never fails after [`Self::begin_shutdown`], because the next agent does the rest.
     pub async fn release(&self, pod_uid: &str) -> Result<(), Error> {
         let released = Box::pin(release::release(&self.0, pod_uid));
         match self.0.until_shutdown(released).await {

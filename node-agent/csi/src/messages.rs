@@ -37,7 +37,7 @@ pub(crate) struct Enumerated {
     pub value: i32,
 }
 
-/// Has either `block` or `mount`.
+/// The way in which a volume is used. Exactly one of `block` and `mount` is set.
 #[derive(prost::Message)]
 pub(crate) struct VolumeCapability {
     #[prost(message, tag = "1")]

@@ -1,4 +1,4 @@
-//! The teardown by `skiff down`, without an agent or the API. What it cannot undo stays in the records, for the next agent.
+//! The teardown by `skiff down`, without an agent or the API. Steps that cannot be undone stay in the records, for the next agent.
 //!
 //! Each function takes the agent's data directory, and must run in the agent's mount namespace.
 
@@ -85,7 +85,7 @@ fn paths(data_dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Lists a directory; nothing for a symlink.
+/// Lists a directory. A symlink is not followed and has no entries.
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = (!dir.is_symlink()).then(|| fs::read_dir(dir).ok()).flatten();
     entries.into_iter().flatten().flatten().map(|entry| entry.path())

@@ -32,7 +32,7 @@ pub(crate) struct Operation<'a> {
 impl<'a> Operation<'a> {
     /// Queries the driver and its CSIDriver. The publish context is left empty.
     pub async fn new(context: &'a Context, request: &'a Request) -> Result<Self, Error> {
-        // First, because only the name of a registered driver is known to be safe in paths.
+        // The client is looked up first, because only the name of a registered driver is known to be safe in paths.
         let client = context.client(&request.source.driver).await?;
         let spec = context.api.driver_spec(&request.source.driver).await?;
         request.check_lifecycle(&spec)?;
@@ -46,7 +46,7 @@ impl<'a> Operation<'a> {
         })
     }
 
-    /// Takes the steps up to a published target.
+    /// Stages the volume if necessary, and publishes the target.
     pub async fn set_up(&self, state: &mut State) -> Result<(), Error> {
         let (request, target) = (self.request, &self.request.target);
         let is_shared = state.record.targets.iter().any(|other| other.pod != target.pod);
@@ -60,7 +60,7 @@ impl<'a> Operation<'a> {
         self.publish(&mut state.record).await
     }
 
-    /// Adds the facts that any teardown needs.
+    /// Adds to the record the facts that any teardown needs.
     fn describe(&self, record: &mut Record) {
         record.set_client(&self.driver.client);
         record.is_attached |= self.request.needs_attachment(&self.spec);
@@ -111,7 +111,9 @@ impl<'a> Operation<'a> {
         let message = self.message(record).await?;
         let begin = |record: &mut Record| {
             self.describe(record);
-            record.targets.extend(is_first.then(|| target.clone()));
+            if is_first {
+                record.targets.push(target.clone());
+            }
             record.ready.retain(|other| other != target);
         };
         record.update(begin).await?;
@@ -123,7 +125,7 @@ impl<'a> Operation<'a> {
         published
     }
 
-    /// Publishes a published target again, with the present Secret and tokens. After a failure it stays as it was.
+    /// Publishes a published target again, with the current Secret and tokens. A failure leaves the target published.
     pub async fn republish(&self, record: &Record) -> Result<(), Error> {
         self.driver.call(PUBLISH, &self.message(record).await?).await
     }

@@ -10,7 +10,7 @@ use crate::{
     context::{Context, State},
     error::Error,
     expand,
-    follow::Follower,
+    follow::{Follower, Origin},
     layout::is_mounted,
     operation::Operation,
     request::Request,
@@ -24,8 +24,8 @@ pub(crate) async fn publish(
 ) -> Result<PathBuf, Error> {
     let Request { source, target, .. } = &*request;
     let volume = context.join(&source.driver, &source.volume_handle, &target.pod);
-    let follow = |state: &mut State, is_adopted| {
-        let start = || Follower::start(context, &volume, &request, is_adopted);
+    let follow = |state: &mut State, origin| {
+        let start = || Follower::start(context, &volume, &request, origin);
         state.followers.entry(target.clone()).or_insert_with(start);
     };
 
@@ -38,7 +38,7 @@ pub(crate) async fn publish(
     if state.followers.contains_key(target)
         || (state.record.ready.contains(target) && on_path(&path, move || is_mounted(&owned)).await)
     {
-        follow(&mut state, true);
+        follow(&mut state, Origin::Adopted);
         return Ok(path);
     }
     let failures = state.failures.get(&target.pod).copied().unwrap_or_default();
@@ -67,13 +67,13 @@ pub(crate) async fn publish(
         .record
         .update(|record| record.ready.push(target.clone()))
         .await?;
-    follow(&mut state, false);
+    follow(&mut state, Origin::Published);
     Ok(path)
 }
 
 async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Error> {
     operation.set_up(state).await?;
-    // The pod would otherwise write to an empty directory on the node's disk.
+    // If the driver has mounted in the host's namespace, the pod would write to an empty directory on the node's disk.
     let target = state.record.place(&operation.request.target);
     for place in state.record.staging_place().into_iter().chain([target]) {
         let (ours, on_host) = (place.for_agent(), place.for_driver());

@@ -1,6 +1,6 @@
 //! The steps that a driver may have taken for one volume: `<data>/csi/<SHA-256 of the unique name>.json`.
 //!
-//! It is synced, holds no secret, and is all that the teardown needs. `vol_data.json` is written only for other programs.
+//! The record is synced, holds no secret, and is all that the teardown needs. `vol_data.json` is written only for other programs.
 
 use std::{
     fs::{self, File},
@@ -42,7 +42,7 @@ pub(crate) struct Record {
     pub is_attached: bool,
     pub staging: Option<Staging>,
     pub targets: Vec<Target>,
-    /// The targets whose set-up has finished, `fsGroup` included. This counts only while they are mounted.
+    /// The targets whose set-up has finished, `fsGroup` included. An entry counts only while its target is mounted.
     pub ready: Vec<Target>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Record {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Staging {
     Filesystem,
-    /// With the name of the PersistentVolume.
+    /// A raw block volume, with the name of its PersistentVolume.
     Block(String),
 }
 

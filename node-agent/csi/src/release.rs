@@ -47,7 +47,7 @@ async fn leave(context: &Arc<Context>, volume: Arc<Volume>, pod: &str) -> Result
     }
     volume.pods.lock().remove(pod);
     drop(state);
-    // In a shutdown the driver is stopped next.
+    // During a shutdown the driver is stopped next, so the unstaging gets longer to finish.
     let wait = if context.shutdown.is_cancelled() {
         SHUTDOWN_TIMEOUT
     } else {

@@ -24,9 +24,9 @@ use crate::{
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Token {
-    /// The token itself.
+    /// The bearer token.
     pub token: String,
-    /// The end of its life.
+    /// The time at which the token expires.
     pub expiration_timestamp: Time,
 }
 
@@ -39,7 +39,7 @@ pub trait Hooks: Send + Sync {
     /// Gives the files at `path` to the pod's `fsGroup`, if it has one.
     async fn apply_fs_group(&self, path: PathBuf);
 
-    /// Takes a measurement of the volume.
+    /// Receives the usage that the driver has reported for the volume.
     fn measured(&self, bytes: Usage, inodes: Usage);
 }
 
@@ -92,7 +92,7 @@ impl Request {
     /// Describes the PersistentVolume `name`, which the pod uses through `claim`.
     ///
     /// # Errors
-    /// An inline volume of the pod has the same name, and would share its publish path.
+    /// Fails if an inline volume of the pod has the same name, because the two would share a publish path.
     pub fn persistent(
         pod: Arc<Pod>,
         claim: String,
