@@ -11,7 +11,7 @@ use skiff_pod_spec::{
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
-    Devices, Edits, LedgerError, ResolveError,
+    Devices, Edits, LedgerError, ResolveError, Watching,
     edits::InvalidField,
     is_resource_name,
     ledger::{Held, Holding, Prepared},
@@ -19,7 +19,7 @@ use crate::{
     state::Request,
 };
 
-/// The scheduler reuses the devices of a finished pod a moment before they are released.
+/// How long an allocation waits for devices. The scheduler reuses those of a finished pod a moment before they are released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason that a container has to wait for its devices.
@@ -66,7 +66,7 @@ impl Devices {
         if limits.is_empty() {
             return Ok(edits);
         }
-        self.read_cdi(false).await;
+        self.read_cdi(Watching::No).await;
         let sequential = sequential(pod, &container.name);
         for (resource, amount) in limits {
             let count = quantity::value(amount)
@@ -98,7 +98,7 @@ impl Devices {
 
     /// Returns NVIDIA's driver and all its GPUs without allocating them, for the containers that manage them.
     pub async fn all_nvidia_gpus(&self) -> Result<Edits, ResolveError> {
-        self.read_cdi(false).await;
+        self.read_cdi(Watching::No).await;
         let catalog = Arc::clone(&self.0.state.borrow().catalog);
         catalog.resolve(&catalog.names_of(NVIDIA_KIND))
     }
@@ -142,7 +142,7 @@ impl Devices {
             }
             (_, None) => return self.allocate_cdi(request),
             (held, Some(connection)) => {
-                // A container keeps what it got before the plugin came.
+                // A container keeps the CDI devices that it got before the plugin registered.
                 if let Some((Held::Cdi(_), _)) = held
                     && let Ok(edits) = self.allocate_cdi(request)
                 {
@@ -193,7 +193,7 @@ impl Devices {
         let ids = plugin.pick(choice, request.count).await?;
         let response = plugin.allocate(ids.clone()).await?;
         // The plugin may just have written the file that its response names.
-        self.read_cdi(false).await;
+        self.read_cdi(Watching::No).await;
         Ok((ids.clone(), self.accept(request, ids, response).await?))
     }
 

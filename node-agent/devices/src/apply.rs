@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::edits::{Edits, Node};
 
-/// A hook blocks its pod's supervisor.
+/// The default timeout of a hook, which blocks its pod's supervisor while it runs.
 const HOOK_TIMEOUT_S: u32 = 120;
 const HOOK_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const KEEP_GROUPS: &str = "run.oci.keep_original_groups";
@@ -20,21 +20,21 @@ const KEEP_GROUPS: &str = "run.oci.keep_original_groups";
 /// The user namespace of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Users {
-    /// The host's, in which device nodes can be created.
+    /// The host's user namespace, in which device nodes can be created.
     Host,
-    /// The pod's own, on a root node.
+    /// The pod's own user namespace, on a root node.
     Pod,
-    /// That of a rootless node.
+    /// The user namespace of a rootless node.
     Rootless,
 }
 
 /// The reason that a container cannot have a device.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The host lacks the node.
+    /// The host lacks the device node.
     #[error("find the device {0:?}")]
     Find(PathBuf, #[source] io::Error),
-    /// The host has another kind of file there.
+    /// The host has another kind of file at the device node's path.
     #[error("{0:?} is not a device node of the expected type")]
     WrongType(PathBuf),
     /// The hook would run as the pod's root, who may not enter the run directory with the bundle.
@@ -89,7 +89,7 @@ impl Edits {
             if users == Users::Pod && hook.hook_name == "createContainer" {
                 return Err(ApplyError::HookWithoutBundle(hook.path.clone()));
             }
-            // Without an environment it would get the container's, whose LD_PRELOAD would then run on the host.
+            // A hook without an environment would get the container's, whose LD_PRELOAD would then run on the host.
             let env: Vec<_> = [HOOK_PATH]
                 .into_iter()
                 .chain(hook.env.iter().map(String::as_str))
@@ -98,7 +98,7 @@ impl Edits {
             list(&mut spec["hooks"][&hook.hook_name])
                 .push(json!({"path": hook.path, "args": hook.args, "env": env, "timeout": timeout}));
         }
-        // In a user namespace these numbers are other groups.
+        // In a user namespace, these IDs would name other groups.
         for &gid in self
             .additional_gids
             .iter()
@@ -109,7 +109,8 @@ impl Edits {
         Ok(warnings)
     }
 
-    /// Returns whether a node is not worth the host's groups: NVIDIA's files list DRM nodes, which CUDA does not use.
+    /// Returns whether the container can do without access to a device node, and so without the host's groups. NVIDIA's files list DRM
+    /// nodes, which CUDA does not use.
     fn is_dispensable(&self, node: &Node, spec: &Value) -> bool {
         let is = |node: &Node, prefix| node.path.to_string_lossy().starts_with(prefix);
         is(node, "/dev/dri/")
@@ -122,7 +123,9 @@ impl Edits {
     /// Returns the `config.json` in which hooks look up the container's `root`, if there are hooks. It lacks the pod's arguments and
     /// variables, which hold Secrets and must not select devices.
     pub fn hook_config(&self, spec: &Value, root: &Path) -> Option<String> {
-        self.hooks.first()?;
+        if self.hooks.is_empty() {
+            return None;
+        }
         let mut spec = spec.clone();
         let from_plugins = self
             .plugin_env
@@ -175,7 +178,7 @@ fn allow(spec: &mut Value, kind: &str, major: u32, minor: Option<u32>, permissio
     }
 }
 
-/// Returns the host's node if that is bound instead of creating one.
+/// Adds a device node to `spec`. Returns the metadata of the host's node if that is bind-mounted instead of creating a node.
 fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metadata>, ApplyError> {
     let path = node.on_host();
     let declared = if node.r#type == "u" { "c" } else { &node.r#type };
@@ -190,7 +193,7 @@ fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metada
     };
     allow(spec, kind, major, Some(minor), &node.permissions);
     match host {
-        // No cgroup could keep the container from opening it.
+        // The node is left out, because no device cgroup could keep a rootless container from opening it.
         _ if users == Users::Rootless && node.permissions == "none" => {}
         Some(host) if users != Users::Host => {
             add_mount(spec, path, &node.path, "none", &["bind".into()]);

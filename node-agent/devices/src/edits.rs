@@ -49,7 +49,7 @@ pub(crate) struct Node {
 pub(crate) struct Rule {
     pub r#type: String,
     pub major: u32,
-    /// -1: any.
+    /// The minor number, or -1 for any.
     pub minor: i64,
     pub permissions: String,
 }
@@ -116,12 +116,12 @@ impl Node {
         }
     }
 
-    /// Returns whether root can create it without a look at the host.
+    /// Returns whether root can create the node without inspecting the host's.
     pub fn is_complete(&self) -> bool {
         self.r#type == "p" || (!self.r#type.is_empty() && self.major != 0)
     }
 
-    /// Blocks.
+    /// Returns the node's path on the host, with symlinks resolved. Blocks.
     pub fn canonical_path(&self) -> PathBuf {
         self.on_host()
             .canonicalize()
@@ -153,7 +153,7 @@ impl Edits {
         self.additional_gids.extend(other.additional_gids);
     }
 
-    /// Blocks.
+    /// Returns the canonical paths of the device nodes. Blocks.
     pub(crate) fn nodes(&self) -> Nodes {
         self.device_nodes.iter().map(Node::canonical_path).collect()
     }

@@ -22,7 +22,7 @@ pub enum LedgerError {
     /// The file has an unknown version.
     #[error("{0:?} was written by a newer skiff; use that version, or run `skiff down` and remove the file")]
     Newer(PathBuf),
-    /// The file keeps its previous content.
+    /// A write has failed, and the file keeps its previous content.
     #[error("write {0:?}")]
     Write(PathBuf, #[source] io::Error),
 }
@@ -59,7 +59,7 @@ pub(crate) type Nodes = BTreeSet<PathBuf>;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Held {
-    /// Each device, and which of its shares.
+    /// The nodes of each CDI device, and the index of the share that the container holds.
     Cdi(Vec<(Nodes, u16)>),
     Plugin {
         ids: Vec<String>,

@@ -2,6 +2,9 @@
 //!
 //! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created, records the choice in the
 //! `ledger`, and returns the [`Edits`] to the container's OCI configuration.
+//!
+//! The *catalog* is the content of the CDI files, the *ledger* is the allocations on disk, and a *holding* is the devices of one resource
+//! that one container has.
 
 mod allocate;
 mod apply;
@@ -45,18 +48,25 @@ pub struct DeviceConfig {
 #[derive(Clone)]
 pub struct Devices(Arc<Inner>);
 
+/// Whether a read of the CDI files also starts to watch their directories.
+#[derive(Clone, Copy, PartialEq)]
+enum Watching {
+    Yes,
+    No,
+}
+
 struct Inner {
     cdi_dirs: Vec<PathBuf>,
     paths: HostPaths,
     rootless: bool,
     ledger_file: PathBuf,
-    /// The content of that file.
+    /// The ledger as it was last written to `ledger_file`.
     saved: Mutex<Ledger>,
     state: watch::Sender<State>,
     report: watch::Sender<Report>,
     /// Orders the reads of CDI files and the writes of the ledger.
     files: Lane,
-    /// One allocation at a time per resource, so that a hung plugin blocks no other.
+    /// Allows one allocation at a time per resource, so that a hung plugin blocks no other.
     turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     recheck: Notify,
 }
@@ -89,7 +99,7 @@ impl Devices {
             turns: Mutex::default(),
             recheck: Notify::new(),
         }));
-        let watch = devices.read_cdi(true).await;
+        let watch = devices.read_cdi(Watching::Yes).await;
         tasks.spawn(devices.clone().follow_cdi(watch));
         tasks.spawn(plugin::serve(devices.clone()));
         Ok(devices)
@@ -147,20 +157,21 @@ impl Devices {
                 () = self.0.recheck.notified() => {}
             }
             if is_watching {
-                // Closing an inotify instance takes milliseconds.
+                // The watch is dropped on a blocking thread, because closing an inotify instance takes milliseconds.
                 self.0.files.run(move || drop(changed)).await;
             }
-            watch = self.read_cdi(true).await;
+            watch = self.read_cdi(Watching::Yes).await;
         }
     }
 
-    /// Reads the CDI files. Returns a watch if one is wanted and a directory exists.
-    async fn read_cdi(&self, wants_watch: bool) -> Option<skiff_plugins::DirWatch> {
+    /// Reads the CDI files. With [`Watching::Yes`], returns a watch on their directories if any exists.
+    async fn read_cdi(&self, watching: Watching) -> Option<skiff_plugins::DirWatch> {
         let this = self.clone();
         let read = move || {
             let dirs = this.0.cdi_dirs.iter().map(|dir| this.0.paths.locate(dir));
             let dirs: Vec<_> = dirs.filter(|dir| dir.exists()).collect();
-            let mut watch = (wants_watch && !dirs.is_empty()).then(skiff_plugins::DirWatch::default);
+            let mut watch =
+                (watching == Watching::Yes && !dirs.is_empty()).then(skiff_plugins::DirWatch::default);
             if let Some(watch) = &mut watch {
                 dirs.iter().for_each(|dir| watch.add(dir));
             }
@@ -172,7 +183,7 @@ impl Devices {
         self.0.files.run(read).await
     }
 
-    /// Changes the sources of devices, and publishes the outcome.
+    /// Changes the state, and publishes the resulting report.
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.0.state.send_modify(|state| {
             change(state);

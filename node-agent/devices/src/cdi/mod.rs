@@ -20,12 +20,12 @@ use crate::edits::Edits;
 /// The reason that a CDI name gives no device.
 #[derive(Debug, thiserror::Error)]
 pub enum ResolveError {
-    /// No valid file has it.
+    /// No valid CDI file defines the device.
     #[error(
         "no CDI file defines the device {0}; generate one with the vendor's toolkit, and see the Node's events"
     )]
     Unknown(String),
-    /// It needs this field.
+    /// The device needs a field that skiff does not support.
     #[error("the CDI device {0} needs {1}, which skiff does not support")]
     Unsupported(String, &'static str),
 }
@@ -33,14 +33,14 @@ pub enum ResolveError {
 #[derive(Debug, PartialEq)]
 struct Entry {
     edits: Edits,
-    /// The edits of its whole file.
+    /// The edits that apply to all devices of the entry's file.
     common: Arc<Edits>,
 }
 
-/// The content of all files at one moment.
+/// The content of all CDI files at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// By `KIND=NAME`.
+    /// The devices by `KIND=NAME`.
     entries: BTreeMap<String, Entry>,
     /// The parsed files, each with the hash of its content.
     files: BTreeMap<PathBuf, (u64, Arc<file::Spec>)>,
@@ -100,7 +100,9 @@ impl Catalog {
                         self.entries.remove(&name);
                         self.problems.insert(format!("Ignoring the devices that {other:?} and {path:?} define differently; remove one file"));
                     }
-                    _ => drop(self.entries.insert(name, entry)),
+                    _ => {
+                        self.entries.insert(name, entry);
+                    }
                 }
             }
         }

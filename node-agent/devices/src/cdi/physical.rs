@@ -11,11 +11,11 @@ use crate::ledger::Nodes;
 #[derive(Clone, Debug)]
 pub(crate) struct Physical {
     pub kind: String,
-    /// Its name and aliases.
+    /// The device's name, followed by its aliases.
     pub names: Vec<String>,
-    /// Its nodes, or without any its qualified name.
+    /// The device's nodes, or its qualified name if it has no node.
     pub nodes: Nodes,
-    /// Those that no other device has, unlike `/dev/kfd` or the GPU of a partition.
+    /// The nodes that no other device has. `/dev/kfd` and the GPU of a partition are shared, and so are not listed.
     own: Nodes,
     pub is_healthy: bool,
 }
@@ -41,7 +41,7 @@ impl Physical {
             .any(|node| node.parent().is_some_and(|dir| dir.ends_with("nvidia-caps")))
     }
 
-    /// Returns whether it consists of other devices.
+    /// Returns whether this entry consists of other devices.
     fn is_group(&self, all: &[Self]) -> bool {
         let others = || all.iter().filter(|other| other.nodes != self.nodes);
         let overlaps = |other: &Self| !other.nodes.is_disjoint(&self.nodes);
@@ -63,7 +63,7 @@ impl Physical {
         self.nodes.iter().filter(is_own).cloned().collect()
     }
 
-    /// Returns why containers cannot use it.
+    /// Returns why containers cannot use the device, if they cannot.
     fn defect(&self, entry: &Entry, rootless: bool) -> Option<String> {
         if let Some(field) = entry.edits.unsupported().or(entry.common.unsupported()) {
             return Some(format!("skiff does not support {field}"));
@@ -86,7 +86,7 @@ impl Physical {
                 return Some(format!("{file:?} does not exist; generate the CDI file again"));
             }
         }
-        // One is enough: computing on a GPU does not need its display node.
+        // One node that can be opened is enough, because computing on a GPU does not need its display node.
         let is_closed = rootless
             && !entry.edits.device_nodes.is_empty()
             && self.own.iter().all(|node| access(node, Access::READ_OK).is_err());
@@ -102,7 +102,7 @@ fn is_internal(kind: &str) -> bool {
     kind.starts_with("k8s.") || kind.starts_with("management.") || kind.contains(".k8s.io/")
 }
 
-/// Blocks.
+/// Returns the physical devices among `entries`, and adds the reasons for unusable ones to `problems`. Blocks.
 pub(super) fn find(
     entries: &BTreeMap<String, Entry>,
     rootless: bool,
@@ -148,7 +148,7 @@ pub(super) fn find(
         .filter(|device| !device.is_group(&all))
         .cloned()
         .collect();
-    // A subset of other devices, such as the render node of a card.
+    // An entry without a node of its own is a subset of other devices, such as the render node of a card.
     while let Some(at) = found
         .iter()
         .position(|device| device.own_nodes(&found).is_empty())

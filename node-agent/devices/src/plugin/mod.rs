@@ -28,8 +28,17 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_se
 /// Retries of the first call, over about 6 s: a plugin may register before it listens.
 const CONNECT_RETRIES: u32 = 7;
 const MAX_PLUGINS: usize = 256;
-/// Concurrent connections to `kubelet.sock`.
+/// The limit of concurrent connections to `kubelet.sock`.
 const MAX_CONNECTIONS: usize = 64;
+
+/// The way in which a plugin has registered.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    /// By a call to `kubelet.sock`. The plugin is lost when its stream of devices ends.
+    KubeletSocket,
+    /// By a socket in the plugin registry. The plugin stays responsible until that socket is removed.
+    Registry,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
@@ -51,7 +60,7 @@ enum RegisterError {
 pub(crate) struct Connection {
     client: Client,
     options: api::Options,
-    /// Cancelled when it is deregistered or replaced.
+    /// Cancelled when the plugin is deregistered or replaced.
     ended: CancellationToken,
 }
 
@@ -106,16 +115,14 @@ impl Connection {
     }
 
     pub async fn pre_start(&self, ids: Vec<String>) -> Result<(), Cause> {
-        match self.options.pre_start_required {
-            true => {
-                self.call("/v1beta1.DevicePlugin/PreStartContainer", &api::Ids { ids })
-                    .await
-            }
-            false => Ok(()),
+        if !self.options.pre_start_required {
+            return Ok(());
         }
+        self.call("/v1beta1.DevicePlugin/PreStartContainer", &api::Ids { ids })
+            .await
     }
 
-    /// Returns the state of its resource, unless another plugin has replaced it.
+    /// Returns the state of this plugin's resource, unless another plugin has replaced this one.
     fn state<'a>(self: &Arc<Self>, state: &'a mut State) -> Option<&'a mut PluginState> {
         state.plugins.values_mut().find(|plugin| {
             plugin
@@ -176,17 +183,22 @@ impl Devices {
             return Err(RegisterError::Endpoint(request.endpoint));
         }
         let client = Client::new(dir.join(request.endpoint.trim_start_matches('/')));
-        self.connect(request.resource_name, vec![request.version], client, false)
-            .await
+        self.connect(
+            request.resource_name,
+            vec![request.version],
+            client,
+            Origin::KubeletSocket,
+        )
+        .await
     }
 
-    /// Makes a plugin responsible for a resource. One that is `in_registry` stays so until its socket is removed.
+    /// Makes a plugin responsible for a resource.
     async fn connect(
         &self,
         resource: String,
         versions: Vec<String>,
         client: Client,
-        in_registry: bool,
+        origin: Origin,
     ) -> Result<(), RegisterError> {
         if !versions.iter().any(|version| version == api::VERSION) {
             return Err(RegisterError::Version(versions));
@@ -223,7 +235,7 @@ impl Devices {
             ended: CancellationToken::new(),
         });
         info!(resource, "device plugin registered");
-        // A capacity of 0 until its first list would have the node reject the pods that are already scheduled.
+        // The last capacity is kept until the plugin's first list, because with 0 the node would reject pods that are already scheduled.
         let capacity = self
             .0
             .report
@@ -244,11 +256,11 @@ impl Devices {
                 replaced.ended.cancel();
             }
         });
-        tokio::spawn(self.clone().follow(resource, connection, in_registry));
+        tokio::spawn(self.clone().follow(resource, connection, origin));
         Ok(())
     }
 
-    async fn follow(self, resource: String, connection: Arc<Connection>, in_registry: bool) {
+    async fn follow(self, resource: String, connection: Arc<Connection>, origin: Origin) {
         let mut backoff = RETRY;
         while let Some(outcome) = connection
             .ended
@@ -262,15 +274,10 @@ impl Devices {
                     "lost a device plugin"
                 );
             }
-            if !in_registry {
+            if origin == Origin::KubeletSocket {
                 break;
             }
-            self.update_plugin(&connection, |plugin| {
-                plugin
-                    .devices
-                    .values_mut()
-                    .for_each(|is_healthy| *is_healthy = false)
-            });
+            self.update_plugin(&connection, PluginState::mark_unhealthy);
             connection
                 .ended
                 .run_until_cancelled(sleep(backoff.next_delay()))
@@ -278,10 +285,7 @@ impl Devices {
         }
         self.update_plugin(&connection, |plugin| {
             plugin.connection = Err(std::time::Instant::now());
-            plugin
-                .devices
-                .values_mut()
-                .for_each(|is_healthy| *is_healthy = false);
+            plugin.mark_unhealthy();
         });
     }
 
@@ -304,7 +308,11 @@ impl Devices {
     }
 
     fn update_plugin(&self, connection: &Arc<Connection>, change: impl FnOnce(&mut PluginState)) {
-        self.update(|state| connection.state(state).map_or((), change));
+        self.update(|state| {
+            if let Some(plugin) = connection.state(state) {
+                change(plugin);
+            }
+        });
     }
 }
 
@@ -321,7 +329,7 @@ impl Handler for Devices {
             client,
             ..
         } = plugin.clone();
-        Ok(self.connect(name, versions, client, true).await?)
+        Ok(self.connect(name, versions, client, Origin::Registry).await?)
     }
 
     async fn deregister(&self, plugin: &Plugin) {

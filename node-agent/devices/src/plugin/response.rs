@@ -10,7 +10,7 @@ use crate::{Edits, allocate::Cause, cdi::Catalog, edits::Mount};
 pub(crate) const NVIDIA_KIND: &str = "nvidia.com/gpu";
 
 impl Response {
-    /// Blocks.
+    /// Returns the edits that the response asks for. Blocks.
     pub fn edits(&self, catalog: &Catalog, paths: &HostPaths) -> Result<Edits, Cause> {
         let mut edits = Edits::default();
         (edits.plugin_env, edits.annotations) = (self.envs.clone(), self.annotations.clone());
@@ -63,7 +63,7 @@ impl Response {
             }
             Some(list) => list.split(',').collect(),
         };
-        // The file may lack the plugin's name for the only GPU, such as `tegra`.
+        // The CDI file may lack the plugin's name for the only GPU, such as `tegra`.
         let gpus: Vec<_> = catalog
             .physical
             .iter()

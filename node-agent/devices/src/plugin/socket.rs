@@ -19,7 +19,7 @@ use tokio::{
 };
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The size of a frame, and of all unfinished requests together.
+/// The size limit of a frame, and of all unfinished requests together.
 const MAX_BYTES: usize = 16384;
 const MAX_CALLS: usize = 100;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -38,7 +38,7 @@ const PADDED: u8 = 8;
 
 /// Removes the sockets in `dir`, which tells plugins to register again, and listens there. Blocks.
 pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
-    // Pods can replace the directory with a link.
+    // The directory is opened without following links, because pods can replace it with one.
     let dir = rustix::fs::open(
         dir,
         OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
@@ -69,9 +69,10 @@ impl Server {
         server.send(SETTINGS, 0, 0, &[]).await?;
         let mut preface = [0; PREFACE.len()];
         server.stream.read_exact(&mut preface).await?;
-        (preface == *PREFACE)
-            .then_some(server)
-            .ok_or(ErrorKind::InvalidData.into())
+        if preface != *PREFACE {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        Ok(server)
     }
 
     /// Returns the stream ID and the message of the next request.
@@ -90,7 +91,9 @@ impl Server {
             match kind {
                 SETTINGS if flags & ACK == 0 => self.send(SETTINGS, ACK, 0, &[]).await?,
                 PING if flags & ACK == 0 => self.send(PING, ACK, 0, &payload).await?,
-                RST_STREAM => drop(self.bodies.remove(&id)),
+                RST_STREAM => {
+                    self.bodies.remove(&id);
+                }
                 DATA if length > 0 => {
                     self.send(WINDOW_UPDATE, 0, 0, &length.to_be_bytes()).await?;
                     let data = match flags & PADDED {

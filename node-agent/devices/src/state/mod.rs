@@ -23,9 +23,9 @@ const PLUGIN_GRACE: Duration = Duration::from_secs(300);
 /// The size of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// All devices.
+    /// The number of devices.
     pub capacity: usize,
-    /// The healthy ones, allocated or not.
+    /// The number of healthy devices, allocated or not.
     pub allocatable: usize,
 }
 
@@ -39,7 +39,7 @@ pub struct Report {
 }
 
 pub(crate) struct PluginState {
-    /// `Err` has the time at which the plugin was lost.
+    /// The connection to the plugin, or the time at which it was lost.
     pub connection: Result<Arc<Connection>, Instant>,
     /// Whether each ID is healthy.
     pub devices: BTreeMap<String, bool>,
@@ -48,7 +48,7 @@ pub(crate) struct PluginState {
 
 pub(crate) struct State {
     pub catalog: Arc<Catalog>,
-    /// By resource.
+    /// The plugins by resource name.
     pub plugins: BTreeMap<String, PluginState>,
     pub ledger: Ledger,
     shares: BTreeMap<String, u16>,
@@ -67,12 +67,18 @@ pub(crate) struct Request<'a> {
 
 /// The devices that a request may get, best first.
 pub(crate) struct Choice<T> {
-    /// Those that its pod already has, which come first. At most as many as requested.
+    /// The devices that the request's pod already has, which are chosen first. At most as many as requested.
     pub reused: Vec<T>,
     pub free: Vec<T>,
 }
 
 impl PluginState {
+    pub fn mark_unhealthy(&mut self) {
+        for is_healthy in self.devices.values_mut() {
+            *is_healthy = false;
+        }
+    }
+
     pub fn lost(capacity: usize) -> Self {
         Self {
             connection: Err(Instant::now()),
@@ -87,7 +93,7 @@ impl Request<'_> {
         uid == self.uid && holding.container == self.container && holding.resource == self.resource
     }
 
-    /// Returns whether it must not get the holding's devices.
+    /// Returns whether this request must not get the holding's devices.
     fn competes(&self, uid: &str, holding: &Holding) -> bool {
         uid != self.uid || !(self.owns(uid, holding) || self.sequential.contains(&holding.container))
     }
@@ -165,14 +171,12 @@ impl State {
                 capacity: plugin.capacity,
                 allocatable: plugin.devices.values().filter(|is_healthy| **is_healthy).count(),
             };
-            resources.insert(
-                name.clone(),
-                if self.owns_machine {
-                    count
-                } else {
-                    Count::default()
-                },
-            );
+            let offered = if self.owns_machine {
+                count
+            } else {
+                Count::default()
+            };
+            resources.insert(name.clone(), offered);
         }
         let capacity = |name: &String| (name.clone(), self.plugins.get(name).map(|plugin| plugin.capacity));
         self.ledger.resources = resources.keys().map(capacity).collect();
@@ -219,19 +223,17 @@ impl State {
         }
     }
 
-    /// Returns how often a CDI device is offered. A plugin may list it under another resource, such as `nvidia.com/gpu.shared`.
+    /// Returns the number of shares in which a CDI device is offered: 0 if a plugin lists the device, perhaps under another resource such
+    /// as `nvidia.com/gpu.shared`.
     fn shares_of(&self, device: &Physical) -> usize {
         let has_plugin = self.plugins.iter().any(|(name, plugin)| {
             *name == device.kind
                 || (same_vendor(name, &device.kind) && plugin.devices.keys().any(|id| device.has_id(id)))
         });
-        match self.owns_machine && !has_plugin {
-            true => self
-                .shares
-                .get(&device.kind)
-                .map_or(1, |shares| usize::from(*shares)),
-            false => 0,
+        if has_plugin || !self.owns_machine {
+            return 0;
         }
+        self.shares.get(&device.kind).copied().unwrap_or(1).into()
     }
 
     fn competitors<'a>(&'a self, request: &'a Request<'_>) -> impl Iterator<Item = &'a Holding> {
@@ -241,7 +243,7 @@ impl State {
             .map(|(_, holding)| holding)
     }
 
-    /// Divides the `usable` devices, given those that each holding has. Returns `None` if too few are left.
+    /// Divides the `usable` devices into reused and free ones. `held` returns the devices of a holding. Returns `None` if too few are left.
     fn choose<T: Ord>(
         &self,
         request: &Request<'_>,
@@ -280,7 +282,7 @@ impl State {
             .collect();
         let mut usable = Vec::new();
         for (at, device) in devices.iter().enumerate() {
-            // There may be more than are offered, after the factor was lowered.
+            // More shares may be in use than are offered, after `--device-share` was lowered.
             let used: BTreeSet<_> = self
                 .ledger
                 .holdings()
@@ -335,7 +337,7 @@ impl State {
                 .find(|device| same_vendor(&device.kind, request.resource) && device.has_id(id))
             {
                 Some(device) => from_cdi.iter().all(|other| shares_held(other, device).is_empty()),
-                // It may be any of the devices that pods got before the plugin came.
+                // An unknown ID may name any of the devices that pods got from the CDI files before the plugin registered.
                 None => from_cdi.iter().all(|other| other.resource != request.resource),
             }
         };
