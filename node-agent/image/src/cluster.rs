@@ -13,7 +13,7 @@ use crate::{
     parse, peers,
 };
 
-/// The longest silence of a holder.
+/// How long a node that holds the image may send nothing before the read fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The sources of an image's blobs: this store, and then other nodes.
@@ -21,7 +21,7 @@ struct Holders<'a> {
     store: &'a ImageStore,
     /// The image's name, for errors.
     name: &'a str,
-    /// A node that fails moves to the end.
+    /// The nodes in the order in which they are tried. A node that fails moves to the end.
     nodes: parking_lot::Mutex<Vec<String>>,
     progress: Progress,
 }
@@ -63,7 +63,7 @@ impl ImageStore {
             .await
     }
 
-    /// Copies the blobs that are not here from `nodes`.
+    /// Copies the blobs that this store lacks from `nodes`.
     pub async fn copy_blobs(&self, blobs: &[Blob], nodes: Vec<String>) -> io::Result<()> {
         let holders = Holders::new(self, "", nodes);
         for blob in blobs {

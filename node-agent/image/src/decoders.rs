@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, ImageStore, layer::ZSTD_MAGIC};
 
-/// At most five decoders run, with 640 MiB of windows. Those of one namespace have 256 MiB.
+/// The limits on zstd decoders. At most five run, with 640 MiB of windows. The decoders of one namespace have 256 MiB.
 pub(crate) const DECODERS: Limits = Limits {
     total: 3,
     per_tenant: 2,

@@ -26,10 +26,10 @@ use crate::{
 
 /// Layers fetched and unpacked at once.
 const PARALLEL_LAYERS: usize = 4;
-/// Chunks of a layer that may wait for the thread that consumes them.
+/// The number of chunks of a layer that may wait for the thread that consumes them.
 const QUEUED_CHUNKS: usize = 4;
 
-/// Delivers layers.
+/// A source of layers: a registry or the cluster.
 pub trait LayerSource: Sync {
     /// Names the source, without secrets. Sources of one name deliver a blob equally fast.
     fn name(&self) -> String;
@@ -46,7 +46,7 @@ pub struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Blocks. A failure costs peers a download, and no more.
+    /// Stores the blob in the cache; blocks. A failure only costs peers a download.
     pub fn commit(self) {
         if let Err(error) = self.writer.commit(&self.key, &self.digest) {
             tracing::debug!(%error, "a blob was not cached");
@@ -54,14 +54,17 @@ impl CacheEntry {
     }
 }
 
-/// Copies what is read into a cache entry, until that fails.
+/// A reader that copies its bytes into a cache entry, and drops the entry after a failed write.
 struct Tee<R>(R, Option<CacheEntry>);
 
 impl<R: Read> Read for Tee<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
-        self.1
-            .take_if(|entry| entry.writer.append(&buffer[..length]).is_err());
+        if let Some(entry) = &mut self.1
+            && entry.writer.append(&buffer[..length]).is_err()
+        {
+            self.1 = None;
+        }
         Ok(length)
     }
 }
@@ -70,10 +73,8 @@ impl ImageStore {
     /// Runs `work` on a blocking thread, because the store's filesystem may hang.
     pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let store = self.clone();
-        match tokio::task::spawn_blocking(move || work(&store))
-            .await
-            .map_err(|error| error.try_into_panic())
-        {
+        let task = tokio::task::spawn_blocking(move || work(&store));
+        match task.await.map_err(|error| error.try_into_panic()) {
             Ok(done) => done,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down, and drops the caller next.
@@ -81,21 +82,16 @@ impl ImageStore {
         }
     }
 
-    /// Gives `names` to the image that has their first digest, if the store has all of it.
+    /// Gives `names` to the image that has their first digest, if the store has all its layers.
     pub(crate) async fn reuse(&self, names: Names) -> Result<Option<Image>, Error> {
         self.on_disk(move |store| {
             let index = Index::read(&store.inner.config.dir)?;
             let Some((id, record)) = names.digests.first().and_then(|name| index.find(name)) else {
                 return Ok(None);
             };
-            store.add(
-                id,
-                Record {
-                    used: Some(SystemTime::now()),
-                    ..record.clone()
-                },
-                &names,
-            )
+            let mut record = record.clone();
+            record.used = Some(SystemTime::now());
+            store.add(id, record, &names)
         })
         .await
     }
@@ -110,7 +106,7 @@ impl ImageStore {
         progress: &Progress,
     ) -> Result<Image, Error> {
         let _hold = self.hold(self.layer_dirs(&config.diff_ids));
-        // `skiff image remove` may take a layer that was here.
+        // The loop repeats if `skiff image remove` has taken a layer that was in the store.
         loop {
             let (diff_ids, blobs) = (config.diff_ids.clone(), manifest.layers.clone());
             let find_missing = move |store: &Self| -> Vec<_> {
@@ -120,12 +116,8 @@ impl ImageStore {
                     .collect()
             };
             let missing = self.on_disk(find_missing).await;
-            progress.start(
-                missing
-                    .iter()
-                    .map(|(_, blob)| blob.size)
-                    .fold(0, u64::saturating_add),
-            );
+            let sizes = missing.iter().map(|(_, blob)| blob.size);
+            progress.start(sizes.fold(0, u64::saturating_add));
             let deadline = Instant::now() + NEIGHBOUR_TIMEOUT;
             // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
             let layers: Vec<_> = missing

@@ -9,6 +9,7 @@ use crate::{
     archive::LocalImage,
     index::{Names, Record},
     locks::Hold,
+    platform::Host,
 };
 
 /// Images whose layers are verified and unpacked, and which have no names in the store yet.
@@ -48,7 +49,7 @@ impl ImageStore {
             Ok((image, hold))
         };
         let images = archive
-            .images(false)
+            .images(&Host::current())
             .and_then(|images| images.into_iter().map(unpack).collect());
         Ok(Import {
             store: self.clone(),

@@ -40,29 +40,29 @@ pub struct Record {
     /// Bytes of the unpacked layers.
     #[serde(default)]
     pub size: u64,
-    /// When it was pulled or last seen in use. `None` if it was imported, perhaps from a source that is gone.
+    /// The time at which the image was pulled or last seen in use. `None` if it was imported, perhaps from a source that is gone.
     #[serde(default)]
     pub used: Option<SystemTime>,
-    /// Its last tag has moved to another image.
+    /// Whether the image's last tag has moved to another image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaced: bool,
-    /// The origins of its tags. A tag from a registry or from 0.2.0 has none.
+    /// The origins of the image's tags. A tag from a registry or from 0.2.0 has none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, Origin>,
 }
 
-/// How a tag came into the store.
+/// The way in which a tag came into the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Origin {
-    /// It is a copy of the cluster's tag, which may have moved since.
+    /// The tag is a copy of the cluster's, which may have moved since.
     Cluster,
-    /// It was imported for this machine alone, at this time.
+    /// The tag was imported for this machine alone, at this time.
     Imported(SystemTime),
 }
 
 impl Record {
-    /// Whether no name is left of those that it was pulled or imported with. Its digests may still lead to it.
+    /// Returns whether the image has lost all names that it was pulled or imported with. Its digests may still lead to it.
     pub fn is_dangling(&self) -> bool {
         self.tags.is_empty() && (self.replaced || self.digests.is_empty())
     }

@@ -2,9 +2,12 @@
 //! unpacked once into directories that overlay mounts use as lower layers. The main path starts at [`ImageStore::pull_with`]
 //! in `lib.rs` and continues with `pull` in `registry/mod.rs`.
 //!
-//! The store's directory: `index.json` (names, images; one file, replaced under a lock), `layers/<hex of the diff id>`
-//! (unpacked, complete as long as it has that name), `tmp/` (being unpacked or removed; what a crash left is removed at the
-//! next open). `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`. `blobs/` has what other nodes read.
+//! The store's directory has `index.json` (names and images; replaced under a lock), `layers/<hex of the diff id>` (unpacked, and complete
+//! as long as it has that name) and `tmp/` (layers being unpacked or removed; the next open removes a crash's leftovers).
+//! `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`. `blobs/` has the blobs that other nodes read.
+//!
+//! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image (`blobs/pins.rs`). A *turn* is the set
+//! of locks under which a pull does work that other pulls need too (`turns.rs`).
 
 mod archive;
 mod blobs;
@@ -93,13 +96,13 @@ pub struct Image {
     pub process: ImageProcess,
     /// The lower directories of an overlay mount, lowest first. None comes twice.
     pub layers: Vec<PathBuf>,
-    /// The origins of those tags that no registry set.
+    /// The origins of the image's tags, except of tags that came from a registry.
     pub origins: BTreeMap<String, Origin>,
     hold: Option<Arc<Hold>>,
 }
 
 impl Image {
-    /// Whether it came from the manifest or index with this digest.
+    /// Returns whether the image came from the manifest or index with this digest.
     pub fn has_digest(&self, digest: &str) -> bool {
         self.digests.iter().any(|name| name.ends_with(digest))
     }
@@ -124,7 +127,7 @@ pub struct ImageProcess {
     pub volumes: Vec<String>,
 }
 
-/// Why an image operation failed. The text appears in the pod's events.
+/// A failed image operation. The text appears in the pod's events.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The reference does not parse: `InvalidImageName`.
@@ -494,7 +497,7 @@ fn sweep(dir: &Path) -> Result<(), Error> {
         match File::open(path.join("lock")) {
             Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => {}
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {}
-            // Without a marker it is the leftover of a failed removal.
+            // A directory without a marker is the leftover of a failed removal.
             _ => scratch::discard(&path),
         }
     }

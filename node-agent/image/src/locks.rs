@@ -22,9 +22,9 @@ use sha2::{Digest as _, Sha256};
 /// The two locks of a layer.
 #[derive(Clone, Copy)]
 pub enum Purpose {
-    /// Shared by its holders, and exclusive for its removal.
+    /// The lock that the layer's holders share, and that its removal takes exclusively.
     Use,
-    /// Exclusive for its download.
+    /// The lock that the layer's download takes exclusively.
     Fetch,
 }
 
@@ -32,7 +32,7 @@ pub enum Purpose {
 pub struct Locks {
     path: PathBuf,
     file: File,
-    /// This process's holds, by layer.
+    /// The number of this process's holds on each layer.
     pub holds: Mutex<HashMap<PathBuf, usize>>,
 }
 
@@ -68,17 +68,14 @@ impl Locks {
         }))
     }
 
-    /// Protects layers from removal, including those not yet unpacked. It waits only for the renames of a removal under way.
+    /// Protects layers from removal, including those not yet unpacked. Waits only for the renames of a removal under way.
     pub fn hold(self: &Arc<Self>, layers: Vec<PathBuf>) -> Hold {
         let mut holds = self.holds.lock();
         for layer in &layers {
             *holds.entry(layer.clone()).or_default() += 1;
             // On a filesystem without locks, the count still protects the layer from this process.
-            while fcntl(
-                &self.file,
-                FcntlArg::F_OFD_SETLKW(&byte(layer, Purpose::Use, F_RDLCK)),
-            ) == Err(Errno::EINTR)
-            {}
+            let shared = byte(layer, Purpose::Use, F_RDLCK);
+            while fcntl(&self.file, FcntlArg::F_OFD_SETLKW(&shared)) == Err(Errno::EINTR) {}
         }
         Hold {
             locks: self.clone(),
@@ -89,10 +86,12 @@ impl Locks {
     /// Locks all of these layers exclusively until the file is closed; `None` if one is locked.
     pub fn try_exclusive(&self, layers: &[PathBuf], purpose: Purpose) -> io::Result<Option<File>> {
         let file = open(&self.path)?;
-        let is_locked = |layer: &PathBuf| {
-            fcntl(&file, FcntlArg::F_OFD_SETLK(&byte(layer, purpose, F_WRLCK))) == Err(Errno::EAGAIN)
-        };
-        Ok((!layers.iter().any(is_locked)).then_some(file))
+        for layer in layers {
+            if fcntl(&file, FcntlArg::F_OFD_SETLK(&byte(layer, purpose, F_WRLCK))) == Err(Errno::EAGAIN) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(file))
     }
 }
 
@@ -119,10 +118,8 @@ impl Drop for Hold {
                 Some(count @ 2..) => *count -= 1,
                 _ => {
                     holds.remove(layer);
-                    let _ = fcntl(
-                        &self.locks.file,
-                        FcntlArg::F_OFD_SETLK(&byte(layer, Purpose::Use, F_UNLCK)),
-                    );
+                    let unlock = byte(layer, Purpose::Use, F_UNLCK);
+                    let _ = fcntl(&self.locks.file, FcntlArg::F_OFD_SETLK(&unlock));
                 }
             }
         }

@@ -16,9 +16,9 @@ use crate::{
     manifest::{self, MAX_DOCUMENT_BYTES},
 };
 
-/// The longest silence of a peer that reads from the registry.
+/// How long a peer that reads from the registry may send nothing before the read fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Added for each peer in between, so that only the node next to a stalled one replaces its source.
+/// The time that is added to [`STALL_TIMEOUT`] for each peer in between, so that only the node next to a stalled one replaces its source.
 const STALL_TIMEOUT_PER_PEER: Duration = Duration::from_secs(5);
 /// The most peers that are tried for a blob before the registry.
 const MAX_PEERS: usize = 4;
@@ -29,9 +29,9 @@ const BUSY_DELAY: Duration = Duration::from_secs(1);
 /// The other nodes of the cluster.
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
-    /// Announces that this node is getting a blob, and returns its source. `failed` is the previous one.
+    /// Announces that this node is getting a blob, and returns the source to read from. `failed` is the previous source.
     async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn;
-    /// Reads a blob of `node` from `offset` on. `ResourceBusy` means that it serves too many others.
+    /// Reads a blob of `node` from `offset` on. `ResourceBusy` means that the node serves too many others.
     async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks>;
     /// Asks `node` to [scrub](ImageStore::scrub_blob) a blob, and does not wait.
     fn request_scrub(&self, node: &str, digest: &str);
@@ -109,7 +109,8 @@ impl<'a> Share<'a> {
     pub async fn join(store: &'a ImageStore, key: BlobKey, digest: &str, size: u64) -> Option<Self> {
         let peers = store.peers.as_deref().filter(|_| is_digest(digest))?;
         let (offered, digest) = (key.clone(), digest.to_owned());
-        // Before enlisting, when peers begin to ask. The unpacked layer needs the disk more.
+        // The blob is offered before enlisting, because peers then begin to ask for it. The offer needs room for four times the blob,
+        // because the unpacked layer needs the disk more.
         let offer = store.on_disk(move |store| {
             let mut writer = store
                 .create_blob()
@@ -175,10 +176,12 @@ impl<'a> Share<'a> {
     /// Caches a manifest or config.
     pub async fn keep(self, bytes: Vec<u8>) {
         if let Some(mut entry) = self.cache {
-            let _ = self
-                .store
-                .on_disk(move |_| entry.writer.append(&bytes).map(|()| entry.commit()))
-                .await;
+            let write = move |_: &ImageStore| {
+                if entry.writer.append(&bytes).is_ok() {
+                    entry.commit();
+                }
+            };
+            self.store.on_disk(write).await;
         }
     }
 

@@ -22,16 +22,10 @@ impl Host {
         Self::new(std::env::consts::ARCH, x86_level())
     }
 
-    /// This machine first, and then the others that skiff runs on.
+    /// Returns the platforms of this machine, followed by the others that skiff runs on.
     pub fn any() -> Self {
-        Self(
-            [
-                Self::current().0,
-                Self::new("x86_64", 4).0,
-                Self::new("aarch64", 1).0,
-            ]
-            .concat(),
-        )
+        let hosts = [Self::current(), Self::new("x86_64", 4), Self::new("aarch64", 1)];
+        Self(hosts.into_iter().flat_map(|host| host.0).collect())
     }
 
     /// The baseline variant comes first, as in containerd, so that all nodes of an architecture run the same image.

@@ -22,7 +22,7 @@ impl Progress {
         *self.0.lock() = (0, total);
     }
 
-    /// Counts bytes.
+    /// Counts `bytes` as read.
     pub fn advance(&self, bytes: u64) {
         let (done, total) = &mut *self.0.lock();
         *done = done.saturating_add(bytes).min(*total);
@@ -38,8 +38,8 @@ struct Counting<'a, R>(R, &'a Progress);
 
 impl<R: Read> Read for Counting<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0
-            .read(buffer)
-            .inspect(|length| self.1.advance(*length as u64))
+        let length = self.0.read(buffer)?;
+        self.1.advance(length as u64);
+        Ok(length)
     }
 }

@@ -6,6 +6,7 @@ use skiff_protocol::image::Pruned;
 
 use crate::{
     Error, Image, ImageStore, Origin,
+    blobs::Cached,
     index::{self, Index},
     locks::Purpose,
     name, size_of, sweep,
@@ -14,11 +15,11 @@ use crate::{
 /// Length of the prefix of a layer's name that identifies it.
 const SHORT_NAME: usize = 12;
 
-/// Whose holds stop a removal, beside the mounts of containers.
+/// The processes whose holds stop a removal. The mounts of containers always do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holders {
     All,
-    /// For a removal by name. An agent also holds the images of pods that have ended.
+    /// Only this process, for a removal by name, because an agent also holds the images of pods that have ended.
     ThisProcess,
 }
 
@@ -73,8 +74,9 @@ impl ImageStore {
     /// that `keep` names stay, and so do those in use.
     pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
+        let cached = if pulled { Cached::All } else { Cached::Stale };
         let mut pruned = Pruned {
-            bytes: self.remove_blobs(pulled) + self.remove_left()?,
+            bytes: self.remove_blobs(cached) + self.remove_left()?,
             ..Pruned::default()
         };
         for id in Index::read(dir)?.images.keys() {
@@ -126,7 +128,7 @@ impl ImageStore {
     pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 {
-            self.remove_blobs(true) + self.remove_left()?
+            self.remove_blobs(Cached::All) + self.remove_left()?
         } else {
             0
         };
@@ -152,10 +154,10 @@ impl ImageStore {
         Ok(freed)
     }
 
-    /// Removes abandoned uploads and stale or all cached blobs; returns their bytes. A failure must not stop the removal of images.
-    fn remove_blobs(&self, all_cached: bool) -> u64 {
+    /// Removes abandoned uploads and the selected cached blobs, and returns their bytes. A failure must not stop the removal of images.
+    fn remove_blobs(&self, cached: Cached) -> u64 {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "failed to remove unused blobs");
-        let results = [self.evict_blobs(all_cached), self.remove_abandoned(None)];
+        let results = [self.evict_blobs(cached), self.remove_abandoned(None)];
         results
             .into_iter()
             .flat_map(|freed| freed.inspect_err(warn))
@@ -210,7 +212,7 @@ impl ImageStore {
         // A full disk has no room for the index before the layers are gone; until then it is locked.
         let dir = &self.inner.config.dir;
         let still_locked = index.write(dir).is_err().then_some(lock);
-        let bytes = delete(gone)? + self.evict_blobs(false).unwrap_or(0);
+        let bytes = delete(gone)? + self.evict_blobs(Cached::Stale).unwrap_or(0);
         if still_locked.is_some() {
             index.write(dir)?;
         }
@@ -364,7 +366,7 @@ mod tests {
         };
         let (left, coming) = (unpacked("test-left"), unpacked("test-coming"));
         let hold = store.hold(vec![coming.clone()]);
-        // As another process that is importing.
+        // A second store stands for another process that is importing.
         let other = ImageStore::open(store.inner.config.clone())
             .unwrap()
             .hold(vec![left.clone()]);

@@ -217,7 +217,9 @@ fn resolve(layers: &[PathBuf], path: &Path) -> io::Result<(PathBuf, Option<Node>
         let mut rest: PathBuf = ahead.components().skip(1).collect();
         match (component, nodes.last()) {
             (Component::RootDir, _) => reached = PathBuf::from("/"),
-            (Component::ParentDir, _) => drop(reached.pop()),
+            (Component::ParentDir, _) => {
+                reached.pop();
+            }
             (Component::Normal(_), Some(Some(Node::File(..)))) => return Err(Errno::NOTDIR.into()),
             (Component::Normal(name), Some(Some(Node::Directory(directory)))) => {
                 match directory.child(name)? {

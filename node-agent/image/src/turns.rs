@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::{ImageStore, locks::Purpose, manifest::sha256};
 
-/// The pulls that run at once. Each has threads, buffers and connections for a few layers.
+/// The limits on concurrent pulls. Each pull has threads, buffers and connections for a few layers.
 pub(crate) const PULLS: Limits = Limits {
     total: 32,
     per_tenant: 16,
@@ -60,7 +60,7 @@ impl ImageStore {
         };
         // In this order, the holder of a source's lock never waits for the other pulls of its namespace.
         let own = trusted_lock(format!("{diff_id} for {}", self.namespace)).await;
-        // The holder may wait for a decoder, however, and its namespace decides for how long.
+        // The holder of the source's lock may wait for a decoder, however, for as long as its namespace likes.
         let holder_is_queued = async {
             sleep_until(deadline).await;
             self.inner.decoders.queued(diff_id).await;

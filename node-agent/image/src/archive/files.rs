@@ -21,7 +21,7 @@ const MAX_PADDING_BYTES: u64 = 1 << 20;
 const MAX_ENTRIES: usize = 100_000;
 const MAX_LINK_DEPTH: usize = 256;
 
-/// A range of a file. Reading shortens it.
+/// A range of a file. Reading advances the start of the range.
 #[derive(Clone, Debug)]
 pub struct Section {
     file: Arc<File>,
@@ -38,7 +38,7 @@ impl Section {
         })
     }
 
-    /// Returns the bytes left.
+    /// Returns the number of bytes that are left to read.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -66,7 +66,7 @@ impl Read for Section {
 
 pub enum Member {
     File(Section),
-    /// Old `docker save` links equal layers to each other.
+    /// A symlink to another member. Old versions of `docker save` link equal layers to each other.
     Link(PathBuf),
 }
 
@@ -111,7 +111,7 @@ impl Files {
             })
         })?;
         writer.flush()?;
-        // A writer into a pipe would fail on the archive's padding.
+        // The archive's padding is read too, because a process that writes it into a pipe would fail otherwise.
         let _ = io::copy(&mut tar.into_inner().take(MAX_PADDING_BYTES), &mut io::sink());
         Ok(files)
     }
@@ -198,7 +198,7 @@ pub fn blob_path(digest: &str) -> Result<String> {
     Ok(format!("blobs/{algorithm}/{hex}"))
 }
 
-/// Normalizes a path of the archive, which must stay inside.
+/// Normalizes a path in the archive. Fails if the path leads out of the archive.
 fn inside(path: &Path) -> Result<PathBuf> {
     let mut flat = PathBuf::new();
     for component in path.components() {

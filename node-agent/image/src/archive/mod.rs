@@ -25,13 +25,13 @@ use crate::{
 /// An open image directory or archive.
 pub struct Archive {
     source: PathBuf,
-    /// Replaces the names inside.
+    /// The name that replaces those in the archive.
     name: Option<Reference>,
     pub(crate) files: Files,
 }
 
 impl Archive {
-    /// Opens `source`, or reads `stream`, which `source` then names in errors; blocks. `name` overrides the names inside. A stream
+    /// Opens `source`, or reads `stream`, which `source` then names in errors; blocks. `name` overrides the names in the archive. A stream
     /// or a compressed archive needs room in the directory `spool`.
     pub fn open(
         source: &Path,
@@ -54,14 +54,39 @@ impl Archive {
         })
     }
 
-    /// Returns the images for this machine or, with `any_platform`, for some machine.
-    pub(crate) fn images(&self, any_platform: bool) -> Result<Vec<LocalImage>> {
-        let host = if any_platform {
-            Host::any()
+    /// Returns the archive's images that `host` can run.
+    pub(crate) fn images(&self, host: &Host) -> Result<Vec<LocalImage>> {
+        let files = &self.files;
+        let mut found = if files.has("manifest.json") {
+            docker_archive(files, host)?
+        } else if files.has("index.json") {
+            oci_layout(files, host)?
         } else {
-            Host::current()
+            bail!(
+                "this is neither an OCI layout (no index.json) nor an archive of `docker save` (no manifest.json)"
+            );
         };
-        images(&self.files, &host, self.name.as_ref())
+        ensure!(!found.is_empty(), "it contains no image");
+        if let Some(name) = &self.name {
+            let images = found.iter().map(|image| &image.id).collect::<BTreeSet<_>>().len();
+            ensure!(
+                images == 1,
+                "it contains {images} images, and --name applies to only one"
+            );
+            found.truncate(1);
+            found[0].names = vec![name.clone()];
+        }
+        // An image may be listed once more without a name.
+        let named: BTreeSet<_> = found
+            .iter()
+            .filter(|image| !image.names.is_empty())
+            .map(|image| image.id.clone())
+            .collect();
+        ensure!(
+            found.iter().all(|image| named.contains(&image.id)),
+            "the image has no name; pass --name"
+        );
+        Ok(found)
     }
 
     pub(crate) fn failed(&self, error: anyhow::Error) -> Error {
@@ -69,51 +94,18 @@ impl Archive {
     }
 }
 
-fn images(files: &Files, host: &Host, name: Option<&Reference>) -> Result<Vec<LocalImage>> {
-    let mut found = if files.has("manifest.json") {
-        docker_archive(files, host)?
-    } else if files.has("index.json") {
-        oci_layout(files, host)?
-    } else {
-        bail!(
-            "this is neither an OCI layout (no index.json) nor an archive of `docker save` (no manifest.json)"
-        );
-    };
-    ensure!(!found.is_empty(), "it contains no image");
-    if let Some(name) = name {
-        let images = found.iter().map(|image| &image.id).collect::<BTreeSet<_>>().len();
-        ensure!(
-            images == 1,
-            "it contains {images} images, and --name applies to only one"
-        );
-        found.truncate(1);
-        found[0].names = vec![name.clone()];
-    }
-    // An image may be listed once more without a name.
-    let named: BTreeSet<_> = found
-        .iter()
-        .filter(|image| !image.names.is_empty())
-        .map(|image| image.id.clone())
-        .collect();
-    ensure!(
-        found.iter().all(|image| named.contains(&image.id)),
-        "the image has no name; pass --name"
-    );
-    Ok(found)
-}
-
 /// An image of an archive, for one platform.
 pub struct LocalImage {
     pub names: Vec<Reference>,
     /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old `docker save` archives.
     pub digests: Vec<String>,
-    /// The entries of `index.json` that have its name and a platform.
+    /// The entries of `index.json` that have the image's name and a platform.
     platforms: Vec<Value>,
     /// Digest of the config.
     pub id: String,
     config_path: String,
     pub config: ImageConfig,
-    /// Paths in the archive.
+    /// The paths of the layers in the archive.
     pub layers: Vec<String>,
 }
 

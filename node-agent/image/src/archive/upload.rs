@@ -1,4 +1,4 @@
-//! Lists what a push of an archive sends: all platforms that the archive has, with their digests unchanged.
+//! Lists the blobs and manifests that a push of an archive sends: all platforms that the archive has, with their digests unchanged.
 
 use std::{collections::BTreeMap, io};
 
@@ -11,6 +11,7 @@ use crate::{
     Error,
     layer::{GZIP_MAGIC, Hashing, is_compressed},
     manifest::{Document, sha256},
+    platform::Host,
 };
 
 /// The most manifests and indexes that are read for one image.
@@ -19,11 +20,11 @@ const MAX_MANIFESTS: usize = 256;
 /// One image of an archive, as a registry takes it.
 #[derive(Debug, Default)]
 pub struct Upload {
-    /// Its full names.
+    /// The image's full names.
     pub names: Vec<String>,
     /// Configs and layers, by digest. `None` where the archive lacks one, which the cluster may have.
     pub blobs: BTreeMap<String, Option<Section>>,
-    /// Digests and contents. Each comes after those that it refers to, so the names belong to the last.
+    /// The digest and content of each manifest and index. Each comes after those that it refers to, so the names belong to the last.
     pub manifests: Vec<(String, Vec<u8>)>,
 }
 
@@ -33,7 +34,7 @@ impl Upload {
         self.manifests.last().map_or("", |(digest, _)| digest)
     }
 
-    /// Whether a registry can verify it: all digests are SHA-256, and no name has one that is not the image's.
+    /// Returns whether a registry can verify the upload: all digests are SHA-256, and no name has a digest other than the image's.
     pub fn is_verifiable(&self) -> bool {
         let mut named = self.names.iter().filter_map(|name| name.split_once('@'));
         let mut digests = self
@@ -58,9 +59,9 @@ fn names(image: &LocalImage) -> Vec<String> {
 }
 
 impl Archive {
-    /// Returns its named images, whatever this machine's platform is; blocks.
+    /// Returns the archive's named images, whatever this machine's platform is; blocks.
     pub fn uploads(&self) -> Result<Vec<Upload>, Error> {
-        let uploads = self.images(true).and_then(|images| {
+        let uploads = self.images(&Host::any()).and_then(|images| {
             images
                 .iter()
                 .filter(|image| !image.names.is_empty())

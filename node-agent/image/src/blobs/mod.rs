@@ -1,6 +1,6 @@
 //! Blobs as they were received, for other nodes: packing a layer again would not reproduce its digest.
 //!
-//! `blobs/pulled` is a cache of what came from registries. `blobs/pushed` has the blobs of cluster images, which `pins.rs` protects.
+//! `blobs/pulled` caches the blobs that came from registries. `blobs/pushed` has the blobs of cluster images, which `pins.rs` protects.
 
 mod pins;
 #[cfg(test)]
@@ -33,6 +33,14 @@ const PUSHED: &str = "blobs/pushed";
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Blobs leave this much of the disk free, or a tenth of it if that is less: twice the default eviction threshold.
 const RESERVE_BYTES: u64 = 2 << 30;
+
+/// Selects blobs of the cache.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Cached {
+    All,
+    /// The blobs whose layers are gone.
+    Stale,
+}
 
 /// The bytes of a blob.
 pub type Chunks = BoxStream<'static, io::Result<Bytes>>;
@@ -78,16 +86,12 @@ impl BlobKey {
 
 impl std::fmt::Display for BlobKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{}/{}",
-            if self.is_pushed { "pushed" } else { "pulled" },
-            self.id
-        )
+        let kind = if self.is_pushed { "pushed" } else { "pulled" };
+        write!(f, "{kind}/{}", self.id)
     }
 }
 
-/// How much of a blob's file may be read.
+/// The part of a blob's file that may be read.
 #[derive(Clone, Copy, Default)]
 struct Extent {
     length: u64,
@@ -142,7 +146,7 @@ pub struct BlobWriter {
 }
 
 impl BlobWriter {
-    /// Returns the bytes written.
+    /// Returns the number of bytes written.
     pub fn length(&self) -> u64 {
         self.extent.borrow().length
     }
@@ -182,14 +186,14 @@ impl BlobWriter {
     /// Stores the blob under `key`.
     ///
     /// # Errors
-    /// `InvalidData` if it does not have this digest.
+    /// `InvalidData` if the content does not have `digest`.
     pub fn commit(self, key: &BlobKey, digest: &str) -> io::Result<()> {
         let actual = format!("sha256:{}", hex::encode(self.hash.finalize()));
         if actual != digest {
             let text = format!("the content has the digest {actual}, not {digest}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        // A cached blob that a crash truncates fails its reader's check.
+        // Only pushed blobs are synced. A cached blob that a crash truncates fails its reader's check.
         if key.is_pushed {
             self.file.as_file().sync_all()?;
         }
@@ -200,7 +204,7 @@ impl BlobWriter {
 }
 
 impl ImageStore {
-    /// Starts a blob; blocks.
+    /// Starts to write a blob; blocks.
     pub fn create_blob(&self) -> io::Result<BlobWriter> {
         Ok(BlobWriter {
             file: NamedTempFile::new_in(self.inner.tmp.path())?,
@@ -240,7 +244,7 @@ impl ImageStore {
             let file = File::open(&path)?;
             let mut content = Hashing::new(&file);
             io::copy(&mut content, &mut io::sink())?;
-            // An upload may have replaced it meanwhile.
+            // The link count is 0 if an upload has replaced the file meanwhile.
             if content.finish().0 != key.id && file.metadata()?.nlink() > 0 {
                 tracing::warn!(?path, "deleting a corrupt blob");
                 std::fs::remove_file(path)?;
@@ -251,18 +255,15 @@ impl ImageStore {
     }
 
     fn blob_path(&self, key: &BlobKey) -> PathBuf {
-        let dir = self
-            .inner
-            .config
-            .dir
-            .join(if key.is_pushed { PUSHED } else { PULLED });
+        let kind = if key.is_pushed { PUSHED } else { PULLED };
+        let dir = self.inner.config.dir.join(kind);
         dir.join(key.id.trim_start_matches("sha256:"))
     }
 
-    /// Removes the cached blobs whose layers are gone or, with `all`, every one. Returns their bytes.
-    pub(crate) fn evict_blobs(&self, all: bool) -> io::Result<u64> {
+    /// Removes the selected blobs from the cache. Returns their bytes.
+    pub(crate) fn evict_blobs(&self, which: Cached) -> io::Result<u64> {
         self.remove_files(PULLED, |name, _| {
-            all || !self.has_layer(name.split('-').next().unwrap_or(name))
+            which == Cached::All || !self.has_layer(name.split('-').next().unwrap_or(name))
         })
     }
 
@@ -270,7 +271,7 @@ impl ImageStore {
     fn remove_files(&self, dir: &str, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
         let mut bytes = 0;
         for entry in self.entries(dir)? {
-            // Another process may be removing it.
+            // Errors are ignored, because another process may be removing the same file.
             if let Ok(metadata) = entry.metadata()
                 && is_due(&entry.file_name().to_string_lossy(), metadata.modified()?)
                 && std::fs::remove_file(entry.path()).is_ok()

@@ -33,12 +33,12 @@ fn is_old(time: SystemTime) -> bool {
     time.elapsed().is_ok_and(|age| age > PUSH_GRACE)
 }
 
-/// All of these block.
+/// The operations on pins. All of them block.
 impl ImageStore {
     /// Creates a pin, or adds blobs to it. The blobs and the pin are on disk when it returns.
     ///
     /// # Errors
-    /// `NotFound` if a blob is not here.
+    /// `NotFound` if a blob is not in the store.
     pub fn pin(&self, id: &str, blobs: &[Blob]) -> io::Result<()> {
         let (path, _lock) = (self.pin_path(id)?, self.lock_pins()?);
         if let Some(Blob { digest, size }) = blobs.iter().find(|blob| !self.has_blob(blob)) {
@@ -52,7 +52,7 @@ impl ImageStore {
         pin.blobs.extend(blobs.iter().cloned());
         AtomicFile::new(&path).private().write_with(|file| {
             io::Write::write_all(file, &serde_json::to_vec(&pin)?)?;
-            // The kernel's own timestamps lag behind those that `touch_blob` sets.
+            // The mtime is set explicitly, because the kernel's own timestamps lag behind those that `touch_blob` sets.
             file.set_modified(SystemTime::now())
         })
     }
@@ -75,14 +75,14 @@ impl ImageStore {
         self.remove_unpinned(|digest, used| is_old(used) || Some(&used) <= last_pinned.get(digest))
     }
 
-    /// Returns the pins whose blobs are all here, each with their number.
+    /// Returns the pins whose blobs are all in the store, each with its number of blobs.
     pub fn whole_pins(&self) -> io::Result<BTreeMap<String, usize>> {
         let pins = self.pins()?.filter_map(|(id, pin)| Some((id, pin.ok()?.blobs)));
         let whole = pins.filter(|(_, blobs)| blobs.iter().all(|blob| self.has_blob(blob)));
         Ok(whole.map(|(id, blobs)| (id, blobs.len())).collect())
     }
 
-    /// Removes what unfinished pushes have left: blobs without a pin and, if the cluster's pins are `known`, all other pins.
+    /// Removes the leftovers of unfinished pushes: blobs without a pin and, if the cluster's pins are `known`, all other pins.
     pub fn remove_abandoned(&self, known: Option<&BTreeSet<String>>) -> io::Result<u64> {
         let _lock = self.lock_pins()?;
         if let Some(known) = known {
@@ -91,7 +91,7 @@ impl ImageStore {
         self.remove_unpinned(|_, used| is_old(used))
     }
 
-    /// Removes nothing if a pin is unreadable.
+    /// Removes the pushed blobs that have no pin and that `is_due` selects by digest and mtime. Removes nothing if a pin is unreadable.
     fn remove_unpinned(&self, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
         let mut pinned = BTreeSet::new();
         for (_, pin) in self.pins()? {
@@ -116,8 +116,10 @@ impl ImageStore {
     }
 
     fn pin_path(&self, id: &str) -> io::Result<PathBuf> {
-        let path = is_id(id).then(|| self.inner.config.dir.join(PINS).join(id));
-        path.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid pin"))
+        if !is_id(id) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid pin"));
+        }
+        Ok(self.inner.config.dir.join(PINS).join(id))
     }
 
     fn lock_pins(&self) -> io::Result<File> {

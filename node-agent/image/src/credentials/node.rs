@@ -15,7 +15,7 @@ use tokio::{io::AsyncWriteExt, process::Command};
 use super::{Credentials, Keyring, Scope, field, parse_json, text_field};
 use crate::reference::docker_hub;
 
-/// A helper may be waiting for a passphrase that never comes.
+/// The timeout of a credential helper, which may be waiting for a passphrase that never comes.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of looking for logins.

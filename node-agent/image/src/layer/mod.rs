@@ -327,7 +327,9 @@ fn relative(bytes: &[u8]) -> PathBuf {
     for component in Path::new(OsStr::from_bytes(bytes)).components() {
         match component {
             Component::Normal(name) => path.push(name),
-            Component::ParentDir => drop(path.pop()),
+            Component::ParentDir => {
+                path.pop();
+            }
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }

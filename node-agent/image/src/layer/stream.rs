@@ -12,7 +12,7 @@ pub const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 const CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 4;
 
-/// Whether a file that starts with these four bytes is compressed.
+/// Returns whether a file that starts with these four bytes is compressed.
 pub fn is_compressed(magic: &[u8]) -> bool {
     magic.starts_with(GZIP_MAGIC) || magic == ZSTD_MAGIC
 }
@@ -83,9 +83,9 @@ impl BufRead for Queue {
 
 impl Read for Queue {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.fill_buf()?
-            .read(buffer)
-            .inspect(|length| self.consume(*length))
+        let length = self.fill_buf()?.read(buffer)?;
+        self.consume(length);
+        Ok(length)
     }
 }
 
@@ -124,10 +124,8 @@ impl<R: Read> Hashing<R> {
 
     /// Returns the `sha256:…` digest and the length of the bytes read.
     pub fn finish(self) -> (String, u64) {
-        (
-            format!("sha256:{}", hex::encode(self.hash.finalize())),
-            self.length,
-        )
+        let digest = format!("sha256:{}", hex::encode(self.hash.finalize()));
+        (digest, self.length)
     }
 }
 

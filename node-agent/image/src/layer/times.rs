@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-/// Keeps paths and times in a file without a name, because a small layer can list gigabytes of paths.
+/// A list of directories and their mtimes. It is kept in an unnamed file, because a small layer can list gigabytes of paths.
 pub struct DirectoryTimes(BufWriter<File>);
 
 impl DirectoryTimes {

@@ -140,7 +140,7 @@ fn retry_after(response: &Response) -> Option<Duration> {
     })
 }
 
-/// Whether credentials for `owner` may be sent to `url`: the same origin, or the same server over HTTPS.
+/// Returns whether credentials for `owner` may be sent to `url`: the same origin, or the same server over HTTPS.
 pub fn may_receive_credentials(owner: &Url, url: &Url) -> bool {
     url.origin() == owner.origin() || (url.scheme() == "https" && authority(url) == authority(owner))
 }
@@ -214,7 +214,7 @@ impl Http {
         let (mut url, mut is_get) = (first.url().clone(), false);
         for _ in 0..=MAX_REDIRECTS {
             let is_trusted = may_receive_credentials(first.url(), &url);
-            // A body holds a password or a refresh token.
+            // A request's body holds a password or a refresh token, so it must not follow the redirect.
             if !is_trusted && !is_get && first.body().is_some() {
                 let (from, to) = (authority(first.url()), authority(&url));
                 return Err(anyhow::anyhow!("{from} redirects a login to another server, {to}").into());

@@ -209,14 +209,10 @@ struct Puller<'a> {
 
 impl LayerSource for Puller<'_> {
     fn name(&self) -> String {
-        let Session {
-            root, credentials, ..
-        } = self.session;
+        let (root, credentials) = (self.session.root, self.session.credentials);
         // The image's repository also names the upstream of a mirror. A registry may limit the rate of each user.
-        format!(
-            "{root} {} {credentials:?}",
-            crate::repository(self.pull.reference)
-        )
+        let repository = crate::repository(self.pull.reference);
+        format!("{root} {repository} {credentials:?}")
     }
 
     async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
@@ -247,7 +243,8 @@ impl LayerSource for Puller<'_> {
 }
 
 impl Puller<'_> {
-    /// The registry itself always resolves the name, with the pod's credentials. Peers deliver only what that digest leads to.
+    /// Pulls the image. The registry itself always resolves the name, with the pod's credentials. Peers deliver only the blobs that this
+    /// digest leads to.
     async fn pull(&self) -> Result<Image, Error> {
         let Pull {
             store,

@@ -18,7 +18,7 @@ use crate::{
     turns::{NEIGHBOUR_TIMEOUT, PULLS},
 };
 
-/// Less than the silence after which a download fails.
+/// The time limit of a pull, which is less than the silence after which a download fails.
 const DEADLINE: Duration = Duration::from_secs(40);
 
 fn layers(count: usize) -> Vec<Vec<u8>> {
