@@ -1,4 +1,4 @@
-//! Where a node keeps the host paths that pods name.
+//! Translates the host paths that pods name to the places where a node keeps them.
 //!
 //! | pods name | in the agent's data directory | module |
 //! | --- | --- | --- |
@@ -52,7 +52,7 @@ const IN_KUBELET: [&str; 5] = [
     "pod-resources",
 ];
 
-/// Why a host path cannot be used.
+/// The reason that a host path cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Error {
@@ -125,13 +125,13 @@ impl HostPaths {
         }
     }
 
-    /// Splits a path at or below one of the kubelet's into the agent's directory for that, and the rest. No I/O.
+    /// Splits a path at or below one of the kubelet's paths into the agent's directory for that path, and the rest. No I/O.
     pub fn split_kubelet_path<'a>(&self, path: &'a Path) -> Option<(PathBuf, &'a Path)> {
         let split = |(named, own): &(&str, &str)| Some((self.data.join(own), path.strip_prefix(named).ok()?));
         KUBELET_PATHS.iter().find_map(split)
     }
 
-    /// Creates those of the kubelet's paths that a mount of `path` shows. Returns one of them where the host has files of its own.
+    /// Creates the kubelet's paths that a mount of `path` shows. Returns one at which the host has files of its own, if any.
     fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
         let create = |dir: PathBuf, mode| {
             fs::DirBuilder::new()

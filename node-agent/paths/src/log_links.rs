@@ -1,4 +1,4 @@
-//! The symlinks of `/var/log/containers`. They are relative, so they resolve wherever a pod mounts `/var/log`.
+//! The symlinks of `/var/log/containers`. The links are relative, so they resolve wherever a pod mounts `/var/log`.
 //!
 //! Each function takes a pod's log directory, `<data>/logs/<namespace>_<name>_<uid>`.
 
@@ -10,10 +10,10 @@ use std::{
 
 use crate::entries;
 
-/// Their directory in the agent's data directory.
+/// The name of the links' directory in the agent's data directory.
 pub const DIR: &str = "log-links";
 
-/// The longest name before `.log`. The kubelet cuts at the same length.
+/// The longest name of a link, without `.log`. The kubelet truncates at the same length.
 const MAX_STEM: usize = 251;
 
 /// Links the log of a container instance with this hexadecimal ID. Creates the log first, because collectors skip a dangling link.
@@ -23,7 +23,7 @@ pub fn add(pod_logs: &Path, container: &str, log: &Path, id: &str) -> io::Result
     let link = dir.join(format!("{stem:.MAX_STEM$}.log"));
     match link.read_link() {
         Ok(found) if found == target => return Ok(()),
-        // Cut names can collide.
+        // A link with another target is replaced, because truncated names can collide.
         Ok(_) => fs::remove_file(&link)?,
         Err(_) => fs::create_dir_all(dir)?,
     }
@@ -52,7 +52,7 @@ pub fn remove(pod_logs: &Path, logs: &Path) {
     }
 }
 
-/// Returns the links' directory, the start of the names of this pod's, and the target for `log`.
+/// Returns the links' directory, the prefix of the names of this pod's links, and the link target for `log`.
 fn describe(pod_logs: &Path, log: &Path) -> Option<(PathBuf, String, PathBuf)> {
     let mut words = pod_logs.file_name()?.to_str()?.split('_');
     let (namespace, pod, all) = (words.next()?, words.next()?, pod_logs.parent()?);

@@ -1,4 +1,4 @@
-//! Finds or creates the path of a volume. One that a rootless user cannot create is redirected to the data directory.
+//! Finds or creates the host path of a volume. A path that a rootless user cannot create is redirected to the data directory.
 
 use std::{
     fmt, fs,
@@ -8,7 +8,7 @@ use std::{
 
 use crate::{Error, HostPaths, REDIRECTED, entries, join, view::HOST};
 
-/// Log collectors mount this path, whose parent only root can search where Docker is installed. It has no log of a pod.
+/// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No pod's log is there.
 const DOCKER_LOGS: &str = "/var/lib/docker/containers";
 
 /// The kind of file to create at a missing path.
@@ -38,7 +38,7 @@ impl Create {
 pub enum Notice {
     /// The volume is at this place in the data directory.
     Redirected(PathBuf),
-    /// The host has the path now, and this earlier place has files.
+    /// The host has gained the path, and this place, to which the path was redirected, still has files.
     Superseded(PathBuf),
     /// The path is on this mount point, where nothing is mounted.
     Unmounted(PathBuf),
@@ -90,7 +90,7 @@ impl fmt::Display for Notice {
 pub struct Placed {
     /// The path for the agent.
     pub path: PathBuf,
-    /// To be reported on the pod.
+    /// The notice to report in an event on the pod.
     pub notice: Option<Notice>,
 }
 
@@ -103,7 +103,7 @@ impl HostPaths {
     /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is never redirected.
     ///
     /// # Errors
-    /// `Unmounted` instead of a redirection. Both kinds can clear, so the caller retries.
+    /// Fails with `Unmounted` instead of redirecting a path on a disk that is not mounted. Every error can clear, so the caller retries.
     pub fn place(&self, path: &Path, create: Create, rootless: bool) -> Result<Placed, Error> {
         let placed = |path: &Path, notice| {
             Ok(Placed {
@@ -121,15 +121,11 @@ impl HostPaths {
         let earlier = self.redirected(path);
         match path.symlink_metadata() {
             Ok(_) => {
-                // Fails for a dangling symlink, which often leads to a disk that is not mounted.
+                // This call fails for a dangling symlink, which often leads to a disk that is not mounted.
                 create.at(path).map_err(Error::io("create", path))?;
                 let superseded = earlier.filter(|place| self.was_redirected(place) && has_files(place));
-                return placed(
-                    path,
-                    disk.map(Notice::Unmounted)
-                        .or(superseded.map(Notice::Superseded))
-                        .or(covered),
-                );
+                let notice = disk.map(Notice::Unmounted).or(superseded.map(Notice::Superseded));
+                return placed(path, notice.or(covered));
             }
             Err(error) if error.kind() == ErrorKind::NotFound || path == Path::new(DOCKER_LOGS) => {}
             Err(error) => return Err(Error::io("inspect", path)(error)),
@@ -153,11 +149,10 @@ impl HostPaths {
             return placed(path, None);
         }
         let own = self.redirect(path);
-        let mut made = fs::create_dir_all(own.parent().unwrap_or(&own));
-        made = made
+        fs::create_dir_all(own.parent().unwrap_or(&own))
             .and_then(|()| self.record_redirection(path))
-            .and_then(|()| create.at(&own));
-        made.map_err(Error::io("create", &own))?;
+            .and_then(|()| create.at(&own))
+            .map_err(Error::io("create", &own))?;
         placed(&own, Some(Notice::Redirected(own.clone())))
     }
 
@@ -170,7 +165,8 @@ impl HostPaths {
         join(&self.data.join(REDIRECTED), &resolve(path))
     }
 
-    /// Marks the highest ancestor that the host lacks. Its parents are in the data directory too, but were never redirected.
+    /// Marks the highest ancestor of `path` that the host lacks as redirected. That ancestor's parents are in the data directory too, but
+    /// were never redirected.
     fn record_redirection(&self, path: &Path) -> io::Result<()> {
         let top = path.ancestors().take_while(|dir| !dir.exists()).last();
         fs::create_dir_all(self.marker(&self.redirect(top.unwrap_or(path))))
@@ -193,7 +189,7 @@ fn is_denied(error: &io::Error) -> bool {
     )
 }
 
-/// An empty directory cannot stand in for a device or an interface of the kernel.
+/// Returns whether `path` names a device or an interface of the kernel, for which an empty directory cannot stand in.
 fn is_kernel_path(path: &Path) -> bool {
     ["/dev", "/proc", "/sys"].iter().any(|dir| path.starts_with(dir))
 }
@@ -229,11 +225,10 @@ fn has_files(root: &Path) -> bool {
 fn unmounted_disk(path: &Path) -> Option<PathBuf> {
     let mut disks = read_mount_points("/etc/fstab");
     disks.retain(|disk| disk.parent().is_some() && path.starts_with(disk));
-    let mounted = if disks.is_empty() {
-        Vec::new()
-    } else {
-        read_mount_points("/proc/self/mounts")
-    };
+    if disks.is_empty() {
+        return None;
+    }
+    let mounted = read_mount_points("/proc/self/mounts");
     disks.into_iter().find(|disk| !mounted.contains(disk))
 }
 

@@ -53,11 +53,11 @@ fn a_mirror_follows_the_host_and_keeps_the_files_of_pods() {
     let (host, mirror) = (host.path(), mirror.path());
     fs::write(host.join("old"), "").unwrap();
     fs::write(mirror.join("positions"), "1").unwrap();
-    view::update(host, mirror, true).unwrap();
+    view::update(host, mirror, view::Use::Unused).unwrap();
     fs::remove_file(host.join("old")).unwrap();
     fs::create_dir(host.join("new")).unwrap();
-    for is_unused in [false, true] {
-        view::update(host, mirror, is_unused).unwrap();
+    for (usage, is_unused) in [(view::Use::Mounted, false), (view::Use::Unused, true)] {
+        view::update(host, mirror, usage).unwrap();
         assert_eq!(names(mirror), ["new", "positions"]);
         assert_eq!(mirror.join("new").is_symlink(), !is_unused);
     }

@@ -16,7 +16,7 @@ use crate::{Error, HostPaths, KUBELET_PATHS, REDIRECTED, entries, join};
 /// The parents of the kubelet's paths.
 const PARENTS: [&str; 2] = ["/var/lib", "/var/log"];
 
-/// The host's directory in its mirror.
+/// The name under which a mirror shows the host's directory.
 pub(crate) const HOST: &str = ".host";
 
 /// Serializes changes to mirrors.
@@ -27,7 +27,7 @@ static UPDATE: Mutex<()> = Mutex::new(());
 pub struct Part {
     /// The path for the agent.
     pub source: PathBuf,
-    /// The host path at which pods see it.
+    /// The host path at which pods see `source`.
     pub at: PathBuf,
 }
 
@@ -36,11 +36,18 @@ pub fn is_above_kubelet_paths(path: &Path) -> bool {
     PARENTS.iter().any(|parent| Path::new(parent).starts_with(path))
 }
 
+/// Whether a running container may have a mirror mounted.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Use {
+    Unused,
+    Mounted,
+}
+
 impl HostPaths {
     /// Returns the mounts that show `top`, outer ones first.
     ///
-    /// A mount that has others inside must not propagate, or those would cover the host's paths. With `split`, each directory beside the
-    /// way to the kubelet's paths is therefore a part of its own.
+    /// A mount that has others inside must not propagate, or those would cover the host's paths. With `split`, each directory that does not
+    /// lead to the kubelet's paths is therefore a part of its own.
     pub fn view(&self, top: &Path, split: bool) -> Result<Vec<Part>, Error> {
         let same = |path: &Path| Part {
             source: path.to_owned(),
@@ -55,7 +62,7 @@ impl HostPaths {
             at: named.into(),
         });
         let own: Vec<_> = children.filter(|part| part.at.parent() == Some(top)).collect();
-        // In the container a symlink would lead elsewhere.
+        // A symlink does not count as a mount point, because in the container it would lead elsewhere.
         let has_mount_point = |part: &Part| fs::create_dir(&part.at).is_ok() || is_plain_dir(&part.at);
         let mut dirs: Vec<_> = entries(top).filter(is_dir).map(|entry| entry.path()).collect();
         dirs.retain(|dir| self.split_kubelet_path(dir).is_none());
@@ -90,7 +97,7 @@ impl HostPaths {
         for host in PARENTS.map(Path::new) {
             let mirror = self.mirror(host);
             if mirror.join(HOST).exists() {
-                update(host, &mirror, false).map_err(Error::io("update", &mirror))?;
+                update(host, &mirror, Use::Mounted).map_err(Error::io("update", &mirror))?;
             }
         }
         Ok(())
@@ -101,7 +108,7 @@ impl HostPaths {
     }
 }
 
-/// The file `last_use` has the ID of the boot in which a container last got the mirror.
+/// Creates or updates the mirror of `host`. The file `last_use` has the ID of the boot in which a container last got the mirror.
 fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> io::Result<()> {
     let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
     for name in own
@@ -114,16 +121,17 @@ fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> i
     let boot = fs::read("/proc/sys/kernel/random/boot_id")?;
 
     let is_unused = fs::read(last_use).ok().is_none_or(|last| last != boot);
-    update(host, mirror, is_unused)?;
+    update(host, mirror, if is_unused { Use::Unused } else { Use::Mounted })?;
     if is_unused {
-        fs::write(last_use, boot)
-    } else {
-        Ok(())
+        fs::write(last_use, boot)?;
     }
+    Ok(())
 }
 
-/// Mount points are made only while the mirror `is_unused`, because a running container would see an empty directory.
-pub(crate) fn update(host: &Path, mirror: &Path, is_unused: bool) -> io::Result<()> {
+/// Updates the entries of a mirror. Mount points are made only while the mirror is unused, because a running container would see an empty
+/// directory.
+pub(crate) fn update(host: &Path, mirror: &Path, usage: Use) -> io::Result<()> {
+    let is_unused = usage == Use::Unused;
     let present: Vec<_> = fs::read_dir(host)?.collect::<Result<_, _>>()?;
     let target = |entry: &fs::DirEntry| Path::new(HOST).join(entry.file_name());
     let names: std::collections::HashSet<_> = present.iter().map(fs::DirEntry::file_name).collect();
