@@ -59,7 +59,7 @@ impl CallError {
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
-        // tonic reports a broken connection as `Unknown` or `Internal`, which would pass for the plugin's final word.
+        // tonic reports a broken connection as `Unknown` or `Internal`, which callers would take for a refusal by the plugin.
         let (code, message) = match std::error::Error::source(&status) {
             Some(cause) => (Code::Unavailable, skiff_support::chain(cause)),
             None => (status.code(), status.message().to_owned()),

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use crate::{CallError, Client, DirWatch};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Starts short, because a socket appears before its plugin listens.
+/// The backoff of registration. Its first delay is short, because a socket appears before its plugin listens.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(60));
 /// The most directory entries that one scan reads, which bounds tasks, connections and watches.
 const MAX_ENTRIES: usize = 1024;
@@ -30,11 +30,11 @@ const MAX_ENTRIES: usize = 1024;
 pub struct Plugin {
     /// The name of the driver or resource, not validated.
     pub name: String,
-    /// The API versions that it supports.
+    /// The API versions that the plugin supports.
     pub versions: Vec<String>,
-    /// The client for its service.
+    /// The client for the plugin's service.
     pub client: Client,
-    /// Its socket in the registry, which distinguishes two instances of one name.
+    /// The plugin's socket in the registry, which distinguishes two instances of one name.
     pub registration: PathBuf,
 }
 
@@ -44,7 +44,7 @@ pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
 /// Handles the plugins of one type. Calls for one socket never overlap, and are not cancelled.
 #[async_trait::async_trait]
 pub trait Handler: Send + Sync {
-    /// Returns the type, such as `CSIPlugin`.
+    /// Returns the type of plugin that this handler takes, such as `CSIPlugin`.
     fn plugin_type(&self) -> &'static str;
 
     /// Validates the plugin and begins to use it.
@@ -88,7 +88,7 @@ enum RegistrationError {
 type SocketId = (u64, i64, i64);
 
 struct SocketTask {
-    /// `None` once the socket is gone.
+    /// The socket's identity, and a guard that tells the task when the socket is gone. `None` from then on.
     present: Option<(SocketId, DropGuard)>,
     task: JoinHandle<()>,
 }

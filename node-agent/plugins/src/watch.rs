@@ -19,7 +19,7 @@ impl Default for DirWatch {
 }
 
 impl DirWatch {
-    /// Also watches `dir`. Blocks.
+    /// Adds `dir` to the watch. Blocks.
     pub fn add(&mut self, dir: &Path) {
         let events = WatchFlags::CREATE
             | WatchFlags::DELETE
@@ -27,8 +27,11 @@ impl DirWatch {
             | WatchFlags::CLOSE_WRITE
             | WatchFlags::DELETE_SELF
             | WatchFlags::MOVE_SELF;
-        self.0
-            .take_if(|fd| inotify::add_watch(&*fd, dir, events).is_err());
+        if let Some(fd) = &self.0
+            && inotify::add_watch(fd, dir, events).is_err()
+        {
+            self.0 = None;
+        }
     }
 
     /// Waits until something may have changed.
@@ -40,7 +43,7 @@ impl DirWatch {
         let fd = self.0.map(|fd| AsyncFd::with_interest(fd, Interest::READABLE));
         match fd {
             Some(Ok(fd)) if fd.readable().await.is_ok() => {
-                // Closing an inotify instance takes the kernel several milliseconds.
+                // The watch is dropped on a blocking thread, because closing an inotify instance takes the kernel several milliseconds.
                 let _ = tokio::task::spawn_blocking(move || drop(fd)).await;
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,
