@@ -29,7 +29,7 @@ const BUNDLE: &str = "bundle://";
 
 /// How long a container's first start waits for the cluster to resolve its image.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same for a restart, which must not depend on the control plane.
+/// How long a restart waits for the cluster to resolve its image. A restart must not depend on the control plane.
 const RESTART_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The source of a container's root filesystem.
@@ -82,7 +82,7 @@ impl Puller {
     /// Finds or pulls the image of a container, with the kubelet's events.
     ///
     /// # Errors
-    /// The reason and message for the container's status. The caller retries with a backoff.
+    /// Returns the reason and message for the container's status. The caller retries with a backoff.
     pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<Source, PullFailure> {
         ensure(self, pod, container).await
     }
@@ -109,7 +109,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let fail =
         |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
     let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
-    // Under any policy: while the disk hangs, the pod waits in its lane, and retried pulls add no threads.
+    // The store is searched under any policy, so that while the disk hangs the pod waits in its lane, and retried pulls add no threads.
     let (store, reference) = (puller.images.clone(), name.clone());
     let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;
     let found = found.map_err(|error| fail(&error, ""))?;
@@ -218,7 +218,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     Ok(Source::Image(Box::new(image)))
 }
 
-/// Whether the pod's status shows an earlier start of this container.
+/// Returns whether the pod's status shows an earlier start of this container.
 fn has_run(pod: &Pod, container: &Container) -> bool {
     let lists = pod
         .status

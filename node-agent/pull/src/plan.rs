@@ -8,11 +8,11 @@ use skiff_protocol::image::Resolution;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {
     Absent,
-    /// From a registry, or stored by an earlier release.
+    /// The image came from a registry, or was stored by an earlier release.
     Pulled,
-    /// A copy of the cluster's.
+    /// The image is a copy of the cluster's.
     Cached,
-    /// Imported for this machine alone, this long ago.
+    /// The image was imported for this machine alone, this long ago.
     Imported(Duration),
 }
 
@@ -28,11 +28,12 @@ pub enum Plan {
     Registry,
     /// The policy forbids a pull.
     Missing,
-    /// Only a server can tell. A registry may have a stranger's image of that name.
+    /// Only a server can tell whether the cluster has the image. A registry may have a stranger's image of that name.
     Undecided,
 }
 
-/// `resolution` is `None` if no server answered. `is_current` says that the node's image is the one that it names.
+/// Chooses the source of an image. `resolution` is `None` if no server answered. `is_current` says that the resolution names the node's
+/// image.
 pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_current: bool) -> Plan {
     let without_cluster = |is_present| match policy {
         "Always" => Plan::Registry,

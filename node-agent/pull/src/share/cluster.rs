@@ -14,13 +14,13 @@ use skiff_streaming::transfer;
 /// The timeout of requests that a pull can do without.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server gave no answer.
+/// A request to a server has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     /// The request failed.
     #[error(transparent)]
     Api(#[from] kube::Error),
-    /// The server refused it. kube's own text would dump the whole `Status`.
+    /// The server refused the request. kube's own text would dump the whole `Status`.
     #[error("{}", .0.message)]
     Refused(Box<kube::core::Status>),
     /// It took too long.
@@ -28,7 +28,7 @@ pub enum RequestError {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
-/// The rest of the cluster. Cheap to clone.
+/// A client for the servers and the other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster(pub Arc<NodeContext>);
 
@@ -36,7 +36,7 @@ impl Cluster {
     /// Looks up a full image name.
     pub async fn resolve(&self, name: &str, limit: Duration) -> Result<Resolution, RequestError> {
         match self.ask(Method::GET, &format!("names/{name}"), limit).await {
-            // A server of 0.2.0 or earlier.
+            // A server of 0.2.0 or earlier does not know this path.
             Err(RequestError::Refused(status)) if matches!(status.code, 403 | 404) => Ok(Resolution::Unknown),
             // No cluster image has a name that a URL cannot hold.
             Err(RequestError::Api(kube::Error::HttpError(_))) => Ok(Resolution::Unknown),
@@ -47,13 +47,8 @@ impl Cluster {
     /// Returns a cluster image whose name is `reference` with a registry in front.
     pub async fn similar(&self, reference: &str) -> Option<String> {
         let tag = if reference.contains(':') { "" } else { ":latest" };
-        self.ask(
-            Method::GET,
-            &format!("similar/{reference}{tag}"),
-            OPTIONAL_TIMEOUT,
-        )
-        .await
-        .ok()?
+        let path = format!("similar/{reference}{tag}");
+        self.ask(Method::GET, &path, OPTIONAL_TIMEOUT).await.ok()?
     }
 
     async fn ask<T: DeserializeOwned>(
@@ -75,13 +70,8 @@ impl Cluster {
 impl Peers for Cluster {
     async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn {
         let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
-        let turn = self
-            .ask(
-                Method::POST,
-                &format!("sources/{}{query}", blob.id()),
-                OPTIONAL_TIMEOUT,
-            )
-            .await;
+        let path = format!("sources/{}{query}", blob.id());
+        let turn = self.ask(Method::POST, &path, OPTIONAL_TIMEOUT).await;
         turn.unwrap_or(Turn::Alone)
     }
 

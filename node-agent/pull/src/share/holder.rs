@@ -20,14 +20,14 @@ use crate::share::{Cluster, uploads::Uploads};
 
 const MAX_REQUEST_BYTES: usize = 4 << 20;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The streams of blobs that are still arriving, by peer. They are as slow as a tenant's registry, so they leave a quarter of the
-/// transfer streams to complete blobs and to volumes.
+/// The limits on streams of blobs that are still arriving, by peer. Such streams are as slow as a tenant's registry, so they leave a
+/// quarter of the transfer streams to complete blobs and to volumes.
 const GROWING_READS: Limits = Limits {
     total: 24,
     per_tenant: 12,
 };
 
-/// Holds this node's copies of cluster images, and its cache for peers. It serves while it lives.
+/// Serves this node's copies of cluster images, and its cache for peers, until it is dropped.
 pub struct Holder {
     cluster: Cluster,
     store: ImageStore,
@@ -64,35 +64,26 @@ impl Holder {
         let segments: Vec<_> = head.uri.path().split('/').skip(2).collect();
         match (head.method.as_str(), &segments[..]) {
             ("GET", [kind @ ("pushed" | "pulled"), id, offset]) => {
-                let (key, offset) = (
-                    BlobKey::parse(kind, id)?,
-                    offset.parse().map_err(|_| ErrorKind::InvalidInput)?,
-                );
+                let key = BlobKey::parse(kind, id)?;
+                let offset = offset.parse().map_err(|_| ErrorKind::InvalidInput)?;
                 let blob = store.on_disk(move |store| store.open_blob(&key)).await?;
                 let (size, mut permit) = (blob.size(), None);
                 if let (None, Caller::Node(peer)) = (size, from) {
-                    permit = Some(
-                        self.growing_reads
-                            .try_acquire(peer)
-                            .ok_or(ErrorKind::ResourceBusy)?,
-                    );
+                    let slot = self.growing_reads.try_acquire(peer);
+                    permit = Some(slot.ok_or(ErrorKind::ResourceBusy)?);
                 }
                 let chunks = blob.chunks(offset).inspect(move |_| {
                     let _moved_in = &permit;
                 });
-                Ok(sized(
-                    size.map(|size| size.saturating_sub(offset)),
-                    streamed(chunks.boxed()),
-                ))
+                let left = size.map(|size| size.saturating_sub(offset));
+                Ok(sized(left, streamed(chunks.boxed())))
             }
             ("POST", ["scrub", digest]) => json(store.scrub_blob(digest).await?),
             _ if *from != Caller::Server => Err(ErrorKind::PermissionDenied.into()),
             ("HEAD", ["pushed", digest, _]) => {
                 let key = BlobKey::pushed(digest)?;
-                Ok(sized(
-                    Some(store.on_disk(move |store| store.touch_blob(&key)).await?),
-                    transfer::empty(),
-                ))
+                let size = store.on_disk(move |store| store.touch_blob(&key)).await?;
+                Ok(sized(Some(size), transfer::empty()))
             }
             ("POST", ["uploads", id]) => {
                 let tenant = head
@@ -107,11 +98,8 @@ impl Holder {
             }
             ("PUT", ["uploads", id, digest]) => {
                 let (key, upload) = (BlobKey::pushed(digest)?, uploads.take(id)?);
-                json(
-                    store
-                        .on_disk(move |_| upload.writer.commit(&key, key.id()))
-                        .await?,
-                )
+                let committed = store.on_disk(move |_| upload.writer.commit(&key, key.id()));
+                json(committed.await?)
             }
             ("DELETE", ["uploads", id]) => {
                 let upload = uploads.take(id)?;
@@ -149,14 +137,16 @@ impl Holder {
     async fn forget_stale_tags(&self, in_use: &[String]) -> Result<(), skiff_image::Error> {
         for image in self.store.on_disk(ImageStore::list).await? {
             for (tag, origin) in image.origins.clone() {
-                let is_stale = origin == Origin::Cluster
-                    && match self.cluster.resolve(&tag, RESOLVE_TIMEOUT).await {
-                        Ok(Resolution::Found { digest, .. }) => !image.has_digest(&digest),
-                        Ok(Resolution::Removed) => !in_use
-                            .iter()
-                            .any(|name| skiff_image::name(name).is_ok_and(|name| name == tag)),
-                        Ok(Resolution::Unknown) | Err(_) => false,
-                    };
+                if origin != Origin::Cluster {
+                    continue;
+                }
+                let is_stale = match self.cluster.resolve(&tag, RESOLVE_TIMEOUT).await {
+                    Ok(Resolution::Found { digest, .. }) => !image.has_digest(&digest),
+                    Ok(Resolution::Removed) => !in_use
+                        .iter()
+                        .any(|name| skiff_image::name(name).is_ok_and(|name| name == tag)),
+                    Ok(Resolution::Unknown) | Err(_) => false,
+                };
                 if is_stale {
                     let id = image.id.clone();
                     self.store
@@ -200,14 +190,16 @@ fn json(value: impl Serialize) -> io::Result<Response<Body>> {
 
 fn sized(length: Option<u64>, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    response
-        .headers_mut()
-        .extend(length.map(|length| (header::CONTENT_LENGTH, length.into())));
+    if let Some(length) = length {
+        response
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, length.into());
+    }
     response
 }
 
 fn streamed(chunks: Chunks) -> Body {
-    // A body must be `Sync`.
+    // The stream is in a mutex, because a body must be `Sync`.
     let chunks = parking_lot::Mutex::new(chunks);
     let frames = stream::poll_fn(move |context| chunks.lock().poll_next_unpin(context).map_ok(Frame::data));
     Body::new(StreamBody::new(frames))

@@ -1,5 +1,5 @@
-//! A node's part in the cluster's images: [`Cluster`] asks servers and peers, and [`Holder`] answers them.
-//! docs/internals/images.md has the design.
+//! Exchanges cluster images and cached blobs with other nodes: [`Cluster`] sends requests to servers and peers, and [`Holder`] answers
+//! theirs. `docs/internals/images.md` has the design.
 
 mod cluster;
 mod holder;

@@ -10,7 +10,7 @@ use skiff_image::{BlobWriter, ImageStore};
 use skiff_tasks::shares::{Allowance, Charge};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The uploads of all tenants. One alone can have half of them.
+/// The limit on the uploads of all tenants. One tenant alone can have half of them.
 const MAX_UPLOADS: usize = 256;
 /// An upload is deleted after this long without a byte.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -45,7 +45,7 @@ impl Uploads {
         }
     }
 
-    /// Starts an upload. A tenant that has its share gives up its own idle uploads for it, the oldest first.
+    /// Starts an upload. A tenant that has used up its share loses its own idle uploads to make room, the oldest first.
     pub async fn start(&self, tenant: &str) -> io::Result<Upload> {
         loop {
             if let Some(charge) = self.room.take(tenant, 1) {
@@ -77,7 +77,8 @@ impl Uploads {
     pub fn park(&self, id: &str, upload: Upload) -> u64 {
         let (length, mut idle) = (upload.writer.length(), self.idle.lock());
         idle.uploads.insert(id.into(), (Instant::now(), upload));
-        if !std::mem::replace(&mut idle.is_expiring, true) {
+        if !idle.is_expiring {
+            idle.is_expiring = true;
             tokio::spawn(expire(self.store.clone(), self.idle.clone()));
         }
         length
