@@ -49,7 +49,7 @@ pub struct PodDirs {
 }
 
 impl PodDirs {
-    /// Directory of all containers.
+    /// Returns the directory of all containers.
     pub fn containers(&self) -> PathBuf {
         self.data.join("containers")
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crate::{pod, quantity, resources::Capacity};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
-/// Why a downward API reference has no value.
+/// The reason that a downward API reference has no value.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The `fieldPath` is unknown.

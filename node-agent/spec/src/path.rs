@@ -13,7 +13,9 @@ pub fn relative(path: &str) -> String {
     for component in Path::new(path).components() {
         match component {
             Component::Normal(name) => clean.push(name),
-            Component::ParentDir => drop(clean.pop()),
+            Component::ParentDir => {
+                clean.pop();
+            }
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }

@@ -38,11 +38,9 @@ fn containers_named(
         .iter()
         .flat_map(|spec| spec.init_containers.iter().flatten());
     let init = init.map(|container| {
-        let sidecar = container.restart_policy.as_deref() == Some("Always");
-        (
-            if sidecar { Kind::Sidecar } else { Kind::Init },
-            Cow::Borrowed(container),
-        )
+        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
+        let kind = if is_sidecar { Kind::Sidecar } else { Kind::Init };
+        (kind, Cow::Borrowed(container))
     });
     let main = pod.spec.iter().flat_map(|spec| &spec.containers);
     let main = main.map(|container| (Kind::Main, Cow::Borrowed(container)));
@@ -90,7 +88,7 @@ pub fn host_network(pod: &Pod) -> bool {
         .unwrap_or(false)
 }
 
-/// Whether the pod asks for its own user namespace (`hostUsers: false`).
+/// Returns whether the pod asks for its own user namespace (`hostUsers: false`).
 pub fn own_users(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_users) == Some(false)
 }

@@ -42,7 +42,8 @@ pub fn qos(pod: &Pod) -> &'static str {
         return "BestEffort";
     };
     let whole = spec.resources.as_ref();
-    let is_set = |name| amount(whole, true, name).or(amount(whole, false, name)).is_some();
+    let is_set =
+        |name| amount(whole, Bound::Limit, name).is_some() || amount(whole, Bound::Request, name).is_some();
     let all = if ["cpu", "memory"].into_iter().any(is_set) {
         vec![whole]
     } else {
@@ -54,7 +55,7 @@ pub fn qos(pod: &Pod) -> &'static str {
     let mut guaranteed = true;
     for resources in all {
         for name in ["cpu", "memory"] {
-            let limit = amount(resources, true, name);
+            let limit = amount(resources, Bound::Limit, name);
             let request = request(resources, name);
             any |= limit.is_some() || request.is_some();
             guaranteed &= limit.is_some() && request == limit;
@@ -67,13 +68,20 @@ pub fn qos(pod: &Pod) -> &'static str {
     }
 }
 
+/// Selects one of the two amounts of a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bound {
+    /// The amount in `requests`.
+    Request,
+    /// The amount in `limits`.
+    Limit,
+}
+
 /// Returns a limit or request that is set and not zero, in millicores or bytes.
-pub fn amount(resources: Option<&ResourceRequirements>, limit: bool, name: &str) -> Option<i64> {
-    let resources = resources?;
-    let map = if limit {
-        resources.limits.as_ref()
-    } else {
-        resources.requests.as_ref()
+pub fn amount(resources: Option<&ResourceRequirements>, bound: Bound, name: &str) -> Option<i64> {
+    let map = match bound {
+        Bound::Request => resources?.requests.as_ref(),
+        Bound::Limit => resources?.limits.as_ref(),
     };
     positive(map?.get(name)?, name)
 }
@@ -81,11 +89,10 @@ pub fn amount(resources: Option<&ResourceRequirements>, limit: bool, name: &str)
 /// Returns a request that is not zero. An absent one defaults to the limit; an explicit zero does not.
 pub fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<i64> {
     let requests = resources.and_then(|resources| resources.requests.as_ref());
-    amount(
-        resources,
-        !requests.is_some_and(|all| all.contains_key(name)),
-        name,
-    )
+    match requests.and_then(|all| all.get(name)) {
+        Some(request) => positive(request, name),
+        None => amount(resources, Bound::Limit, name),
+    }
 }
 
 /// Returns `spec.resources`, which is empty for most pods.
@@ -111,7 +118,7 @@ pub fn inherit_limits(
 ) -> ResourceRequirements {
     let mut resources = own.cloned().unwrap_or_default();
     for (name, limit) in pod_level.limits.iter().flatten() {
-        if matches!(name.as_str(), "cpu" | "memory") && amount(own, true, name).is_none() {
+        if matches!(name.as_str(), "cpu" | "memory") && amount(own, Bound::Limit, name).is_none() {
             resources
                 .limits
                 .get_or_insert_default()
@@ -123,35 +130,35 @@ pub fn inherit_limits(
 
 /// Returns the memory limit of the pod as a whole in bytes, if it has one.
 pub fn memory_limit(pod: &Pod) -> Option<i64> {
-    sum(pod, true, "memory")
+    sum(pod, Bound::Limit, "memory")
 }
 
 /// Returns a pod's request: millicores of `cpu`, or whole units of any other resource.
 pub fn requested(pod: &Pod, name: &str) -> i64 {
-    sum(pod, false, name).unwrap_or(0)
+    sum(pod, Bound::Request, name).unwrap_or(0)
 }
 
 /// Returns the pod's limit or request with the overhead of its RuntimeClass; `None` unless all containers have such a limit.
-pub fn sum(pod: &Pod, limit: bool, name: &str) -> Option<i64> {
+pub fn sum(pod: &Pod, bound: Bound, name: &str) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
     let overhead = spec
         .overhead
         .as_ref()
         .and_then(|all| positive(all.get(name)?, name));
-    Some(workload(spec, limit, name)?.saturating_add(overhead.unwrap_or(0)))
+    Some(workload(spec, bound, name)?.saturating_add(overhead.unwrap_or(0)))
 }
 
 /// Returns the pod-level limit or request, or else the peak sum of containers that run at once. `None`: not all have such a limit.
-fn workload(spec: &PodSpec, limit: bool, name: &str) -> Option<i64> {
-    let of = |resources: Option<&ResourceRequirements>| match limit {
-        true => amount(resources, true, name),
-        false => request(resources, name),
+fn workload(spec: &PodSpec, bound: Bound, name: &str) -> Option<i64> {
+    let of = |resources: Option<&ResourceRequirements>| match bound {
+        Bound::Limit => amount(resources, bound, name),
+        Bound::Request => request(resources, name),
     };
     if let Some(whole) = of(spec.resources.as_ref()) {
         return Some(whole);
     }
     let of_container = |container: &Container| match of(container.resources.as_ref()) {
-        None if !limit => Some(0),
+        None if bound == Bound::Request => Some(0),
         amount => amount,
     };
     // An init container runs beside the sidecars that were started before it.
