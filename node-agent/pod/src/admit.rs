@@ -46,8 +46,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
 /// The reason and message of a refusal.
 pub(crate) type Refusal = (String, String);
 
-/// Decides on a pod that is new to this node, and allocates its requests if it is admitted. Returns `None` if that needs the
-/// result of the `lookup`.
+/// Decides on a pod that is new to this node, and allocates its requests if it is admitted. Returns `None` if the decision has to wait for
+/// the `lookup` of the Node.
 pub(super) fn admit(context: &Context, pod: &Pod, lookup: &Lookup) -> Option<Result<(), Refusal>> {
     if let Err(refusal) = check(context, pod) {
         return Some(Err(refusal));

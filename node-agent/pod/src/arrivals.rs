@@ -13,7 +13,7 @@ use skiff_pod_spec::pod::uid;
 pub(crate) enum Lookup {
     NotStarted,
     Running,
-    /// `None` if the API server did not answer.
+    /// The lookup has ended, with the Node, or with `None` if the API server did not answer.
     Done(Option<Arc<Node>>),
 }
 
@@ -49,9 +49,9 @@ impl Arrivals {
     pub fn start_lookup(&mut self) -> bool {
         let is_needed = matches!(self.0.front(), Some((_, Lookup::NotStarted)));
         if is_needed {
-            self.0
-                .iter_mut()
-                .for_each(|(_, lookup)| *lookup = Lookup::Running);
+            for (_, lookup) in &mut self.0 {
+                *lookup = Lookup::Running;
+            }
         }
         is_needed
     }

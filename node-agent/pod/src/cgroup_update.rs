@@ -13,8 +13,8 @@ use crate::{cgroup, context::Context, handle::Handle};
 #[error(transparent)]
 pub(crate) struct ResizeError(io::Error);
 
-/// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without cgroups.
-/// With `pod_follows`, the pod's may refuse: [`resize_pod`] sets it once all containers have shrunk.
+/// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without cgroups. With `pod_follows`,
+/// a refused update of the pod's cgroup is no error, because [`resize_pod`] sets that cgroup once all containers have shrunk.
 pub(crate) async fn resize(
     context: &Context,
     pod: &Pod,

@@ -54,9 +54,9 @@ pub(crate) struct Leftovers {
     run: Vec<PathBuf>,
     /// Data and logs.
     data: Vec<PathBuf>,
-    /// UIDs of pods with devices.
+    /// The UIDs of the pods that hold devices.
     holders: Vec<String>,
-    /// The UIDs of those with CSI volumes, which outlast the directories.
+    /// The UIDs of the pods with CSI volumes, which outlast the directories.
     published: BTreeSet<String>,
 }
 
@@ -88,7 +88,7 @@ impl Leftovers {
         self.run.retain(is_orphan);
         self.data.retain(is_orphan);
         self.holders.retain(|uid| !known.contains(uid));
-        // Each on its own, so that another pod's failure cannot keep a volume attached.
+        // Each pod with CSI volumes is removed on its own, so that another pod's failure cannot keep a volume attached.
         let mut groups = Vec::new();
         for uid in std::mem::take(&mut self.published).difference(&known) {
             let is_own = |path: &mut PathBuf| uid_of(path) == Some(uid);

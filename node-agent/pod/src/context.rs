@@ -27,7 +27,7 @@ pub struct Config {
     pub dirs: NodeDirs,
     /// Whether the agent runs in a user namespace.
     pub rootless: bool,
-    /// Whether that namespace maps only one user ID.
+    /// Whether the agent's user namespace maps only one user ID.
     pub single_id: bool,
     /// The cgroup controllers that pods can be limited with.
     pub cgroups: cgroup::Support,
@@ -53,9 +53,9 @@ pub struct Dependencies {
     pub puller: Puller,
     /// The pod network and Services.
     pub traffic: Traffic,
-    /// The devices.
+    /// The node's devices.
     pub devices: Devices,
-    /// The volumes.
+    /// The node's volumes.
     pub volumes: Volumes,
 }
 

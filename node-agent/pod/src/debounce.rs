@@ -1,32 +1,32 @@
 //! Holds back the statuses of a starting pod that a newer one is about to replace. Pods that start together slow each other down, and
-//! writing all their intermediate statuses would slow them further. So the delays grow with their number.
+//! writing all their intermediate statuses would slow them further. So the delays grow with the number of starting pods.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-/// A delay, by the number of other pods that are held back.
+/// A delay that grows with the number of other pods that are held back.
 pub(crate) struct Delay {
     alone: Duration,
     per_pod: Duration,
     longest: Duration,
 }
 
-/// For a pod whose containers are being created.
+/// The delay for a pod whose containers are being created.
 pub(crate) const STARTING: Delay = Delay {
     alone: Duration::from_millis(150),
     per_pod: Duration::from_millis(20),
     longest: Duration::from_secs(2),
 };
 
-/// For a pod that has just started, and may finish at once. The kubelet misses a run of up to a second.
+/// The delay for a pod that has just started, and may finish at once. The kubelet misses a run of up to a second.
 pub(crate) const SHORT_RUN: Delay = Delay {
     alone: Duration::ZERO,
     per_pod: Duration::from_millis(5),
     longest: Duration::from_millis(100),
 };
 
-/// Counts a node's pods that are held back: each has a reference.
+/// Counts a node's pods that are held back: each holds a clone of the `Arc`.
 #[derive(Default)]
 pub(crate) struct Debouncer(Arc<()>);
 

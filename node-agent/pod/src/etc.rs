@@ -83,9 +83,10 @@ pub(crate) fn write(dir: &Path, pod: &Pod, ip: Option<PodAddress>, cluster: &Clu
     write_if_changed(&dir.join("resolv.conf"), &resolv_conf(pod, cluster))
 }
 
-/// An adopted pod has the file bind-mounted, so it would miss a rename, and sees an empty file during a write.
+/// Writes a file in place, unless it already has this text. An adopted pod has the file bind-mounted, so the pod would miss a rename, and
+/// sees an empty file during a write.
 fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
-    // The pod can make the file any size.
+    // The read is limited, because the pod can make the file any size.
     let limit = text.len() as u64 + 1;
     let existing = fs::File::open(path).and_then(|file| io::read_to_string(file.take(limit)));
     if existing.is_ok_and(|existing| existing == text) {

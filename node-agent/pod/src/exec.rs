@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::{container::PROCESS, fd::Fd, handle::Handle};
 
-/// Why a command could not be run in a container.
+/// The reason that a command could not be run in a container.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum ExecError {

@@ -11,14 +11,14 @@ use tokio::{
 };
 use tracing::warn;
 
-/// An exit without a caller, such as that of a quiesce hook, is forgotten after this many later execs.
+/// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is forgotten.
 const UNCLAIMED_EXITS: u64 = 256;
 
 /// A connection to a pod's supervisor.
 #[derive(Debug)]
 pub struct Handle {
     pod: supervisor::Pod,
-    /// A supervisor answers one call at a time, and can hang in a mount while probes keep calling.
+    /// Queues the calls. A supervisor answers one at a time, and can hang in a mount while probes keep calling.
     calls: Lane,
     /// Locked by each call, and by a pause: an exec in a frozen cgroup would hang the supervisor.
     gate: Arc<tokio::sync::Mutex<()>>,
@@ -63,7 +63,7 @@ impl Handle {
                 let Ok(mut ready) = events.readable().await else {
                     return;
                 };
-                // Clear first, so that later events make it readable again.
+                // The readiness is cleared before reading, so that later events make the socket readable again.
                 ready.clear_ready();
                 let Some(handle) = weak.upgrade() else { return };
                 loop {
@@ -79,7 +79,7 @@ impl Handle {
                             if error.kind() != io::ErrorKind::UnexpectedEof {
                                 warn!(%error, "failed to read events of a supervisor");
                             }
-                            // No exit will be reported any more.
+                            // The callers that wait for an exec are woken, because the supervisor will report no more exits.
                             handle.execs.lock().clear();
                             listener(Notice::Gone(handle.pid()));
                             return;

@@ -13,7 +13,7 @@ use crate::{context::Context, exec, handle::Handle, probe, supervisors};
 /// How often a killed container that still counts as running is checked for a lost exit.
 const LOST_EXIT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why a lifecycle hook failed. The text may hold secrets from the hook's output.
+/// The failure of a lifecycle hook. The text may hold secrets from the hook's output.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HookError {
     #[error(transparent)]
@@ -30,7 +30,6 @@ pub(crate) enum HookError {
 
 /// A request to stop a container.
 pub(crate) struct Stop {
-    /// Container.
     pub container: Container,
     /// The instance ID.
     pub id: String,
@@ -101,12 +100,13 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
     kill(&handle, &stop.id, &stop.exited).await;
 }
 
-/// Converts a pod's number of seconds, or returns `if_negative`. It is capped at 136 years, because adding more to an instant can panic.
+/// Converts a number of seconds from a pod's spec, or returns `if_negative` seconds. The result is capped at 136 years, because adding more
+/// to an instant can panic.
 fn seconds(count: i64, if_negative: u64) -> Duration {
     Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
 }
 
-/// Sends SIGKILL and waits for the exit. A supervisor that has lost it is killed, which the worker handles as any crash of a sandbox.
+/// Sends SIGKILL and waits for the exit. A supervisor that has lost the exit is killed, which the worker handles as any crash of a sandbox.
 async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
     let container = id.to_owned();
     if let Err(error) = handle
@@ -128,7 +128,8 @@ async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
             supervisors::kill(supervisor.dir(), supervisor.pid())
         });
         if let Err(error) = checked.await {
-            return debug!(%error, "check for a lost exit");
+            debug!(%error, "check for a lost exit");
+            return;
         }
     }
 }

@@ -58,7 +58,7 @@ impl Pods {
     /// Starts running pods. Saved pods are adopted at once, without waiting for the API.
     ///
     /// # Errors
-    /// The TLS provider has no protocol version for probes.
+    /// Fails if the TLS provider has no protocol version for probes.
     pub fn start(
         config: Config,
         with: Dependencies,
@@ -96,9 +96,7 @@ impl Pods {
             manager.pods.write().insert(uid, running);
         }
         let first_list = context.node.readiness.require("Pods");
-        let task = manager
-            .clone()
-            .run(context, first_list, leftovers, done, finished);
+        let task = manager.clone().run(first_list, leftovers, done, finished);
         tasks.spawn_essential("pods", task);
         Ok(manager)
     }
@@ -188,15 +186,15 @@ impl Pods {
 
     async fn run(
         self,
-        context: Arc<Context>,
         first_list: Obstacle,
         mut leftovers: Leftovers,
         done: mpsc::UnboundedSender<String>,
         mut finished: mpsc::UnboundedReceiver<String>,
     ) {
+        let context = &self.context;
         let api: Api<Pod> = Api::all(context.node.client.clone());
         let selector = format!("spec.nodeName={}", context.node.name);
-        // The watch includes the initial list: one round trip until the first pod.
+        // The watch includes the initial list, so the first pod arrives after one round trip.
         let config = watcher::Config::default().fields(&selector);
         let mut events = skiff_node_client::retry::watch_needed(api, config, context.node.readiness.clone());
         let mut listing: Vec<Pod> = Vec::new();
@@ -205,9 +203,9 @@ impl Pods {
         let mut lookup = std::pin::pin!(Fuse::terminated());
         let mut first_list = Some(first_list);
         loop {
-            self.admit(&context, &mut arrivals, &done);
+            self.admit(&mut arrivals, &done);
             if arrivals.start_lookup() {
-                lookup.set(admit::look_up_node(Arc::clone(&context)).fuse());
+                lookup.set(admit::look_up_node(Arc::clone(context)).fuse());
             }
             if first_list.is_none() && arrivals.is_empty() {
                 self.is_synced.store(true, Ordering::Release);
@@ -238,18 +236,18 @@ impl Pods {
                     // An undecodable pod whose UID is illegible may be any of the pods that seem to be gone.
                     let shows_deletions = !listed.contains("");
                     if shows_deletions {
-                        self.sweep(&context, &listed);
+                        self.sweep(&listed);
                     }
                     arrivals.retain(|uid| listed.contains(uid));
-                    self.take(&context, std::mem::take(&mut listing), &mut arrivals, &done);
+                    self.take(std::mem::take(&mut listing), &mut arrivals, &done);
                     first_list = None;
                     if shows_deletions {
                         let old = std::mem::take(&mut leftovers);
                         listed.extend(self.pods.read().keys().cloned());
-                        tokio::spawn(old.remove_unknown(Arc::clone(&context), listed));
+                        tokio::spawn(old.remove_unknown(Arc::clone(context), listed));
                     }
                 }
-                Some(Event::Apply(pod)) => self.take(&context, vec![pod], &mut arrivals, &done),
+                Some(Event::Apply(pod)) => self.take(vec![pod], &mut arrivals, &done),
                 Some(Event::Delete(pod)) => {
                     arrivals.retain(|other| other != uid(&pod));
                     context.allocations.release(uid(&pod));
@@ -262,13 +260,8 @@ impl Pods {
     }
 
     /// Passes pods to their workers, starts workers for those that need no admission, and queues the others, oldest first.
-    fn take(
-        &self,
-        context: &Arc<Context>,
-        pods: Vec<Pod>,
-        arrivals: &mut Arrivals,
-        done: &mpsc::UnboundedSender<String>,
-    ) {
+    fn take(&self, pods: Vec<Pod>, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+        let context = &self.context;
         let mut unknown = Vec::new();
         // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version that it got.
         for pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
@@ -291,46 +284,40 @@ impl Pods {
                 arrivals.push(pod);
             } else {
                 arrivals.retain(|other| other != uid(&pod));
-                self.start_worker(context, pod, View::default(), done);
+                self.start_worker(pod, View::default(), done);
             }
         }
     }
 
     /// Decides on the queued pods, up to the first one that has to wait for a Node lookup.
-    fn admit(&self, context: &Arc<Context>, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+    fn admit(&self, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+        let context = &self.context;
         if *context.is_shutting_down.borrow() {
-            return arrivals.retain(|_| false);
+            *arrivals = Arrivals::default();
+            return;
         }
         while let Some((pod, verdict)) = arrivals.pop(|pod, lookup| admit::admit(context, pod, lookup)) {
             let view = View {
                 failure: verdict.err().map(|refusal| admit::reject(context, &pod, refusal)),
                 ..View::default()
             };
-            self.start_worker(context, pod, view, done);
+            self.start_worker(pod, view, done);
         }
     }
 
-    fn start_worker(
-        &self,
-        context: &Arc<Context>,
-        pod: Pod,
-        view: View,
-        done: &mpsc::UnboundedSender<String>,
-    ) {
+    fn start_worker(&self, pod: Pod, view: View, done: &mpsc::UnboundedSender<String>) {
         debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
         let uid = uid(&pod).to_owned();
         let mut pods = self.pods.write();
-        pods.insert(
-            uid,
-            worker::start(Arc::clone(context), Arc::new(pod), view, done.clone()),
-        );
+        let running = worker::start(Arc::clone(&self.context), Arc::new(pod), view, done.clone());
+        pods.insert(uid, running);
     }
 
     /// Removes the pods that are missing from a complete list.
-    fn sweep(&self, context: &Context, listed: &BTreeSet<String>) {
+    fn sweep(&self, listed: &BTreeSet<String>) {
         for (uid, running) in self.pods.read().iter() {
             if !listed.contains(uid) {
-                context.allocations.release(uid);
+                self.context.allocations.release(uid);
                 let _ = running.sender.send(Msg::Gone);
             }
         }

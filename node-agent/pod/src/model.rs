@@ -48,7 +48,7 @@ pub struct View {
     pub gone: bool,
     /// When this node first saw the pod.
     pub start_time: Option<Timestamp>,
-    /// When the termination of its containers began.
+    /// The time at which the termination of the pod's containers began.
     pub terminating_since: Option<Timestamp>,
     /// The status reason and message, if the node has failed the pod.
     pub failure: Option<(String, String)>,
@@ -58,10 +58,10 @@ pub struct View {
     /// The `spec.resources` applied to the pod's cgroup; `None` in the file of an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_level: Option<ResourceRequirements>,
-    /// Whether the cgroup may have other limits than those. It must then be updated even if the resize is taken back.
+    /// Whether the cgroup may have other limits than `pod_level`. It must then be updated even if the resize is taken back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_level_is_uncertain: bool,
-    /// The state of their in-place resize.
+    /// The state of the in-place resize of the pod-level resources.
     #[serde(skip)]
     pub resize: Step,
     /// Whether a container of `spec.containers` has started in this sandbox, so that the init containers are done.
@@ -256,7 +256,7 @@ pub struct Instance {
     /// The pod-level resources whose limits the current instance inherits; `None` in the file of an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_level: Option<ResourceRequirements>,
-    /// The state of its in-place resize.
+    /// The state of the container's in-place resize.
     #[serde(skip)]
     pub resize: Step,
 }
@@ -315,14 +315,14 @@ pub enum State {
         /// The start time.
         started_at: Timestamp,
     },
-    /// It is being stopped.
+    /// The process is being stopped.
     Stopping {
         /// The start time.
         started_at: Timestamp,
         /// The grace period in seconds.
         grace_s: i64,
     },
-    /// Its process has exited.
+    /// The process has exited.
     Exited(Ended),
 }
 

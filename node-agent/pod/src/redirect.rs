@@ -10,7 +10,7 @@ use crate::{
     context::Context,
 };
 
-/// `"false"` leaves the pod's system calls alone.
+/// The annotation whose value `"false"` leaves the pod's system calls alone.
 const ANNOTATION: &str = "skiff.dev/cluster-access";
 
 /// Returns the settings for the supervisor; `None` if the pod has routes to the cluster. Blocks.

@@ -21,7 +21,8 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Compares a running instance. Any other needs no change, because the next one starts with the current spec.
+    /// Compares a running instance with its container's spec. An instance that does not run needs no change, because the next one starts
+    /// with the current spec.
     pub fn of(pod: &Pod, container: &Container, instance: &Instance) -> Self {
         let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
@@ -122,7 +123,7 @@ pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
     let whole = view.pod_level.clone().or_else(|| {
         let status = pod.status.as_ref().filter(|_| view.containers.is_empty())?;
         let is_behind = status.start_time.is_some() && status.observed_generation < pod.metadata.generation;
-        // A status without them is an older agent's, unless a resize may have added them.
+        // A status without pod-level resources is an older agent's, unless a resize may have added them.
         status
             .resources
             .clone()
@@ -191,7 +192,7 @@ mod tests {
             ..instance.clone()
         };
         assert!(!Change::of(&Pod::default(), &container(json!({}), json!([])), &ended).any());
-        // Started by an agent that did not record the resources.
+        // The instance was started by an agent that did not record the resources.
         let unknown = Instance {
             given: None,
             ..instance

@@ -64,7 +64,7 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
         let status_id = model::container_id(&uid, name, instance.attempt);
         instance.state = match instance.state.started_at() {
             Some(started_at) => State::Exited(lost(Some(started_at), status_id)),
-            // It never started, so the same instance is created again.
+            // The instance never started, so it is created again.
             None => State::Waiting,
         };
     }
@@ -103,15 +103,14 @@ async fn adopt(
     }
 }
 
+fn name_and_attempt(state: &ContainerState) -> Option<(&String, u32)> {
+    let attempt = state.labels.get("attempt")?.parse().ok()?;
+    Some((state.labels.get("name")?, attempt))
+}
+
 /// Returns whether a later attempt has replaced an instance.
 fn is_superseded(view: &View, state: &ContainerState) -> bool {
-    let (Some(name), Some(attempt)) = (
-        state.labels.get("name"),
-        state
-            .labels
-            .get("attempt")
-            .and_then(|text| text.parse::<u32>().ok()),
-    ) else {
+    let Some((name, attempt)) = name_and_attempt(state) else {
         return false;
     };
     view.containers
@@ -121,10 +120,7 @@ fn is_superseded(view: &View, state: &ContainerState) -> bool {
 
 /// Applies the supervisor's state of a container, which overrides the saved view because that may be older.
 fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
-    let (Some(name), Some(attempt)) = (
-        state.labels.get("name"),
-        state.labels.get("attempt").and_then(|text| text.parse().ok()),
-    ) else {
+    let Some((name, attempt)) = name_and_attempt(state) else {
         return;
     };
     let instance = view.containers.entry(name.clone()).or_default();

@@ -19,7 +19,7 @@ use crate::{
     redirect, runtime_class, supervisors, users,
 };
 
-/// Why a sandbox could not be created or attached.
+/// The reason that a sandbox could not be created or attached.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SandboxError {
     #[error(transparent)]
@@ -51,7 +51,7 @@ pub(crate) async fn create(
     runtime_class::handler(&context.node.client, pod).await?;
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    // skiff's scheduler leaves such a pod pending, but `nodeName` or another scheduler can place it.
+    // skiff's scheduler leaves a pod with resource claims pending, but `nodeName` or another scheduler can place it.
     if spec.resource_claims.iter().flatten().next().is_some() {
         return Err(SandboxError::ResourceClaims);
     }
@@ -66,6 +66,7 @@ pub(crate) async fn create(
         .security_context
         .iter()
         .flat_map(|security| security.sysctls.iter().flatten());
+    let (cgroups, run_dir) = (&context.config.cgroups, &context.config.dirs.run);
     let mut sandbox = supervisor::Sandbox {
         dir: dirs.run.clone(),
         uid: uid(pod).to_owned(),
@@ -78,16 +79,8 @@ pub(crate) async fn create(
         sysctls: sysctls
             .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
             .collect(),
-        cgroup: context
-            .config
-            .cgroups
-            .any
-            .then(|| cgroup::pod_path(&context.config.dirs.run, pod)),
-        resources: context
-            .config
-            .cgroups
-            .any
-            .then(|| cgroup::pod_resources(&context.config.cgroups, pod)),
+        cgroup: cgroups.any.then(|| cgroup::pod_path(run_dir, pod)),
+        resources: cgroups.any.then(|| cgroup::pod_resources(cgroups, pod)),
     };
     let (owner, object) = (Arc::clone(context), Arc::clone(pod));
     // On a rootless node no pod has the host's users anyway.
@@ -182,7 +175,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
             break;
         }
     }
-    // Also with a handle, whose supervisor may have been killed just now.
+    // This step runs even with a handle, because the supervisor may have been killed just now.
     cleanup::retry(context, Some(pod), || async {
         let dir = dirs.run.clone();
         let stopped = blocking(move || supervisors::stop_remains(&dir));

@@ -17,7 +17,7 @@ pub struct PodState {
     pub(crate) probes: ProbeMetrics,
     /// Shared by probe attempts and container starts, and exclusive during a pause.
     pub(crate) activity: Arc<tokio::sync::RwLock<()>>,
-    /// Locked during a pause, and for as long again.
+    /// Locked during a pause, and afterwards for as long as the pause took.
     pub(crate) rest: Arc<tokio::sync::Mutex<()>>,
     /// Counts changes of the view, and the API showing that the pod has ended.
     pub(crate) changed: watch::Sender<u64>,
@@ -69,22 +69,22 @@ impl PodState {
 #[derive(Clone, Debug)]
 pub struct PodWorker {
     pub(crate) sender: mpsc::UnboundedSender<Msg>,
-    /// The state that it publishes.
+    /// The state that the worker publishes.
     pub state: Arc<PodState>,
 }
 
 impl PodWorker {
-    /// Has the pod killed, and fail with the reason `Evicted` and this status message.
+    /// Asks the worker to kill the pod, and to fail it with the reason `Evicted` and this status message.
     pub fn evict(&self, message: String) {
         let _ = self.sender.send(Msg::Evicted(message));
     }
 
-    /// Has the pod terminated with its grace period, and fail because the node shuts down.
+    /// Asks the worker to terminate the pod with its grace period, and to fail it because the node shuts down.
     pub fn terminate(&self) {
         let _ = self.sender.send(Msg::NodeShutdown);
     }
 
-    /// Has the pod killed and its files removed, as if its object were deleted.
+    /// Asks the worker to kill the pod and remove its files, as if its object were deleted.
     pub fn remove(&self) {
         let _ = self.sender.send(Msg::Gone);
     }

@@ -16,7 +16,8 @@ use rustix::{
 use skiff_runtime::supervisor;
 use tracing::warn;
 
-/// Longer than a supervisor waits for a cgroup to become empty, so that it can report that failure.
+/// The wait for a supervisor to stop. It is longer than the supervisor's own wait for an empty cgroup, so that the supervisor can report
+/// that failure.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 const KILL_TIMEOUT: Timespec = Timespec {
@@ -26,10 +27,7 @@ const KILL_TIMEOUT: Timespec = Timespec {
 
 /// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this node is running.
 pub fn any_running(run_dir: &Path) -> Option<u32> {
-    all(run_dir)
-        .into_iter()
-        .find(|(_, pid)| pid.is_some())
-        .and_then(|(_, pid)| pid)
+    all(run_dir).into_iter().find_map(|(_, pid)| pid)
 }
 
 /// Returns all pod directories, each with the PID of its supervisor if that is alive.
@@ -74,15 +72,15 @@ pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the supervisor has reaped a container's process and still lists it as running. Those of releases 0.1.0 and 0.2.0 do so if it
-/// exits while they remove another container. They never report the exit, and hang when asked to remove the container.
+/// Returns whether the supervisor has reaped a container's process and still lists it as running. Supervisors of releases 0.1.0 and 0.2.0
+/// do so if the process exits while they remove another container. They never report the exit, and hang when asked to remove the container.
 pub(crate) fn has_lost_exit(pod: &supervisor::Pod, id: &str) -> io::Result<bool> {
     let listed = || -> io::Result<Option<Pid>> {
         let container = pod.list()?.into_iter().find(|container| container.id == id);
         Ok(container.and_then(|container| Pid::from_raw(i32::try_from(container.pid).ok()?)))
     };
     let is_reaped = listed()?.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
-    // Listed again, because it may have exited in the ordinary way since.
+    // The containers are listed again, because the process may have exited in the ordinary way meanwhile.
     Ok(is_reaped && listed()?.is_some())
 }
 
@@ -100,7 +98,7 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
         match answer.recv_timeout(STOP_TIMEOUT) {
             Ok(Ok(stopped)) => stopped,
             Ok(Err(_)) => kill(),
-            // Its exit closes the socket, which ends the thread.
+            // The supervisor's exit closes the socket, which ends the asking thread.
             Err(_) => {
                 warn!(?dir, "killing a supervisor that does not answer");
                 kill()
@@ -109,8 +107,8 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     })
 }
 
-/// Removes what a supervisor that was killed has left: its cgroups, and the containers that outlived it. One that changes its user, as
-/// many databases do, loses its parent-death signal, and would run beside its successor on the same volumes.
+/// Removes the cgroups of a supervisor that was killed, and the containers that outlived it. A container that changes its user, as many
+/// databases do, loses its parent-death signal, and would run beside its successor on the same volumes.
 pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
     // A dying supervisor may close its clients' sockets before its listener, so only an answer shows that it runs.
     if dir.join("state.json").exists()
@@ -134,7 +132,7 @@ pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     stop_or_kill(dir, alive)?;
     match supervisor::clean(dir) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            // It has answered and is still exiting.
+            // The supervisor has answered and is still exiting.
             thread::sleep(Duration::from_millis(50));
             supervisor::clean(dir)
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
-use skiff_pod_spec::resources::{amount, qos, request, sum};
+use skiff_pod_spec::resources::{Bound, amount, qos, request, sum};
 
 /// The cgroup features that are available on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Support {
     pub controllers: Vec<String>,
     /// The host has cgroup v2.
     pub v2: bool,
-    /// Why cgroups or a controller are unavailable.
+    /// The reason that cgroups or a controller are unavailable.
     pub reason: Option<String>,
 }
 
@@ -57,8 +57,8 @@ pub fn container_resources(support: &Support, container: &Container) -> Value {
     resources(
         support,
         request(container.resources.as_ref(), "cpu"),
-        amount(container.resources.as_ref(), true, "cpu"),
-        amount(container.resources.as_ref(), true, "memory"),
+        amount(container.resources.as_ref(), Bound::Limit, "cpu"),
+        amount(container.resources.as_ref(), Bound::Limit, "memory"),
     )
 }
 
@@ -72,14 +72,14 @@ pub(crate) fn initial_resources(support: &Support, container: &Container) -> Val
     resources
 }
 
-/// OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit only if
-/// every container has one.
+/// Returns the OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit
+/// only if every container has one.
 pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     resources(
         support,
-        sum(pod, false, "cpu"),
-        sum(pod, true, "cpu"),
-        sum(pod, true, "memory"),
+        sum(pod, Bound::Request, "cpu"),
+        sum(pod, Bound::Limit, "cpu"),
+        sum(pod, Bound::Limit, "memory"),
     )
 }
 
@@ -95,8 +95,9 @@ pub(crate) fn as_update(mut resources: Value) -> Value {
     resources
 }
 
-/// Converts CPU in millicores and memory in bytes. Source: Kubernetes' conversion to shares (1024 per core, at least 2) and quota (period
-/// 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is noticed.
+/// Converts CPU in millicores and memory in bytes to OCI `linux.resources`. Source: Kubernetes' conversion to shares (1024 per core, at
+/// least 2) and quota (period 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is
+/// noticed.
 fn resources(
     support: &Support,
     cpu_request: Option<i64>,
@@ -151,7 +152,7 @@ fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
         .filter(|name| missing.contains(name))
         .filter(|name| {
             all.iter()
-                .any(|resources| amount(*resources, true, name).is_some())
+                .any(|resources| amount(*resources, Bound::Limit, name).is_some())
         })
         .collect()
 }

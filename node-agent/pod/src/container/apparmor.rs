@@ -13,7 +13,7 @@ const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// The package's profile for skiff itself. Naming it would get around Pod Security, which forbids only `Unconfined`.
 const OWN_PROFILE: &str = "skiff";
 
-/// Why a `Localhost` profile cannot be applied.
+/// The reason that a `Localhost` profile cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("AppArmor profile {0:?} is not loaded on this node")]
@@ -121,7 +121,7 @@ fn localhost(name: &str) -> Result<&str, Error> {
 /// Returns whether the default profile is loaded. Root loads it for its first container, which replaces an older version's, and
 /// whenever it is missing.
 fn has_default(rootless: bool) -> bool {
-    // Held during a load, so that containers that start together run one parser.
+    // This lock is held during a load, so that containers that start together run one parser.
     static IS_FIRST: Mutex<bool> = Mutex::new(true);
 
     if !apparmor::is_enabled() {

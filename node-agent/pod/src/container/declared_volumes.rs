@@ -17,7 +17,7 @@ pub(crate) const DIR: &str = "volumes";
 /// The runtime mounts these itself.
 const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// Why an image's volumes could not be created.
+/// A failure to create an image's volumes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]

@@ -93,7 +93,7 @@ pub(super) fn apply(
     }
     let root = match rootfs {
         RootFs::Dir(dir) => dir.clone(),
-        // The supervisor mounts it there, in the container's mount namespace.
+        // The supervisor mounts the overlay at this path, in the container's mount namespace.
         RootFs::Overlay { .. } => context.config.dirs.pod(pod).run.join("rootfs"),
     };
     Ok(edits.hook_config(spec, &root))
@@ -114,10 +114,10 @@ pub(super) fn of_host() -> Vec<Value> {
 fn collect(dir: &Path, found: &mut Vec<Value>) {
     // Device nodes can disappear or be inaccessible; skip those and list the rest.
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let is_own = dir == Path::new("/dev") && RUNTIME_DEVICES.iter().any(|own| entry.file_name() == *own);
-        let (false, Ok(meta)) = (is_own, entry.metadata()) else {
+        if dir == Path::new("/dev") && RUNTIME_DEVICES.iter().any(|own| entry.file_name() == *own) {
             continue;
-        };
+        }
+        let Ok(meta) = entry.metadata() else { continue };
         let kind = match meta.file_type() {
             kind if kind.is_dir() => {
                 collect(&entry.path(), found);

@@ -1,4 +1,4 @@
-//! Why a container did not start. The texts appear in `Failed` events and in container statuses.
+//! The errors of a container's start. Their texts appear in `Failed` events and in container statuses.
 
 use std::{
     io,
@@ -10,18 +10,18 @@ use skiff_volume::{BindError, IdError, MountPointError, NfsError};
 use super::{apparmor, declared_volumes, devices, objects, rootfs, seccomp, user};
 use crate::env;
 
-/// Why a container did not start.
+/// The reason that a container did not start.
 #[derive(Debug)]
 pub(crate) enum StartError {
-    /// It was not created. The next try does not count as a restart.
+    /// The container was not created. The next try does not count as a restart.
     Create(CreateError),
-    /// The runtime could not create or start it, which counts as an instance that has exited.
+    /// The runtime could not create or start the container, which counts as an instance that has exited.
     Start(io::Error),
     /// The supervisor exited before it answered, which is not the container's fault.
     Lost,
 }
 
-/// Why a container's configuration or files could not be prepared.
+/// A failure to prepare a container's configuration or files.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateError {
     #[error(transparent)]

@@ -46,9 +46,7 @@ pub(crate) const PROCESS: &str = "process.json";
 /// The inputs for starting one container instance.
 #[derive(Clone)]
 pub(crate) struct StartRequest {
-    /// Pod.
     pub pod: Arc<Pod>,
-    /// Container.
     pub container: Container,
     /// Instance number.
     pub attempt: u32,
@@ -75,7 +73,7 @@ pub(crate) async fn start(
     let dir = context.config.dirs.pod(&request.pod).containers();
     let started = run(context, request).await;
     if has_peers {
-        // The pod's teardown tries again, and reports a failure.
+        // A failure is ignored, because the pod's teardown tries again and reports it.
         let _ = on_path(&dir, move || mounted.release_peers(&name)).await;
     }
     started
@@ -97,7 +95,7 @@ async fn run(context: &Arc<Context>, request: StartRequest) -> Result<ContainerS
                 fs::write(bundle.join("config.json"), config)?;
             }
             match supervisor.run(&container) {
-                // Left by an agent that exited before it got the reply.
+                // An agent that exited before it got the reply has left a container with this ID.
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                     supervisor.remove(&id)?;
                     supervisor.run(&container)
@@ -146,7 +144,7 @@ async fn prepare(
     .await?;
     let dir = dirs.containers();
     let context = Arc::clone(context);
-    // Both read volumes, which may be on any filesystem.
+    // Building the environment and the configuration reads volumes, which may be on any filesystem.
     let work = move || {
         let mut given = env::environment(&env::Input {
             pod: &request.pod,
@@ -372,7 +370,7 @@ fn build(
         edits.add_node(device.source, device.target, device.access);
     }
     let hook_config = devices::apply(context, pod, &edits, &rootfs, &mut value)?;
-    // The process template for exec, which must survive a restart of the agent.
+    // Execs use this file as their process template, also after a restart of the agent.
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;

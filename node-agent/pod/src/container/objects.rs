@@ -24,7 +24,7 @@ pub(crate) struct ObjectCache {
 
 /// The timeout for reading an object that is cached.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Concurrent reads for one container, limited so that they do not queue ahead of the requests of other pods.
+/// The limit of concurrent reads for one container, so that they do not queue ahead of the requests of other pods.
 const CONCURRENT_READS: usize = 6;
 
 /// Fetches objects by name and omits the missing ones. If a read fails, the cached object is used.

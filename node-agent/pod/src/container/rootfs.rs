@@ -10,7 +10,7 @@ use skiff_runtime::supervisor::RootFs;
 
 use crate::context::Context;
 
-/// Why a writable layer could not be created.
+/// A failure to create a writable layer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]

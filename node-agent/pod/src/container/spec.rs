@@ -104,7 +104,6 @@ pub(crate) enum Filter {
     /// The default profile of container engines, for the container's capabilities.
     #[default]
     Default,
-    /// No filter.
     Unconfined,
     /// A `Localhost` profile, as OCI `linux.seccomp`.
     Profile(Value),
@@ -113,9 +112,7 @@ pub(crate) enum Filter {
 /// Everything the configuration depends on.
 #[derive(Debug)]
 pub(crate) struct Input<'a> {
-    /// Pod.
     pub pod: &'a Pod,
-    /// Container.
     pub container: &'a Container,
     /// argv.
     pub args: Vec<String>,
@@ -123,7 +120,6 @@ pub(crate) struct Input<'a> {
     pub env: Vec<String>,
     /// Working directory.
     pub cwd: String,
-    /// User.
     pub user: User,
     /// Volumes and the files of the pod.
     pub binds: Vec<Bind>,
@@ -145,7 +141,6 @@ pub(crate) struct Input<'a> {
     pub oom_score_adj: i64,
     /// Soft and hard limit of open files.
     pub open_files: u64,
-    /// The seccomp filter.
     pub filter: &'a Filter,
     /// Root file system directory (ignored by the runtime in favour of the layers).
     pub root: &'a Path,
@@ -158,7 +153,7 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
     let mut resources = input.resources.clone();
     // The runtime allows the standard devices. All others need this rule, because CAP_MKNOD can create their nodes.
     resources["devices"] = json!([{"allow": privileged, "access": "rwm"}]);
-    let linux = json!({
+    let mut linux = json!({
         "namespaces": namespaces(input),
         "resources": resources,
         "maskedPaths": if privileged || unmasked(&security) { json!([]) } else { json!(MASKED_PATHS) },
@@ -171,7 +166,7 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
         },
         "devices": input.devices,
     });
-    let mut linux = linux;
+
     if input
         .binds
         .iter()
@@ -186,12 +181,11 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
     }
     json!({
         "ociVersion": "1.2.0",
-        "hostname": "",
         "root": {
             "path": input.root,
             "readonly": security.read_only_root_filesystem.unwrap_or(false),
         },
-        "process": process(input, &security, privileged),
+        "process": process(input, &security),
         "mounts": mounts(input, privileged),
         "linux": linux,
         "annotations": {
@@ -202,26 +196,11 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
             "io.kubernetes.container.name": input.container.name,
         },
     })
-    .pruned()
-}
-
-trait Pruned {
-    fn pruned(self) -> Self;
-}
-
-impl Pruned for Value {
-    /// Removes the empty hostname: the sandbox already has one.
-    fn pruned(mut self) -> Self {
-        if let Some(object) = self.as_object_mut() {
-            object.retain(|_, value| value != "");
-        }
-        self
-    }
 }
 
 /// Returns the default filter for the capabilities that the container may get.
 fn seccomp(security: &SecurityContext) -> Value {
-    let names = capabilities(security, false);
+    let names = capabilities(security);
     let set = serde_json::from_value(json!(names)).unwrap_or_default();
     serde_json::to_value(skiff_runtime::default_seccomp_for(&set)).unwrap_or_default()
 }
@@ -230,8 +209,8 @@ fn unmasked(security: &SecurityContext) -> bool {
     security.proc_mount.as_deref() == Some("Unmasked")
 }
 
-fn process(input: &Input<'_>, security: &SecurityContext, privileged: bool) -> Value {
-    let capabilities = capabilities(security, privileged);
+fn process(input: &Input<'_>, security: &SecurityContext) -> Value {
+    let capabilities = capabilities(security);
     // Users other than root lose these sets at exec, except for the program's file capabilities. With no_new_privs
     // those apply only if they were permitted before.
     json!({
@@ -256,8 +235,8 @@ fn process(input: &Input<'_>, security: &SecurityContext, privileged: bool) -> V
 }
 
 /// Returns the bounding set: the default, plus `add`, minus `drop`.
-fn capabilities(security: &SecurityContext, privileged: bool) -> Vec<String> {
-    if privileged {
+fn capabilities(security: &SecurityContext) -> Vec<String> {
+    if security.privileged == Some(true) {
         return ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     }
     let mut set: Vec<String> = DEFAULT_CAPABILITIES
@@ -324,7 +303,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     let spec = input.pod.spec.as_ref();
     let host_pid = spec.is_some_and(|spec| spec.host_pid == Some(true));
     let host_ipc = spec.is_some_and(|spec| spec.host_ipc == Some(true));
-    // Mounting these takes ownership of the namespace that they show, so the host's mounts are bound instead.
+    // Only the owner of a namespace may mount its procfs or mqueue, so the host's mounts are bound instead.
     let processes = if input.rootless && host_pid {
         json!({"destination": "/proc", "type": "none", "source": "/proc",
                "options": ["rbind", "rslave", "nosuid", "noexec", "nodev"]})

@@ -37,7 +37,7 @@ pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
     // The directory of a bundle may be a link itself.
     let open = |layer: &PathBuf| nix::fcntl::open(layer, DIRECTORY, Mode::empty()).ok();
     let root: Vec<OwnedFd> = layers.iter().rev().map(open).collect::<Option<_>>()?;
-    // The directories from the root to the current one.
+    // `ancestors` holds the directories from the root to the current one.
     let mut ancestors: Vec<Vec<OwnedFd>> = Vec::new();
     let mut remaining = PathBuf::from(path);
     let mut links = 0;
@@ -65,7 +65,9 @@ pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
                 Entry::File(_) => return None,
             },
             Component::RootDir => ancestors.clear(),
-            Component::ParentDir => drop(ancestors.pop()),
+            Component::ParentDir => {
+                ancestors.pop();
+            }
             Component::CurDir | Component::Prefix(_) => {}
         }
         remaining = rest;
@@ -129,7 +131,7 @@ pub(crate) struct RunAs {
     pub non_root: bool,
 }
 
-/// Why the user of a container cannot be resolved.
+/// The reason that the user of a container cannot be resolved.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -144,7 +146,7 @@ pub(crate) enum Error {
     UnknownGroup(String),
 }
 
-/// How a container violates `runAsNonRoot`.
+/// A violation of `runAsNonRoot`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NonRootError {
     #[error(

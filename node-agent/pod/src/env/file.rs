@@ -16,7 +16,7 @@ const MAX_BYTES: u64 = 1 << 20;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// Why a `fileKeyRef` has no value. The text never quotes the file, which may hold secrets.
+/// The reason that a `fileKeyRef` has no value. The text never quotes the file, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("couldn't read env file {path:?} of volume {volume:?}")]

@@ -12,7 +12,7 @@ use skiff_pod_spec::{
 };
 use skiff_volume::{BindError, Mounted};
 
-/// Why a container's environment cannot be built. Missing objects and keys are in the kubelet's words.
+/// The reason that a container's environment cannot be built. Missing objects and keys are reported in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("the environment is larger than {MAX_BYTES} bytes")]
@@ -39,9 +39,7 @@ pub(crate) enum Error {
 /// The inputs of a container's environment.
 #[derive(Debug)]
 pub(crate) struct Input<'a> {
-    /// Pod.
     pub pod: &'a Pod,
-    /// Container.
     pub container: &'a Container,
     /// Service links.
     pub services: &'a BTreeMap<String, String>,
@@ -103,7 +101,7 @@ impl Variables {
 /// Returns the variables that the pod defines, in order. `$(NAME)` in the command line expands to these.
 ///
 /// # Errors
-/// A ConfigMap, Secret or key is missing, for example. The container then waits with `CreateContainerConfigError`.
+/// Fails if, for example, a ConfigMap, Secret or key is missing. The container then waits with `CreateContainerConfigError`.
 pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
     // Only the pod's variables take part in expansion, not the image's.
     let mut given = Variables::default();
@@ -111,12 +109,12 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
     let mut add = |given: &mut Variables, name: &str, value: String| {
         bytes += name.len() + value.len();
         given.set(name, value);
-        match bytes > MAX_BYTES {
-            true => Err(Error::TooLarge),
-            false => Ok(()),
+        if bytes > MAX_BYTES {
+            return Err(Error::TooLarge);
         }
+        Ok(())
     };
-    let namespace = input.pod.metadata.namespace.as_deref().unwrap_or("default");
+
     for from in input.container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &from.config_map_ref {
@@ -134,11 +132,8 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
             match input.secrets.get(&reference.name) {
                 Some(secret) => {
                     for (key, value) in secret.data.iter().flatten() {
-                        add(
-                            &mut given,
-                            &format!("{prefix}{key}"),
-                            String::from_utf8_lossy(&value.0).into_owned(),
-                        )?;
+                        let value = String::from_utf8_lossy(&value.0).into_owned();
+                        add(&mut given, &format!("{prefix}{key}"), value)?;
                     }
                 }
                 None if reference.optional == Some(true) => {}
@@ -147,7 +142,7 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
         }
     }
     for variable in input.container.env.iter().flatten() {
-        if let Some(value) = value_of(input, variable, &given, namespace)? {
+        if let Some(value) = value_of(input, variable, &given)? {
             add(&mut given, &variable.name, value)?;
         }
     }
@@ -182,12 +177,8 @@ pub(crate) fn merged(image: &[String], given: &[(String, String)]) -> Vec<String
         .collect()
 }
 
-fn value_of(
-    input: &Input<'_>,
-    variable: &EnvVar,
-    given: &Variables,
-    namespace: &str,
-) -> Result<Option<String>, Error> {
+fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables) -> Result<Option<String>, Error> {
+    let namespace = skiff_pod_spec::pod::namespace(input.pod);
     let Some(source) = &variable.value_from else {
         let value = variable.value.as_deref().unwrap_or_default();
         let see = |name: &str| {
@@ -199,34 +190,21 @@ fn value_of(
         return Ok(Some(expand(value, see)));
     };
     if let Some(reference) = &source.field_ref {
-        return Ok(Some(downward::pod(
-            input.pod,
-            &reference.field_path,
-            input.facts,
-        )?));
+        let value = downward::pod(input.pod, &reference.field_path, input.facts)?;
+        return Ok(Some(value));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return Ok(Some(downward::resource(
-            input.pod,
-            input.container,
-            reference,
-            input.facts,
-        )?));
+        let value = downward::resource(input.pod, input.container, reference, input.facts)?;
+        return Ok(Some(value));
     }
     if let Some(reference) = &source.file_key_ref {
-        return Ok(file::value(
-            input.volumes.path(&reference.volume_name)?,
-            reference,
-        )?);
+        let volume = input.volumes.path(&reference.volume_name)?;
+        return Ok(file::value(volume, reference)?);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
-        let value = input.config_maps.get(&reference.name).map(|map| {
-            map.data
-                .as_ref()
-                .and_then(|data| data.get(&reference.key))
-                .cloned()
-        });
+        let map = input.config_maps.get(&reference.name);
+        let value = map.map(|map| map.data.as_ref()?.get(&reference.key).cloned());
         return match value {
             Some(Some(value)) => Ok(Some(value)),
             _ if optional => Ok(None),
@@ -241,13 +219,8 @@ fn value_of(
     }
     if let Some(reference) = &source.secret_key_ref {
         let optional = reference.optional == Some(true);
-        let value = input.secrets.get(&reference.name).map(|secret| {
-            secret
-                .data
-                .as_ref()
-                .and_then(|data| data.get(&reference.key))
-                .cloned()
-        });
+        let secret = input.secrets.get(&reference.name);
+        let value = secret.map(|secret| secret.data.as_ref()?.get(&reference.key));
         return match value {
             Some(Some(value)) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
             _ if optional => Ok(None),

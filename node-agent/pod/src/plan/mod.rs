@@ -1,5 +1,5 @@
-//! Decides what a pod needs next: pod + view + now → actions. No clock or I/O. It runs after every change, and repeats no action because
-//! operations in progress are part of the view.
+//! Decides what a pod needs next: pod + view + now → actions. No clock or I/O. The worker plans after every change, and no action is
+//! repeated, because operations in progress are part of the view.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub(crate) enum Action {
 pub(crate) struct Plan {
     /// In order; independent of each other.
     pub actions: Vec<Action>,
-    /// Plan again at this time even if nothing happens.
+    /// The time at which to plan again even if nothing happens.
     pub wake: Option<Timestamp>,
     /// Containers whose restart waits for their back-off.
     pub backing_off: Vec<String>,
@@ -202,7 +202,8 @@ fn resize(
     }
 }
 
-/// Plans the resize of the pod's cgroup. It comes last, because cgroup v1 refuses a CPU limit below that of a container.
+/// Plans the resize of the pod's cgroup. That follows the resizes of all containers, because cgroup v1 refuses a CPU limit below that of a
+/// container.
 fn resize_pod(pod: &Pod, view: &View, containers: &[(Kind, Container)], now: Timestamp, plan: &mut Plan) {
     if !is_pod_changing(pod, view)
         || view.resize_pending.is_some()
@@ -320,7 +321,7 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
     }
 }
 
-/// Whether a backoff that ends at `until` still lasts. An end beyond the longest backoff shows that the clock was set back.
+/// Returns whether a backoff that ends at `until` still lasts. An end beyond the longest backoff shows that the clock was set back.
 pub(crate) fn is_pending(until: Timestamp, now: Timestamp) -> bool {
     until > now && until.duration_since(now).unsigned_abs() <= MAX_BACKOFF
 }

@@ -314,7 +314,7 @@ fn an_unhealthy_container_is_stopped_with_the_probes_grace() {
         plan(&pod(two()), &view, at(1)).actions,
         std::slice::from_ref(&stop)
     );
-    // It does not resume after a restart of the agent either.
+    // The pod does not resume after a restart of the agent either.
     view.containers.get_mut("a").expect("a").state = State::Stopping {
         started_at: at(0),
         grace_s: 3,

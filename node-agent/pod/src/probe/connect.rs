@@ -22,7 +22,7 @@ use tokio_util::either::Either;
 use super::ProbeFailure;
 use crate::context::Context;
 
-/// Why the `port` of a probe or hook is invalid.
+/// The reason that the `port` of a probe or hook is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PortError {
     #[error("the container has no port named {0:?}")]
@@ -76,6 +76,13 @@ fn port_number(container: &Container, port: &IntOrString) -> Result<u16, PortErr
     u16::try_from(number).map_err(|_| PortError::OutOfRange(number))
 }
 
+/// The protocol that a TLS connection carries. Only HTTP/2 is announced in the handshake.
+#[derive(PartialEq)]
+pub(super) enum Tls {
+    Http1,
+    Http2,
+}
+
 /// A connection with or without TLS.
 pub(super) type Stream = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
@@ -89,7 +96,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects from the node namespace, or for `hostNetwork` from the host's where that has a route.
+    /// Returns a client that connects from the node's network namespace. For a `hostNetwork` pod it connects from the host's, where that
+    /// has a route.
     pub fn of(context: &Context, pod: &Pod) -> Self {
         Self {
             network: context.traffic.network_now(),
@@ -138,19 +146,14 @@ impl Client {
         Err(failed.or(errored).unwrap_or_else(|| no_such_host(host)))
     }
 
-    /// Connects, with TLS if `secure`. `http2` is the protocol to announce then.
-    pub(super) async fn open(
-        &self,
-        endpoint: &Endpoint,
-        secure: bool,
-        http2: bool,
-    ) -> Result<Stream, ProbeFailure> {
+    /// Connects, and makes a TLS handshake if `tls` is given.
+    pub(super) async fn open(&self, endpoint: &Endpoint, tls: Option<Tls>) -> Result<Stream, ProbeFailure> {
         let stream = self.connect(endpoint).await?;
-        if !secure {
+        if tls.is_none() {
             return Ok(TokioIo::new(Either::Left(stream)));
         }
         let mut config = Arc::clone(&self.tls);
-        if http2 {
+        if tls == Some(Tls::Http2) {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
         }
         let name = ServerName::try_from(endpoint.host.clone())

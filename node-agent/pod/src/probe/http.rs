@@ -18,12 +18,12 @@ use skiff_support::chain;
 use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
 
-use super::{Client, Endpoint, MAX_OUTPUT_BYTES, ProbeFailure};
+use super::{Client, Endpoint, MAX_OUTPUT_BYTES, ProbeFailure, connect::Tls};
 
 /// The most requests for one probe, as with the kubelet.
 const MAX_REQUESTS: usize = 10;
 
-/// Why an `httpGet` action does not make a valid request.
+/// The reason that an `httpGet` action does not make a valid request.
 #[derive(Debug, thiserror::Error)]
 enum ActionError {
     #[error("parse {text:?}")]
@@ -135,7 +135,7 @@ async fn exchange(
     headers: &HeaderMap,
     http2: bool,
 ) -> Result<Response<()>, ProbeFailure> {
-    let (secure, Some(port)) = (url.scheme() == "https", url.port_or_known_default()) else {
+    let Some(port) = url.port_or_known_default() else {
         return Err(ProbeFailure::Failed(format!(
             "unsupported protocol scheme {:?}",
             url.scheme()
@@ -145,7 +145,10 @@ async fn exchange(
         port,
         ..endpoint.clone()
     };
-    let stream = client.open(&endpoint, secure, http2).await?;
+    let tls = if http2 { Tls::Http2 } else { Tls::Http1 };
+    let stream = client
+        .open(&endpoint, (url.scheme() == "https").then_some(tls))
+        .await?;
     let mut headers = headers.clone();
     let host = headers.remove(HOST).filter(|host| !host.is_empty());
     let host = host.as_ref().and_then(|host| host.to_str().ok());

@@ -69,7 +69,9 @@ pub(crate) fn render(mut pods: Vec<(Arc<Pod>, ProbeMetrics)>) -> String {
                 let mut labels = labels.clone();
                 labels.extend([("pod_uid", pod::uid(&pod).into()), ("result", result.into())]);
                 labels.sort();
-                totals.extend((count > 0).then_some((labels, count)));
+                if count > 0 {
+                    totals.push((labels, count));
+                }
             }
             if successes > 0 {
                 let buckets = BOUNDS.into_iter().zip(counts.successes).collect();

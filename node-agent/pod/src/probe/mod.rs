@@ -57,7 +57,7 @@ pub(crate) struct Target {
     pub attempt: u32,
     pub handle: Arc<Handle>,
     pub metrics: metrics::ProbeMetrics,
-    /// Keeps attempts and pauses of the pod apart.
+    /// Keeps probe attempts from overlapping with a pause of the pod.
     pub activity: Arc<tokio::sync::RwLock<()>>,
     /// Address of the pod.
     pub ip: IpAddr,
@@ -65,7 +65,7 @@ pub(crate) struct Target {
     pub started_at: Timestamp,
     /// The startup probe has passed already.
     pub started: bool,
-    /// Takes each verdict; false when the worker is gone.
+    /// Receives each verdict. Returns false when the worker is gone.
     pub report: Arc<dyn Fn(Verdict) -> bool + Send + Sync>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Target {
 const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
 /// Starts the probes of a container; they end when aborted.
-pub(crate) fn start(target: Target) -> Vec<AbortHandle> {
+pub(crate) fn start(target: Target) -> AbortHandle {
     let span = tracing::info_span!("probe", container = target.container.name);
     let task = tokio::spawn(
         async move {
@@ -101,7 +101,7 @@ pub(crate) fn start(target: Target) -> Vec<AbortHandle> {
         }
         .instrument(span),
     );
-    vec![task.abort_handle()]
+    task.abort_handle()
 }
 
 /// Probes until the startup probe succeeds or the worker is gone.
@@ -194,7 +194,7 @@ async fn follow<F>(
     }
 }
 
-/// Why an attempt did not succeed, in the words that follow `Readiness probe` in its event.
+/// The failure of an attempt, in the words that follow `Readiness probe` in its event.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProbeFailure {
     /// The container failed the check.
@@ -282,9 +282,9 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
 }
 
 async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Result<(), ProbeFailure> {
-    let secure = action.mode.as_deref() == Some("TLS");
+    let has_tls = action.mode.as_deref() == Some("TLS");
     let stream = client
-        .open(endpoint, secure, true)
+        .open(endpoint, has_tls.then_some(connect::Tls::Http2))
         .await
         .map_err(|failure| match failure {
             ProbeFailure::Failed(text) => ProbeFailure::Failed(format!(
@@ -297,7 +297,7 @@ async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Resu
         .map_err(|error| ProbeFailure::Failed(chain(&error)))
 }
 
-/// Why a gRPC health check failed.
+/// The failure of a gRPC health check.
 #[derive(Debug, thiserror::Error)]
 enum HealthError {
     #[error(transparent)]
@@ -422,7 +422,7 @@ mod tests {
             let probe = json!({"initialDelaySeconds": 1});
             let told = told(kind, probe.clone(), up_from(1_200)).await;
             assert_eq!(told, [(1_350, verdict.clone())]);
-            // Its startup probe took long, or it was adopted from an earlier agent.
+            // The container's startup probe took long, or the container was adopted from an earlier agent.
             let told = told_later(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
             assert_eq!(told, [(350, verdict)]);
         }

@@ -15,7 +15,7 @@ pub struct QuiesceError {
 }
 
 impl QuiesceError {
-    /// Whether a retry fails too, until the pod or the volume's settings change.
+    /// Returns whether a retry fails too, until the pod or the volume's settings change.
     pub fn is_permanent(&self) -> bool {
         matches!(
             self.cause,
@@ -30,7 +30,7 @@ impl QuiesceError {
     }
 }
 
-/// It has no sources, because the watchdog sends it to the agent.
+/// The cause of a failed pause. No variant has a `source`, because the watchdog sends the value to the agent.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Cause {
     #[error("the pod has no cgroup freezer")]

@@ -12,7 +12,7 @@ use super::error::{Cause, Tick};
 
 const HIERARCHIES: &str = "/sys/fs/cgroup";
 
-/// A cgroup's directory.
+/// The directory of the cgroup to freeze.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Freezer {
     V1(PathBuf),
@@ -34,12 +34,10 @@ impl Freezer {
                 Self::V1(dir)
             }
         };
-        freezer
-            .control()
-            .0
-            .exists()
-            .then_some(freezer)
-            .ok_or(Cause::NoFreezer)
+        if !freezer.control().0.exists() {
+            return Err(Cause::NoFreezer);
+        }
+        Ok(freezer)
     }
 
     /// Returns the file to write, and the values that freeze and thaw.
@@ -50,7 +48,8 @@ impl Freezer {
         }
     }
 
-    /// Whether this cgroup itself is set to freeze. Unlike `cgroup.events`, that does not flicker when a frozen process gets a signal.
+    /// Returns whether this cgroup itself is set to freeze. Unlike `cgroup.events`, that does not flicker when a frozen process gets a
+    /// signal.
     pub fn is_set(&self) -> Result<bool, Cause> {
         match self {
             Self::V1(dir) => has_line(&dir.join("freezer.self_freezing"), "1"),
@@ -58,11 +57,11 @@ impl Freezer {
         }
     }
 
-    /// Returns once every thread is frozen.
+    /// Freezes the cgroup, and returns once every thread is frozen.
     pub fn freeze(&self, tick: Tick<'_>) -> Result<(), Cause> {
         let (file, frozen, _) = self.control();
         loop {
-            // v1 can miss a process that forks, and scans again at each write.
+            // The write is repeated, because cgroup v1 can miss a process that forks, and scans again at each write.
             fs::write(&file, frozen).map_err(Cause::at(&file))?;
             let is_frozen = match self {
                 Self::V1(_) => has_line(&file, frozen)?,
@@ -84,7 +83,7 @@ impl Freezer {
     }
 }
 
-/// Asks every descendant, because a v2 cgroup can report `frozen` as soon as its own processes are.
+/// Returns whether a v2 cgroup and all its descendants are frozen. A cgroup can report `frozen` as soon as its own processes are.
 fn is_tree_frozen(top: &Path) -> Result<bool, Cause> {
     let mut dirs = vec![top.to_owned()];
     while let Some(dir) = dirs.pop() {

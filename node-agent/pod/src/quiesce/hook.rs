@@ -27,7 +27,7 @@ const POST_RETRY_DELAYS_MS: [u64; 3] = [100, 1000, 3000];
 const POST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_OUTPUT_BYTES: usize = 1024;
 
-/// The annotations of a pod.
+/// The quiesce hooks that a pod's annotations name.
 #[derive(Debug)]
 pub(super) struct Hooks {
     container: String,
@@ -81,7 +81,7 @@ impl Hooks {
     }
 }
 
-/// Whether the instance that a hook is for still runs in the pod with this run directory.
+/// Returns whether the instance that a hook is for still runs in the pod with this run directory.
 pub(super) fn can_run(dir: &Path, hook: &Exec) -> Result<bool, Cause> {
     let is_it = |state: &ContainerState| state.id == hook.container && state.exit.is_none();
     Ok(supervisor::is_listening(dir) && supervisor::Pod::adopt(dir)?.list()?.iter().any(is_it))
@@ -92,9 +92,10 @@ pub(super) fn run_post(dir: &Path, hook: &Exec) -> Result<(), Cause> {
     let start = Instant::now();
     let tick = || {
         thread::sleep(POST_POLL_INTERVAL);
-        (start.elapsed() < POST_TIMEOUT)
-            .then_some(())
-            .ok_or_else(|| Cause::HookTimeout(POST.into()))
+        if start.elapsed() >= POST_TIMEOUT {
+            return Err(Cause::HookTimeout(POST.into()));
+        }
+        Ok(())
     };
     let mut delays = POST_RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
     loop {
@@ -133,14 +134,16 @@ pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<
             None => tick()?,
         }
     };
-    let code = wait().inspect_err(|_| {
-        // With its children, which could otherwise take a lock after the post hook has released it.
+    let waited = wait();
+    if waited.is_err() {
+        // The hook's children are killed too, because they could take a lock after the post hook has released it.
         if pod.kill_exec(id, libc::SIGKILL).is_ok()
             && let Some(group) = Pid::from_raw(pid.cast_signed())
         {
             let _ = kill_process_group(group, Signal::KILL);
         }
-    })?;
+    }
+    let code = waited?;
     if code != 0 {
         let output = String::from_utf8_lossy(&output).into_owned();
         return Err(Cause::HookFailed {
@@ -150,7 +153,8 @@ pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<
         });
     }
     if key == PRE {
-        // It may have left a process that holds a lock. SIGPIPE must not end that, so the pipes stay open until the watchdog exits.
+        // The pre hook may have left a process that holds a lock. SIGPIPE must not end that process, so the pipes stay open until the
+        // watchdog exits.
         std::mem::forget(pipes);
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! The steps that resume a pod, each written before the step that it undoes. The file's lock keeps the watchdog of an earlier agent
-//! from resuming a pod that the next has paused. It is not synced, because a reboot ends the pod.
+//! The journal of the steps that resume a pod, each written before the step that it undoes. The file's lock keeps the watchdog of an
+//! earlier agent from resuming a pod that the next has paused. The file is not synced, because a reboot ends the pod.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::{error::Cause, freezer::Freezer, hook, signals::Process};
 
-/// In the pod's run directory. It is empty between pauses.
+/// The journal's name in the pod's run directory. The file is empty between pauses.
 const FILE: &str = "resume.json";
 /// The longest time that resuming a pod takes.
 pub(super) const UNDO_TIMEOUT: Duration = hook::POST_TIMEOUT.saturating_add(Duration::from_secs(5));
@@ -84,7 +84,8 @@ impl<'a> Journal<'a> {
                 Undo::PostHook(post) => hooked = hook::run_post(self.dir, post),
             }
         }
-        // These stay for another attempt. A hook does not, because a wrong command would outlast its correction.
+        // After a failure to thaw or continue, the steps stay for another attempt. A failed hook does not keep them, because a wrong
+        // command would outlast its correction.
         if resumed.is_ok() {
             self.file.set_len(0)?;
         }

@@ -4,7 +4,8 @@
 //! depend on the agent, and it needs nothing new from the supervisor. If it is killed, this agent, the next one or `skiff down` undoes
 //! the steps in its `journal`.
 //!
-//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each, the pod runs for at least as long.
+//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each pause comes a *rest*, in which the pod
+//! runs for at least as long. A *turn* is the set of locks that a pause holds.
 
 mod error;
 mod freezer;
@@ -71,7 +72,7 @@ impl Pods {
         limit: Duration,
     ) -> Result<Paused, QuiesceError> {
         let (mut rested, mut turns) = (Vec::new(), Vec::new());
-        // For all pods first, because this wait holds no probe up.
+        // The rests of all pods are awaited first, because this wait holds up no probe.
         for target in self.targets(pod_uids)? {
             let rest = timeout(TURN_TIMEOUT, Arc::clone(&target.state.rest).lock_owned()).await;
             rested.push((rest.map_err(|_| Cause::Busy.of(&target.name))?, target));
@@ -133,7 +134,7 @@ impl Paused {
     /// Resumes the pods, and returns the longest pause.
     ///
     /// # Errors
-    /// A pod may have written since [`Pods::quiesce`] returned, or did not resume properly. Discard what was copied.
+    /// Fails if a pod may have written since [`Pods::quiesce`] returned, or did not resume properly. The caller must then discard the copy.
     pub async fn resume(self) -> Result<Duration, QuiesceError> {
         drop(self.guard);
         let (names, tasks): (Vec<_>, Vec<_>) = self.pods.into_iter().unzip();
@@ -188,13 +189,13 @@ impl Target {
                 let hooks = Hooks::of(&self.state.pod())?;
                 Method::Hook(hooks.resolve(&self.dirs, &containers).await?)
             }
-            // Also without containers: in a shared PID namespace their children can outlive them.
+            // A pod without containers is stopped too, because in a shared PID namespace their children can outlive them.
             _ => Method::Stop(handle.pid()),
         };
         Ok(turn)
     }
 
-    /// Keeps the pod paused until `resume`. It is a task, so that the turn lasts until the pod runs again.
+    /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the turn lasts until the pod runs again.
     async fn pause(
         self,
         turn: Turn,
@@ -218,7 +219,7 @@ impl Target {
         if let Some(output) = result.as_ref().err().and_then(Cause::hook_output) {
             warn!(pod = self.name, output, "quiesce hook failed");
         }
-        // The caller may have stopped listening.
+        // The failure also becomes an event, because the caller may have stopped listening.
         if let Err(cause @ Cause::NotResumed(_)) = &result {
             self.node
                 .events
@@ -251,18 +252,19 @@ pub(crate) async fn resume_abandoned(dirs: &PodDirs) {
             recover(&dir);
             Ok(())
         });
-        // A supervisor can hang.
+        // The wait is limited, because a supervisor can hang.
         let _ = timeout(journal::UNDO_TIMEOUT, work).await;
     }
 }
 
-/// Whether a pause would use up a grace period, or delay the pod's removal.
+/// Returns whether a pause would use up a grace period, or delay the pod's removal.
 fn is_stopping(view: &View) -> bool {
     let mut states = view.containers.values().map(|instance| &instance.state);
     matches!(view.sandbox, Sandbox::Removing) || states.any(|state| matches!(state, State::Stopping { .. }))
 }
 
-/// A supervisor's state stays until its containers are gone, also after a crash.
+/// Returns whether the pod with this run directory may have processes. A supervisor's state file stays until its containers are gone, also
+/// after a crash.
 fn may_have_processes(dir: &Path) -> bool {
     dir.join("state.json").try_exists().unwrap_or(true)
 }

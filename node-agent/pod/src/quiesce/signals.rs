@@ -1,11 +1,11 @@
-//! Stops the descendants of a supervisor. It starts every container and exec and is a subreaper, so these are the pod's processes in
-//! any PID namespace.
+//! Stops the descendants of a supervisor. A supervisor starts every container and exec and is a subreaper, so its descendants are the pod's
+//! processes in any PID namespace.
 //!
 //! A process is signalled only once its parent has stopped, and is continued before it. So a shell never sees its job stop, and a
 //! parent is never stuck in vfork(2) behind a stopped child.
 //!
-//! A stopped process gets a second `SIGSTOP`, which stays pending. `SIGCONT` discards pending stop signals (POSIX, "Signal Generation
-//! and Delivery"), so it is a seal: a process that still has it has not run, even if it is stopped again.
+//! A stopped process gets a second `SIGSTOP`, which stays pending and is called its *seal*. `SIGCONT` discards pending stop signals (POSIX,
+//! "Signal Generation and Delivery"), so a process that still has its seal has not run, even if it is stopped again.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ pub(super) struct Process {
 
 impl Process {
     fn find(pid: u32) -> io::Result<Self> {
-        // Field 22 of proc_pid_stat(5).
+        // The start time is field 22 of proc_pid_stat(5).
         let stat = read(format!("/proc/{pid}/stat").into())?;
         let start_time = stat
             .rsplit_once(')')
@@ -37,7 +37,7 @@ impl Process {
         })
     }
 
-    /// Does nothing if the process has ended.
+    /// Sends a signal, unless the process has ended.
     pub fn signal(self, signal: Signal) -> Result<(), Cause> {
         let send = || {
             let pid = Pid::from_raw(self.pid.cast_signed()).ok_or(io::ErrorKind::InvalidInput)?;
@@ -57,14 +57,15 @@ impl Process {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Census {
     sealed: BTreeSet<Process>,
-    /// Each with whether a signal has stopped all its threads.
+    /// The processes without a seal, each with whether a signal has stopped all its threads.
     unsealed: Vec<(Process, bool)>,
     zombies: BTreeSet<Process>,
-    /// A process ended during the walk, so its children may have been missed.
+    /// Whether a process ended during the walk, so that its children may have been missed.
     is_torn: bool,
 }
 
-/// Returns once all threads are stopped. `record` is first called with each process that will have to be continued.
+/// Stops the descendants of a supervisor, and returns once all threads are stopped. `record` is first called with each process that will
+/// have to be continued.
 pub(super) fn stop(
     supervisor: u32,
     mut record: impl FnMut(Process) -> Result<(), Cause>,
@@ -81,10 +82,10 @@ pub(super) fn stop(
         if census.unsealed.is_empty() && !census.is_torn && previous.as_ref() == Some(&census) {
             return Ok(census);
         }
-        // Seals come last, or one could stop, unrecorded, a process that another has just continued.
+        // Seals are sent last, because a seal could otherwise stop, unrecorded, a process that another has just continued.
         let are_stopped = census.unsealed.iter().all(|(_, is_stopped)| *is_stopped);
         for &(process, is_stopped) in census.unsealed.iter().filter(|one| one.1 == are_stopped) {
-            // One that the pod has stopped itself stays so.
+            // A process that the pod has stopped itself is not recorded, so that it stays stopped.
             if !is_stopped && recorded.insert(process) {
                 record(process)?;
             }
@@ -96,7 +97,7 @@ pub(super) fn stop(
 }
 
 impl Census {
-    /// Whether no process has run, ended or appeared since.
+    /// Returns whether no process has run, ended or appeared since this census.
     pub fn is_current(&self, supervisor: u32) -> Result<bool, Cause> {
         let now = Self::take(supervisor)?;
         Ok(now.unsealed.is_empty() && now.sealed == self.sealed && now.zombies.is_subset(&self.zombies))
@@ -166,7 +167,7 @@ fn children(parent: u32) -> io::Result<Vec<(u32, u32)>> {
     Ok(found)
 }
 
-/// A process's name need not be UTF-8.
+/// Reads a file of `/proc` lossily, because a process's name need not be UTF-8.
 fn read(file: PathBuf) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(file)?).into_owned())
 }

@@ -36,7 +36,7 @@ use super::{
 };
 
 const TITLE: &CStr = c"skiff-quiesce";
-/// Neither a v1 freezer nor the stop of another's child has a notification.
+/// The interval of polls. Neither a v1 freezer nor the stop of another process's child has a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,9 +52,9 @@ pub(super) enum Method {
     /// The pod has no sandbox.
     Idle,
     Freeze(Freezer),
-    /// With the supervisor's PID.
+    /// `SIGSTOP` for the descendants of the supervisor with this PID.
     Stop(u32),
-    /// With the pre and the post hook.
+    /// The pod's pre and post hook.
     Hook([Box<Exec>; 2]),
 }
 
@@ -83,7 +83,7 @@ impl Watchdog {
         Ok(Self { child, socket })
     }
 
-    /// Like [`converse`], and leaves no process.
+    /// Runs [`converse`] with the watchdog, and kills the watchdog afterwards.
     pub async fn run(
         mut self,
         request: &Request,
@@ -100,7 +100,8 @@ impl Watchdog {
     }
 }
 
-/// Has the pod paused, tells `paused`, and has it resumed after `until`. Succeeds only if that did, and the pause lasted so long.
+/// Has the watchdog pause the pod, tells `paused`, and has the pod resumed after `until`. Succeeds only if `until` succeeded and the pause
+/// lasted that long.
 pub(super) async fn converse(
     socket: UnixStream,
     request: &Request,
@@ -114,7 +115,11 @@ pub(super) async fn converse(
         let (mut lines, mut paused) = (BufReader::new(reader).lines(), Some(paused));
         while let Ok(Some(line)) = lines.next_line().await {
             match serde_json::from_str(&line).map_err(io::Error::from)? {
-                Reply::Paused => _ = paused.take().map(|paused| paused.send(())),
+                Reply::Paused => {
+                    if let Some(paused) = paused.take() {
+                        let _ = paused.send(());
+                    }
+                }
                 Reply::Ended(result) => return result,
             }
         }
@@ -140,7 +145,7 @@ pub fn serve_if_launched() {
     if !std::env::args_os().eq([&*TITLE.to_string_lossy()]) {
         return;
     }
-    // A signal to the whole service ends the agent, which ends the pause in order.
+    // Signals are ignored, because one to the whole service ends the agent, and that ends the pause in order.
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
         skiff_sys::process::ignore_signal(signal);
     }
@@ -163,12 +168,12 @@ pub(super) fn serve(mut socket: &UnixStream) -> io::Result<()> {
             start,
         }
         .hold(&mut journal);
-        // A pod that has not resumed is the worse news.
+        // A failure to resume takes precedence over a failure to pause.
         journal.undo().and(held).map(|()| start.elapsed())
     });
     let reply = Reply::Ended(result);
     socket.write_all(&line(&reply)?).inspect_err(|_| {
-        // The agent is gone, but its log is not.
+        // The agent is gone, but stderr still leads to its log.
         if let Reply::Ended(Err(cause @ Cause::NotResumed(_))) = reply {
             let _ = writeln!(io::stderr(), "skiff-quiesce: {:?}: {cause}", request.dir);
         }
@@ -191,7 +196,7 @@ impl Pause<'_> {
         let was_still = match &self.request.method {
             Method::Idle => return self.wait_for_agent(),
             Method::Freeze(freezer) => {
-                // A pod that an administrator has frozen stays so.
+                // No thaw is recorded for a pod that an administrator has frozen, so that it stays frozen.
                 if !freezer.is_set()? {
                     journal.record(&Undo::Thaw(freezer.clone()))?;
                 }
@@ -215,7 +220,7 @@ impl Pause<'_> {
                 hook::can_run(&self.request.dir, post)?
             }
         };
-        was_still.then_some(()).ok_or(Cause::Ran)
+        if was_still { Ok(()) } else { Err(Cause::Ran) }
     }
 
     fn wait_for_agent(&self) -> Result<(), Cause> {

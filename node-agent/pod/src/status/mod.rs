@@ -205,7 +205,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         }
     };
     let running = instance.state.started_at().is_some();
-    // The applied and the allocated resources. Both are omitted for a container that requests none.
+    // The status has the applied and the allocated resources. Both are omitted for a container that requests none.
     let granted = match &view.resize_pending {
         Some(pending) => pending.allocated.get(&container.name),
         None => container.resources.as_ref().filter(|_| running),

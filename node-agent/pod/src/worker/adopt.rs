@@ -54,7 +54,7 @@ impl Worker {
             };
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
-                // Releases up to 0.2.0 made no links.
+                // The log is linked again, because releases up to 0.2.0 made no links.
                 let (dirs, uid, container) =
                     (self.dirs.clone(), pod::uid(&self.pod).to_owned(), name.clone());
                 let link = move || instance_files::link_log(&dirs, &uid, &container, attempt);

@@ -67,7 +67,7 @@ impl Worker {
             let result = context.puller.ensure(&pod, &container).await;
             let _ = sender.send(Msg::Image(name, container.image, result));
         });
-        // This ends the pull of an image that the container no longer has.
+        // Replacing the task ends the pull of an image that the container no longer has.
         self.pulls.insert(key, AbortOnDropHandle::new(task));
     }
 
@@ -244,7 +244,7 @@ impl Worker {
         };
         let uid = pod::uid(&self.pod).to_owned();
         if result.is_ok() {
-            // Even if the instance has exited meanwhile.
+            // The events are recorded even if the instance has exited meanwhile.
             self.event(Some(&container), false, "Created", "Container created".into());
             self.event(Some(&container), false, "Started", "Container started".into());
         }
@@ -265,9 +265,7 @@ impl Worker {
                     .and_then(|lifecycle| lifecycle.post_start.clone());
                 match (hook, self.handle.clone()) {
                     (Some(hook), Some(handle)) => {
-                        if let Some(instance) = self.view.containers.get_mut(name) {
-                            instance.hooking = true;
-                        }
+                        instance.hooking = true;
                         let (context, pod, sender) =
                             (self.context.clone(), self.pod.clone(), self.sender.clone());
                         let (name, ip) = (name.to_owned(), self.ip());
@@ -397,8 +395,8 @@ impl Worker {
             started: instance.started,
             report,
         };
-        let tasks = probe::start(target);
-        self.tasks.entry(name.to_owned()).or_default().extend(tasks);
+        let task = probe::start(target);
+        self.tasks.entry(name.to_owned()).or_default().push(task);
     }
 
     pub(super) fn probed(&mut self, name: &str, attempt: u32, verdict: probe::Verdict) {

@@ -139,7 +139,7 @@ struct Worker {
     object_cache: Arc<container::ObjectCache>,
     /// Cancelled when the sandbox is no longer needed.
     leaving: CancellationToken,
-    /// The hash of the view in the state file, while that has the current pod.
+    /// The hash of the view in the state file; `None` once that file has an outdated pod.
     saved: Option<u64>,
     sender: mpsc::UnboundedSender<Msg>,
     publisher: watch::Sender<DesiredStatus>,
@@ -254,7 +254,9 @@ impl Worker {
                 let relabelled = meta(&pod) != meta(&self.pod);
                 let resized = self.note_resources(&pod);
                 let has_ended = pod::ended(&pod).is_some() != pod::ended(&self.pod).is_some();
-                self.saved.take_if(|_| pod != self.pod);
+                if pod != self.pod {
+                    self.saved = None;
+                }
                 self.pod = pod;
                 *self.shared.pod.write() = Arc::clone(&self.pod);
                 if has_ended {
