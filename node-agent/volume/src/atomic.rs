@@ -18,7 +18,7 @@ use skiff_sys::path::open_in_root;
 
 use crate::nested::is_placeholder;
 
-/// More than any API object holds.
+/// The most bytes that are read of a file, which is more than any API object holds.
 const MAX_READ_BYTES: u64 = 4 << 20;
 
 /// A file of a volume.

@@ -15,7 +15,7 @@ use crate::{
     plugin::Request,
 };
 
-/// Why a volume cannot be used in the way that the pod asks for.
+/// The reason that a volume cannot be used in the way that the pod asks for.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum BlockError {

@@ -69,8 +69,8 @@ impl Plugin for Claim {
             .any(|mode| mode == "ReadWriteOncePod");
         request.save_record(self, Some(&name)).await?;
         let path = if is_provisioned {
-            crate::propagation::confine(request, hold_provisioned(request, &volume, is_exclusive).await?)
-                .await?
+            let dir = hold_provisioned(request, &volume, is_exclusive).await?;
+            crate::propagation::confine(request, dir).await?
         } else {
             hold(request, &name, is_exclusive).await?;
             if let Some(source) = &spec.nfs {

@@ -41,7 +41,7 @@ pub(crate) struct Context {
     pub csi: skiff_csi::Csi,
     /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
     pub objects: Arc<Objects>,
-    /// By pod UID, then by account, audience and lifetime.
+    /// The ServiceAccount tokens by pod UID, then by account, audience and lifetime.
     pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
     pub certificates: Certificates,
     pub exposed: Exposed,
@@ -51,7 +51,7 @@ pub(crate) struct Context {
     pub stats: Stats,
     /// Cancelled when a volume of this node first has a placement.
     pub has_placement: CancellationToken,
-    /// By volume. See [`Context::lock_holds`].
+    /// The lock of each volume. See [`Context::lock_holds`].
     pub hold_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 

@@ -42,7 +42,7 @@ impl Plugin for InlineCsi {
         Ok(Ready { path, read_only })
     }
 
-    /// The pod's directories hold nothing of it. See [`crate::Volumes::unpublish`].
+    /// Does nothing, because the pod's directories hold nothing of a CSI volume. See [`crate::Volumes::unpublish`].
     async fn tear_down(&self, _: &Teardown<'_>) -> Result<(), Error> {
         Ok(())
     }
@@ -69,7 +69,7 @@ pub async fn check_csi_mounts(
     for mount in container.volume_mounts.as_deref().unwrap_or_default() {
         let path = mounted.path(&mount.name)?.to_owned();
         if path.iter().any(|part| part == "kubernetes.io~csi") {
-            // Not in the lane of `path`, which the teardown needs. An error is a response too.
+            // The check stays out of the lane of `path`, which the teardown needs. An error counts as a response.
             let lane = path.join("statfs");
             let response = on_host_path(namespace, &lane, move || rustix::fs::statfs(path).is_ok()).await;
             response.map_err(|_| BindError::Unresponsive(mount.name.clone()))?;

@@ -8,7 +8,7 @@ use crate::{
     local::StoreError,
 };
 
-/// Why one volume could not be set up or torn down.
+/// The reason that one volume could not be set up or torn down.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Error {

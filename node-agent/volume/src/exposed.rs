@@ -31,14 +31,14 @@ const PLUGINS: [&str; 7] = [
     "local-volume",
 ];
 
-/// The volumes that wait to be shown, by pod UID; `None` once they are.
+/// The volumes that wait to be shown, by pod UID. `None` once a pod has mounted the directory, from when on volumes are shown at once.
 pub(crate) struct Exposed(Mutex<Option<HashMap<String, Vec<Entry>>>>);
 
 #[derive(PartialEq)]
 struct Entry {
     pod_dir: PathBuf,
     plugin: &'static str,
-    /// In the pod.
+    /// The volume's name in the pod.
     name: String,
     is_claim: bool,
     source: PathBuf,
@@ -51,20 +51,14 @@ impl Default for Exposed {
 }
 
 impl Exposed {
-    /// Shows a volume that is ready at `path`, now or later. If it contains the kubelet's `pods`, shows all others.
+    /// Shows a volume that is ready at `path`, now or later. If that volume contains the kubelet's `pods` directory, shows all waiting
+    /// volumes too.
     pub async fn add(&self, request: &Request<'_>, path: &Path) {
         let kubelet = request.context.config.paths.kubelet();
         let is_above = is_above_kubelet_paths(path);
         if path == kubelet || request.volume.host_path.is_some() && path.starts_with(kubelet.join("pods")) {
-            // Not awaited: another pod's volume may hang.
-            for entry in self
-                .0
-                .lock()
-                .take()
-                .into_iter()
-                .flat_map(HashMap::into_values)
-                .flatten()
-            {
+            // These tasks are not awaited, because another pod's volume may hang.
+            for entry in self.0.lock().take().unwrap_or_default().into_values().flatten() {
                 tokio::spawn(entry.show());
             }
             let pods = request.context.config.dirs.data.join("pods");
@@ -91,7 +85,8 @@ impl Exposed {
         if let Some(waiting) = &mut *self.0.lock() {
             let own = waiting.entry(pod::uid(request.pod).to_owned()).or_default();
             own.retain(|other| *other != entry);
-            return own.push(entry);
+            own.push(entry);
+            return;
         }
         entry.show().await;
     }
@@ -103,8 +98,13 @@ impl Exposed {
         }
         let (dir, pod_dir) = (kubelet_dir(pod_dir), pod_dir.to_owned());
         let lane = dir.clone();
-        let create = move || pod_dir.exists().then(|| fs::create_dir_all(dir));
-        if let Some(Err(error)) = on_path(&lane, create).await {
+        let create = move || {
+            if !pod_dir.exists() {
+                return Ok(());
+            }
+            fs::create_dir_all(dir)
+        };
+        if let Err(error) = on_path(&lane, create).await {
             warn!(%error, dir = ?lane, "failed to show a pod in the kubelet's directory");
         }
     }
@@ -134,11 +134,13 @@ fn plugin(volume: &Volume) -> Option<&'static str> {
 impl Entry {
     async fn show(self) {
         let (source, lane) = (self.source.clone(), kubelet_dir(&self.pod_dir));
-        // Outside the pod's lane, which its teardown needs.
+        // The clone runs outside the pod's lane, which the pod's teardown needs.
         let clone = move || {
-            // A stat of an export would keep its thread while the server is down.
-            (self.plugin == "nfs" || source.is_dir())
-                .then(|| clone_tree(&source, Some(MountPropagationFlags::PRIVATE)))
+            // An NFS export is not inspected, because a stat would keep its thread while the server is down.
+            if self.plugin != "nfs" && !source.is_dir() {
+                return None;
+            }
+            Some(clone_tree(&source, Some(MountPropagationFlags::PRIVATE)))
         };
         let shown = match skiff_tasks::offload::on_host_path("", &self.source, clone).await {
             Ok(Some(tree)) => on_path(&lane, move || self.attach(&tree?)).await,

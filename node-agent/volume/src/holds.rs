@@ -30,9 +30,11 @@ impl Hold {
         for pod in pods {
             let hold = Self::new(&pod?.path(), volume);
             match hold.0.try_exists() {
-                // A stray file among the pods.
+                // The entry is a stray file among the pods' directories.
                 Err(error) if error.kind() == io::ErrorKind::NotADirectory => {}
-                exists => holds.extend(exists?.then_some(hold)),
+                Err(error) => return Err(error),
+                Ok(true) => holds.push(hold),
+                Ok(false) => {}
             }
         }
         Ok(holds)

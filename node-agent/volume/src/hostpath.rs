@@ -68,7 +68,7 @@ pub(super) async fn prepare(request: &Request<'_>, source: &HostPathVolumeSource
     Ok(path)
 }
 
-/// Returns the place of a host path on this node. One that the pod's author may not expect is an event.
+/// Returns the place of a host path on this node. Records an event if the pod's author may not expect that place.
 pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) -> Result<PathBuf, Error> {
     let context = request.context;
     let (paths, rootless) = (context.config.paths.clone(), context.config.rootless);
@@ -85,9 +85,9 @@ pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) ->
             .pod(request.pod, None, true, notice.reason(), message);
     }
     if is_above_kubelet_paths(&placed.path) {
-        context
-            .mirrors
-            .call_once(|| drop(tokio::spawn(update_mirrors(context.config.paths.clone()))));
+        context.mirrors.call_once(|| {
+            tokio::spawn(update_mirrors(context.config.paths.clone()));
+        });
     }
     Ok(placed.path)
 }
@@ -102,7 +102,7 @@ async fn update_mirrors(paths: HostPaths) {
     }
 }
 
-/// Reports a `Bidirectional` volume whose mounts do not reach the host. Those in the data directory are not meant to.
+/// Reports a `Bidirectional` volume whose mounts do not reach the host, except one in the data directory, whose mounts are not meant to.
 async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Error> {
     let config = &request.context.config;
     let cause = match config.host_mounts.as_ref().map(Arc::clone) {
@@ -130,39 +130,21 @@ async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Er
 
 /// Checks the type of the hostPath `path`, which is at `place`. Source: Kubernetes, "Volumes", hostPath types.
 fn check_type(place: &Path, path: &str, kind: &str) -> Result<(), Error> {
-    let wrong = |expected| {
-        Err(Error::HostPathType {
-            path: path.to_owned(),
-            expected,
-        })
+    let found = fs::metadata(place).map(|meta| meta.file_type());
+    let (is_expected, expected) = match kind {
+        "" => return Ok(()),
+        "Directory" | "DirectoryOrCreate" => (found.is_ok_and(|kind| kind.is_dir()), "directory"),
+        "File" | "FileOrCreate" => (found.is_ok_and(|kind| kind.is_file()), "file"),
+        "Socket" => (found.is_ok_and(|kind| kind.is_socket()), "socket file"),
+        "CharDevice" => (found.is_ok_and(|kind| kind.is_char_device()), "character device"),
+        "BlockDevice" => (found.is_ok_and(|kind| kind.is_block_device()), "block device"),
+        other => return Err(Error::UnknownHostPathType(other.to_owned())),
     };
-    let meta = fs::metadata(place).ok();
-    match kind {
-        "" => Ok(()),
-        "Directory" | "DirectoryOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_dir()) => Ok(()),
-        "Directory" | "DirectoryOrCreate" => wrong("directory"),
-        "File" | "FileOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_file()) => Ok(()),
-        "File" | "FileOrCreate" => wrong("file"),
-        "Socket" if meta.as_ref().is_some_and(|meta| meta.file_type().is_socket()) => Ok(()),
-        "Socket" => wrong("socket file"),
-        "CharDevice"
-            if meta
-                .as_ref()
-                .is_some_and(|meta| meta.file_type().is_char_device()) =>
-        {
-            Ok(())
-        }
-        "CharDevice" => wrong("character device"),
-        "BlockDevice"
-            if meta
-                .as_ref()
-                .is_some_and(|meta| meta.file_type().is_block_device()) =>
-        {
-            Ok(())
-        }
-        "BlockDevice" => wrong("block device"),
-        other => Err(Error::UnknownHostPathType(other.to_owned())),
+    if is_expected {
+        return Ok(());
     }
+    let path = path.to_owned();
+    Err(Error::HostPathType { path, expected })
 }
 
 #[cfg(test)]

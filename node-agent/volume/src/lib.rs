@@ -3,8 +3,9 @@
 //! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin (`plugin.rs`), and each volume
 //! of a pod has a saved record (`record.rs`), so that its teardown needs neither the Pod object nor the agent that set it up.
 //!
-//! Volumes that end with their pod are under `<data>/pods/<uid>/volumes/<name>`. Secrets and memory volumes are a tmpfs in the agent's
-//! mount namespace, which pods keep alive without the agent. Persistent volumes are in the [`local::Store`].
+//! Volumes that end with their pod are in its *scratch directory*, `<data>/pods/<uid>/volumes/<name>`. Secrets and memory volumes are a
+//! tmpfs in the agent's mount namespace, which pods keep alive without the agent. Persistent volumes are in the [`local::Store`]. A *hold*
+//! records that a pod uses a PersistentVolume (`holds.rs`).
 
 mod atomic;
 mod bind;
@@ -99,7 +100,7 @@ impl Volumes {
     /// Must be awaited to its end before [`tear_down`].
     ///
     /// # Errors
-    /// The first volume that failed. The others stay set up; the caller retries, or tears all down.
+    /// Returns the failure of the first volume that failed. The others stay set up; the caller retries, or tears all down.
     pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, SetUpFailure> {
         setup::set_up(&self.0, pod, leaving).await
     }

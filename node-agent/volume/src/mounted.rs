@@ -20,7 +20,7 @@ use crate::{
     subpath,
 };
 
-/// Why a container cannot use a volume.
+/// The reason that a container cannot use a volume.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum BindError {

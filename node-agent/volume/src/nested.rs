@@ -53,7 +53,7 @@ pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPoin
 
 fn make(volume: &Path, below: &Path, is_dir: bool) -> io::Result<()> {
     let root = File::open(volume)?;
-    // An export is mounted among the pod's own volumes, but is persistent.
+    // An NFS export is left unchanged: it is mounted among the pod's own volumes, but is persistent.
     if rustix::fs::fstatfs(&root)?.f_type == rustix::fs::NFS_SUPER_MAGIC {
         return Ok(());
     }

@@ -30,7 +30,7 @@ const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 /// Limits the threads that wait to end a session with a server.
 static RELEASES: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(512)));
 
-/// Why an export cannot be used.
+/// The reason that an NFS export cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum NfsError {
@@ -44,7 +44,7 @@ pub enum NfsError {
     NoHelper,
     #[error("run {0}")]
     Spawn(&'static str, #[source] io::Error),
-    /// The messages of the program.
+    /// A helper program has failed, with these messages.
     #[error("{0}")]
     Failed(String),
     #[error("the NFS server has not responded for {0:?}")]
@@ -102,10 +102,10 @@ pub(super) async fn mount(
     if !make_mount_point(request).await? {
         let options = all_options(options, read_only);
         let mounted = async {
-            // One process for each pod, however many volumes it has. No PersistentVolume has such a name.
+            // Each pod runs one helper at a time, however many volumes it has. No PersistentVolume has this key as its name.
             let key = format!("pod/{}", skiff_pod_spec::pod::uid(request.pod));
             let _turn = request.context.lock_holds(&key).await;
-            // -n: the host's table of mounts would keep the entry for ever.
+            // Without `-n`, the host's table of mounts would keep the entry for ever.
             let arguments = [
                 export.as_ref(),
                 path.as_os_str(),
@@ -173,7 +173,7 @@ pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
     };
     if let Some(last) = unblock(detach).await.map_err(Error::Remove)? {
         let permit = RELEASES.acquire(&volume.record.namespace).await;
-        // Not a thread of the runtime, which `skiff down` would wait for.
+        // The descriptor is closed on a plain thread, because `skiff down` would wait for one of the runtime.
         std::thread::Builder::new()
             .spawn(move || drop((last, permit)))
             .map_err(Error::Remove)?;
@@ -192,9 +192,10 @@ fn export(source: &NFSVolumeSource) -> Result<String, NfsError> {
         && server
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    is_name
-        .then(|| format!("{server}:{path}"))
-        .ok_or_else(|| NfsError::Server(server.clone()))
+    if !is_name {
+        return Err(NfsError::Server(server.clone()));
+    }
+    Ok(format!("{server}:{path}"))
 }
 
 /// Adds skiff's options; of two that conflict the later counts. The pod's worker retries, and reports each failure. With `bg` the

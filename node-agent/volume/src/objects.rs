@@ -23,7 +23,7 @@ use crate::{error::Error, trust_bundle};
 
 /// Time between two ticks.
 const PERIOD: Duration = Duration::from_secs(60);
-/// The concurrent requests for the objects of one namespace, or for trust bundles.
+/// The limit of concurrent requests for the objects of one namespace, or for trust bundles.
 const MAX_READS: usize = 6;
 
 /// The API objects to read.
@@ -89,9 +89,9 @@ pub(crate) struct Objects {
     /// A tick is this long before `started`. Random, so that nodes which start together do not tick together.
     phase: Duration,
     started: Instant,
-    /// By [`Source::key`].
+    /// The cached objects by [`Source::key`].
     entries: Mutex<HashMap<String, Entry>>,
-    /// By namespace.
+    /// The permits for concurrent requests, by namespace.
     permits: Mutex<HashMap<String, Arc<Semaphore>>>,
 }
 
@@ -271,7 +271,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_many_names_of_one_namespace_do_not_delay_another() {
         const LATENCY: Duration = Duration::from_millis(5);
-        // Like the agent's client.
+        // The mock serves as many requests at once as the agent's client sends.
         let connections = Arc::new(Semaphore::new(16));
         let server = tower::service_fn(move |_: Request<Body>| {
             let connections = Arc::clone(&connections);

@@ -124,7 +124,7 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 warn: &|reason, message| context.node.events.pod(pod, None, true, reason, message),
             };
             let now = jiff::Timestamp::now();
-            // Boxed, so that other sources do not pay for its size.
+            // The future is boxed, so that other sources do not pay for its size.
             let files = Box::pin(context.certificates.files(&requester, &volume.name, index, now)).await?;
             let ownership = defaults.with(None, part.user).of_credential(context, pod);
             let file = |(path, text): (String, String)| (path, ownership.file(text.into_bytes()));
@@ -135,14 +135,10 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 .objects
                 .get(Source::TrustBundles(part.clone()), freshness)
                 .await?;
-            let ownership = defaults.with(None, part.user);
-            return select(
+            return Ok(all_files(
                 &data.unwrap_or_default(),
-                None,
-                false,
-                ownership,
-                "clustertrustbundle",
-            );
+                defaults.with(None, part.user),
+            ));
         }
         if *source == Default::default() {
             return Ok(Files::new());
@@ -268,10 +264,7 @@ fn select(
     what: &str,
 ) -> Result<Files, Error> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
-        return Ok(data
-            .iter()
-            .map(|(key, value)| (key.clone(), defaults.file(value.clone())))
-            .collect());
+        return Ok(all_files(data, defaults));
     };
     let mut files = Files::new();
     for item in items {
@@ -290,6 +283,11 @@ fn select(
         }
     }
     Ok(files)
+}
+
+fn all_files(data: &Data, ownership: Ownership) -> Files {
+    let file = |(key, value): (&String, &Vec<u8>)| (key.clone(), ownership.file(value.clone()));
+    data.iter().map(file).collect()
 }
 
 fn downward(

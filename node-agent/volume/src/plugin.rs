@@ -116,7 +116,7 @@ pub(super) trait Plugin: Sync {
     /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
     ///
     /// # Errors
-    /// The caller keeps the record and the pod's directory, reports the error and tries again.
+    /// After an error, the caller keeps the record and the pod's directory, reports the error and tries again.
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error>;
 }
 

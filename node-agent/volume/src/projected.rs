@@ -42,11 +42,8 @@ impl Plugin for Projected {
             .run_until_cancelled(files)
             .await
             .ok_or(Error::PodEnded)??;
-        let (dir, is_secret, group) = (
-            path.clone(),
-            payload::is_secret(request.volume),
-            fs_group(request.pod),
-        );
+        let (dir, group) = (path.clone(), fs_group(request.pod));
+        let is_secret = payload::is_secret(request.volume);
         let write = move || {
             fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
             if is_secret {
@@ -65,7 +62,7 @@ impl Plugin for Projected {
     }
 }
 
-/// The one task that keeps a pod's volumes of this kind up to date, until it is dropped.
+/// The task that keeps a pod's volumes of this kind up to date, until it is dropped.
 #[derive(Debug)]
 pub struct Refresher {
     wake: Arc<Notify>,
@@ -73,7 +70,7 @@ pub struct Refresher {
 }
 
 impl Refresher {
-    /// Returns `None` for a pod without such volumes.
+    /// Starts the task, or returns `None` for a pod without such volumes.
     pub(crate) fn start(
         context: &Arc<Context>,
         latest: impl Fn() -> Arc<Pod> + Send + 'static,
@@ -111,7 +108,7 @@ async fn update(context: &Context, pod: &Pod) {
         match payload::collect(context, pod, volume, Freshness::LastTick).await {
             Ok(files) => {
                 let (dir, group) = (path.clone(), fs_group(pod));
-                // Two writes at once would delete each other's directory.
+                // The write runs in the pod's lane, because two writes at once would delete each other's directory.
                 if let Err(error) = on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
                     warn!(?path, %error, "failed to update a volume");
                 }

@@ -45,14 +45,15 @@ impl HostMounts {
             unshare(CloneFlags::CLONE_FS)?;
             setns(self.0.as_fd(), CloneFlags::CLONE_NEWNS)?;
             let id = match statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID) {
-                // It is on a mount that only the agent has.
+                // The path is on a mount that only the agent has.
                 Err(rustix::io::Errno::NOENT) => return Ok(None),
                 found => found?.stx_mnt_id,
             };
             let table = fs::read("/proc/thread-self/mountinfo")?;
-            is_shared(&String::from_utf8_lossy(&table), id)
-                .then(|| clone_tree(path, None))
-                .transpose()
+            if !is_shared(&String::from_utf8_lossy(&table), id) {
+                return Ok(None);
+            }
+            clone_tree(path, None).map(Some)
         };
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, fetch)?;

@@ -1,11 +1,11 @@
 //! The saved record of one volume of one pod: `<data>/pods/<uid>/records/<volume>.json`.
 //!
-//! It is written before the set-up begins, and deleted with the pod's directory after the teardown. It holds no path, so a copy of
+//! The record is written before the set-up begins, and deleted with the pod's directory after the teardown. It holds no path, so a copy of
 //! the data directory never leads to the original's mounts.
 //!
-//! The work of the plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not
-//! synced, and one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. The work of
-//! CSI drivers does, so `skiff-csi` has strict records of its own.
+//! The work of the plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not synced, and
+//! one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. The work of CSI drivers
+//! does outlast a reboot, so `skiff-csi` has strict records of its own.
 
 use std::{
     collections::BTreeMap,

@@ -26,15 +26,15 @@ use crate::{
 /// Idempotent.
 ///
 /// # Errors
-/// The first one, after trying all volumes. The data directory stays then, and the caller tries again.
+/// Returns the first error, after trying all volumes. The data directory stays then, and the caller tries again.
 pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
-    // A volume update that has begun goes on after its task was aborted.
+    // This waits for a volume update that has begun, which goes on after its task was aborted.
     on_path(&dirs.data, || ()).await;
     let recorded = tear_down_recorded(&dirs.data, &dirs.run).await;
     let run = dirs.run.clone();
     let unmounted = blocking(move || unmount_all(&run)).await.map_err(Error::Remove);
     delete(&dirs.data, recorded).await.and(unmounted)?;
-    // Again, because a volume can be shown as long as it has a record.
+    // The volumes are hidden again, because one can be shown as long as it has a record.
     exposed::hide(&dirs.data).await.map_err(Error::Remove)
 }
 
@@ -42,7 +42,7 @@ pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
 /// agent did not make stay, with their contents.
 ///
 /// # Errors
-/// The first one, after trying all directories.
+/// Returns the first error, after trying all directories.
 pub async fn remove(node: &NodeDirs, dirs: &[PathBuf]) -> Result<(), Error> {
     let mut outcome = Ok(());
     for dir in dirs {
@@ -66,13 +66,11 @@ async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
 /// Has the plugins tear down the recorded volumes of a pod. Returns the first error after trying all.
 async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
     let dir = data_dir.to_owned();
-    // A sub-path keeps its volume in use.
+    // Sub-paths are unmounted first, because each keeps its volume in use.
     let (unmounted, records) = unblock(move || {
         let released = propagation::release(&propagation::holders(&dir), "");
-        (
-            unmount_each(&entries(&dir.join(SUBPATHS))).and(released),
-            Record::all(&dir),
-        )
+        let unmounted = unmount_each(&entries(&dir.join(SUBPATHS)));
+        (unmounted.and(released), Record::all(&dir))
     })
     .await;
     let mut outcome = unmounted
@@ -119,7 +117,7 @@ pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
     unmount_each(&mounts.concat()).and(holds::release_all(dir))
 }
 
-/// Returns the first error after trying all. Blocks.
+/// Unmounts the paths. Returns the first error after trying all. Blocks.
 fn unmount_each(paths: &[PathBuf]) -> io::Result<()> {
     let results: Vec<_> = paths.iter().map(|path| unmount(path)).collect();
     results.into_iter().collect()

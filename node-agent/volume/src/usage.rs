@@ -25,11 +25,11 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// A storage limit.
 #[derive(Clone, Debug, PartialEq)]
 struct Limit {
-    /// The directories that count against it.
+    /// The directories that count against the limit.
     paths: Vec<PathBuf>,
     /// Bytes.
     limit: i64,
-    /// The eviction message for a pod that exceeds it.
+    /// The eviction message for a pod that exceeds the limit.
     message: String,
 }
 
@@ -51,26 +51,32 @@ pub fn watch(dirs: &PodDirs, pod: &Pod) -> Option<impl Future<Output = String> +
     })
 }
 
-/// Returns the emptyDir volumes on disk, or those in memory, with their names and directories.
+#[derive(PartialEq)]
+enum Medium {
+    Disk,
+    Memory,
+}
+
+/// Returns the emptyDir volumes on one medium, with their names and directories.
 fn empty_dirs<'a>(
     dirs: &'a PodDirs,
     pod: &'a Pod,
-    in_memory: bool,
+    wanted: Medium,
 ) -> impl Iterator<Item = (&'a str, &'a EmptyDirVolumeSource, PathBuf)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(move |volume| {
         let source = volume.empty_dir.as_ref()?;
         let path = dirs.data.join(SCRATCH).join(&volume.name);
-        ((source.medium.as_deref() == Some("Memory")) == in_memory).then_some((
-            volume.name.as_str(),
-            source,
-            path,
-        ))
+        let medium = match source.medium.as_deref() {
+            Some("Memory") => Medium::Memory,
+            _ => Medium::Disk,
+        };
+        (medium == wanted).then_some((volume.name.as_str(), source, path))
     })
 }
 
 fn disk_paths(dirs: &PodDirs, pod: &Pod) -> Vec<PathBuf> {
-    let volumes = empty_dirs(dirs, pod, false).map(|(.., path)| path);
+    let volumes = empty_dirs(dirs, pod, Medium::Disk).map(|(.., path)| path);
     volumes
         .chain([dirs.data.join("containers"), dirs.logs.clone()])
         .collect()
@@ -83,16 +89,13 @@ pub fn on_disk(dirs: &PodDirs, pod: &Pod) -> Usage {
 
 /// Measures a pod's memory-backed emptyDir volumes and its `/dev/shm`. Blocks.
 pub fn in_memory(dirs: &PodDirs, pod: &Pod) -> Usage {
-    Usage::of(
-        empty_dirs(dirs, pod, true)
-            .map(|(.., path)| path)
-            .chain([dirs.shm()]),
-    )
+    let volumes = empty_dirs(dirs, pod, Medium::Memory).map(|(.., path)| path);
+    Usage::of(volumes.chain([dirs.shm()]))
 }
 
 /// Returns the limits of a pod. A memory-backed volume is limited by the size of its file system instead.
 fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
-    let volumes = empty_dirs(dirs, pod, false).filter_map(|(name, source, path)| {
+    let volumes = empty_dirs(dirs, pod, Medium::Disk).filter_map(|(name, source, path)| {
         let limit = source.size_limit.as_ref()?;
         Some(Limit {
             paths: vec![path],
@@ -130,14 +133,16 @@ fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
         });
     }
     let total = running.max(init);
-    all.extend((total > 0).then(|| Limit {
-        paths: disk_paths(dirs, pod),
-        limit: total,
-        message: format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
-            quantity::binary(total.unsigned_abs())
-        ),
-    }));
+    if total > 0 {
+        all.push(Limit {
+            paths: disk_paths(dirs, pod),
+            limit: total,
+            message: format!(
+                "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
+                quantity::binary(total.unsigned_abs())
+            ),
+        });
+    }
     all
 }
 

@@ -9,7 +9,7 @@ use skiff_tasks::offload::Lane;
 /// An RSA key takes seconds of CPU time that no pod is charged for, so a node generates one at a time.
 static RSA_LANE: LazyLock<Lane> = LazyLock::new(Lane::default);
 
-/// Why there is no key.
+/// A failure to generate a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("the keyType {0} is not supported by skiff")]
@@ -21,7 +21,7 @@ pub enum KeyError {
 }
 
 pub(super) struct Key {
-    /// In PKCS #8.
+    /// The key in PKCS #8.
     pub pem: String,
     /// An empty PKCS #10 request in DER, which proves possession of the key.
     pub stub_request: Vec<u8>,
@@ -46,7 +46,8 @@ impl Key {
     }
 }
 
-/// ring generates version 2 of PKCS #8, which OpenSSL 3.0 cannot read. Version 1 is a fixed header and the seed (RFC 8410, section 7).
+/// Generates an Ed25519 key in version 1 of PKCS #8, which is a fixed header and the seed (RFC 8410, section 7). ring generates version 2,
+/// which OpenSSL 3.0 cannot read.
 fn ed25519_pair() -> Result<KeyPair, rcgen::Error> {
     const HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     KeyPair::try_from([HEADER, &rand::random::<[u8; 32]>()].concat())

@@ -29,7 +29,7 @@ use crate::{atomic, error::Error};
 
 /// The time after `beginRefreshAt` from which a refresh is reported as overdue.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
-/// Each source costs the node a key, and the API server a read at every attempt. Kubernetes has no limit.
+/// The limit of sources in a pod. Each costs the node a key, and the API server a read at every attempt. Kubernetes has no limit.
 const MAX_SOURCES_PER_POD: usize = 16;
 const FIRST_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -37,18 +37,18 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// The certificates of a node's pods.
 #[derive(Default)]
 pub(crate) struct Certificates {
-    /// By pod UID. The inner lock limits each pod to one request or key at a time.
+    /// The sources by pod UID. The inner lock limits each pod to one request or key at a time.
     pods: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Sources>>>>,
 }
 
-/// By volume name and index in that volume.
+/// The sources of a pod, by volume name and index in that volume.
 type Sources = HashMap<(String, usize), Source>;
 
 #[derive(Default)]
 struct Source {
     issued: Option<Credential>,
     state: State,
-    /// Stays until a request is read, so that requests which keep vanishing back off too.
+    /// The latest failure. It stays until a request is read, so that requests which keep vanishing back off too.
     failure: Option<Failure>,
 }
 
@@ -63,7 +63,7 @@ struct Failure {
 enum State {
     #[default]
     Idle,
-    /// The key outlasts failed and deleted requests, because it may be expensive.
+    /// A certificate is being requested. The key outlasts failed and deleted requests, because it may be expensive.
     Asking {
         key: Key,
         request: Option<String>,
@@ -82,7 +82,7 @@ pub struct Refusal {
 
 /// A key and its certificate chain, in PEM.
 struct Credential {
-    /// Paths and contents.
+    /// The path and content of each file.
     files: Vec<(String, String)>,
     refresh_at: Timestamp,
     expires_at: Timestamp,
@@ -92,7 +92,7 @@ impl Certificates {
     /// Advances a source, and returns the paths and contents of its files.
     ///
     /// # Errors
-    /// Only until the first certificate is issued: a failed refresh must not hold back the volume's other files.
+    /// Fails only until the first certificate is issued, because a failed refresh must not hold back the volume's other files.
     pub async fn files(
         &self,
         requester: &Requester<'_>,
@@ -170,7 +170,7 @@ impl Source {
             Some(name) => requester.read(name).await?,
             None => None,
         };
-        // Another request may have taken the name.
+        // The key is compared, because another request may have taken the name.
         let Some(found) = found.filter(|found| found.spec.stub_pkc_s10_request.0 == key.stub_request) else {
             if request.take().is_some() {
                 return Err(Error::RequestDeleted);

@@ -30,7 +30,7 @@ use crate::fs::entries;
 
 const INSTALLED: &str = "installed";
 const CLOSED: &str = "closed";
-/// The start of both records.
+/// The prefix of the records `installed` and `closed`.
 const VERSION: &str = "1 ";
 
 /// The purpose of a copy that pods do not mount.
@@ -59,10 +59,10 @@ impl CopyKind {
     }
 }
 
-/// A volume or copy that is neither deleted nor replaced while this exists.
+/// A guard that keeps a volume or copy from being deleted or replaced.
 #[derive(Debug)]
 pub struct Pinned {
-    /// The volume.
+    /// The pinned volume or copy.
     pub volume: Volume,
     _lock: File,
 }
@@ -70,13 +70,24 @@ pub struct Pinned {
 /// The private directory in which a new volume is filled. The deletion of the volume removes it too.
 #[derive(Debug)]
 pub struct Staging {
-    /// The files belong in its subdirectory `data`.
+    /// The staging directory. The volume's files belong in its subdirectory `data`.
     pub dir: PathBuf,
-    lock: File,
+    pub(super) lock: File,
 }
 
 impl Staging {
-    /// Returns the place of the files.
+    /// Creates and locks the staging directory of the volume `name` in the volume directory `parent`.
+    pub(super) fn open(parent: &Path, name: &str) -> Result<Self, StoreError> {
+        let dir = parent.join(format!("{IMPORTED}{name}"));
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        let lock = created
+            .and_then(|()| File::open(&dir))
+            .map_err(StoreError::io("create", &dir))?;
+        lock.try_lock().map_err(|_| StoreError::Importing(name.into()))?;
+        Ok(Self { dir, lock })
+    }
+
+    /// Returns the directory for the volume's files.
     pub fn data(&self) -> PathBuf {
         self.dir.join(DATA)
     }
@@ -170,7 +181,7 @@ impl Store {
     /// Returns a volume, if this node has it, and its other copies.
     ///
     /// # Errors
-    /// If one of them is another node's, or none is found while a disk is not mounted.
+    /// Fails if one of them is another node's, or if none is found while a disk is not mounted.
     pub fn copies(&self, name: &str) -> Result<(Option<Volume>, BTreeMap<Id, Volume>), StoreError> {
         let (volume, mut copies) = (self.find_assigned(name)?, BTreeMap::new());
         for found in self.list()? {
@@ -236,7 +247,7 @@ impl Store {
         sync_dir(&volume.dir)
     }
 
-    /// Makes a complete copy the volume `name`, unless another directory has that name. It begins a new tenure.
+    /// Makes a complete copy the volume `name`, unless another directory has that name. The volume begins a new tenure.
     pub fn install_copy(
         &self,
         copy: &Volume,
@@ -267,7 +278,7 @@ impl Store {
         volume.rename(CopyKind::Aside.name(name, Id(rand::random())))
     }
 
-    /// Marks a copy for [`Store::sweep`], or a volume that is closed with `seal`. Does nothing if it is not.
+    /// Marks a copy, or a volume that is closed with `seal`, for [`Store::sweep`]. Leaves any other volume, and a copy that was set aside.
     pub fn discard(&self, volume: &Volume, seal: Option<Seal>) -> Result<(), StoreError> {
         let _lock = self.lock()?;
         self.check_unused(&volume.name)?;
@@ -281,7 +292,8 @@ impl Store {
         sync_dir(&volume.dir.with_file_name(""))
     }
 
-    /// Removes the files of a volume and its copies that were discarded. Unless it `is_filling`, also those of an abandoned fill.
+    /// Removes the files of a volume and its copies that were discarded. Unless the volume `is_filling`, also removes those of an abandoned
+    /// fill.
     pub fn sweep(&self, name: &str, is_filling: bool) -> Result<(), StoreError> {
         for staging in self
             .dirs()?
@@ -314,13 +326,7 @@ impl Store {
         check_name(name)?;
         let parent = self.current_dir()?;
         self.check_available(&parent)?;
-        let dir = parent.join(format!("{IMPORTED}{name}"));
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        let lock = created
-            .and_then(|()| File::open(&dir))
-            .map_err(StoreError::io("create", &dir))?;
-        lock.try_lock().map_err(|_| StoreError::Importing(name.into()))?;
-        Ok(Staging { dir, lock })
+        Staging::open(&parent, name)
     }
 
     /// Syncs staged files and makes them the volume `name`. A volume that exists stays as it is. Without `content`, the files
@@ -350,7 +356,7 @@ impl Store {
     }
 }
 
-/// A record is the target of a symlink. That needs no data block, so a volume can leave a full disk, or fail over to one.
+/// Writes a record as the target of a symlink. That needs no data block, so a volume can leave a full disk, or fail over to one.
 fn write_record(path: &Path, id: Id, seal: Seal) -> Result<(), StoreError> {
     tree::remove(path).map_err(StoreError::Remove)?;
     let record = format!("{VERSION}{id} {} {}", seal.epoch, seal.time.as_nanosecond());

@@ -29,7 +29,7 @@ struct Record {
 struct Marker {
     /// The data directory of the agent that uses this directory.
     owner: PathBuf,
-    /// The ID of that node; `None` if release 0.2.0 wrote the marker.
+    /// The ID of the owner's node; `None` if release 0.2.0 wrote the marker.
     #[serde(default)]
     id: Option<String>,
 }
@@ -93,19 +93,20 @@ impl Store {
         })
     }
 
-    /// Whether this data directory wrote a directory's marker.
+    /// Returns whether this data directory wrote a directory's marker.
     pub(crate) fn has_marked(&self, dir: &Path) -> Result<bool, StoreError> {
         let id = marker_id(dir)?;
         Ok(id.is_some() && id == self.known_id()? && !self.has_original(dir)?)
     }
 
-    /// Whether a directory's marker has the ID of another node.
+    /// Returns whether a directory's marker has the ID of another node.
     pub(crate) fn is_marked_by_other(&self, dir: &Path) -> Result<bool, StoreError> {
         let id = marker_id(dir)?;
         Ok(id.is_some() && id != self.known_id()?)
     }
 
-    /// Whether a directory's marker names another data directory of this machine that still lists it, as the original of a copy does.
+    /// Returns whether a directory's marker names another data directory of this machine that still lists it, as the original of a copy
+    /// does.
     pub(crate) fn has_original(&self, dir: &Path) -> Result<bool, StoreError> {
         let Some(Marker { owner, .. }) = read(&dir.join(MARKER))? else {
             return Ok(false);
@@ -115,7 +116,7 @@ impl Store {
         Ok(inode(&owner) != inode(&self.data_dir) && lists_it())
     }
 
-    /// Whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might hang.
+    /// Returns whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might hang.
     pub fn may_have_volumes(&self) -> bool {
         ["volumes", RECORD]
             .iter()

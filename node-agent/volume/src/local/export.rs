@@ -30,7 +30,7 @@ impl Store {
     /// If a file cannot be read or `out` fails. The archive then lacks its end marker, so an import refuses it.
     pub fn export(&self, volume: &Volume, out: impl Write) -> Result<Vec<String>, StoreError> {
         let name = volume.copy_of().map_or(volume.name.as_str(), |(name, ..)| name);
-        // A damaged or read-only volume must still be exported. Its archive then continues nothing.
+        // A damaged or read-only volume must still be exported. Its archive then continues no lineage.
         let lineage = self.lineage_for_export(volume).ok().flatten();
         let comment = lineage.map(|lineage| format!("{} {name} {lineage}", pax::LINEAGE));
         export(&volume.path(), comment, out).map_err(StoreError::io("export", &volume.path()))
@@ -40,7 +40,7 @@ impl Store {
         let _lock = self.lock()?;
         let is_in_use = self.is_in_use(&volume.name);
         let content = volume.held(is_in_use, u64::MAX)?.content;
-        // The pod's later writes are not in the archive.
+        // A volume in use begins a new generation, because the pod's later writes are not in the archive.
         if is_in_use {
             self.check_own(volume)?;
             volume.advance()?;
@@ -56,7 +56,7 @@ fn export(dir: &Path, mut comment: Option<String>, mut out: impl Write) -> io::R
     let (mut linked, mut warnings) = (HashMap::new(), Vec::new());
     for entry in [Entry::root(dir)].into_iter().chain(walk(&root)?) {
         let entry = entry?;
-        // A read-only filesystem cannot tell, and must still be exported.
+        // The check fails on a read-only filesystem, which must still be exported.
         if has_unmapped_owner(&entry.pinned(), (entry.stat.st_uid, entry.stat.st_gid), true).unwrap_or(false)
         {
             warnings.push(format!(
@@ -86,7 +86,7 @@ fn append(
         FileType::RegularFile => EntryType::Regular,
         FileType::Symlink => EntryType::Symlink,
         FileType::Fifo => EntryType::Fifo,
-        // A whiteout of overlayfs.
+        // The character device 0:0 is a whiteout of overlayfs.
         FileType::CharacterDevice if stat.st_rdev == 0 => EntryType::Char,
         _ => return Ok(Some("is a socket or device and was left out")),
     };

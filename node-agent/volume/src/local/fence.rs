@@ -14,10 +14,10 @@ use skiff_protocol::names::local_volume::CREATED;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Binding {
     pub policy: String,
-    /// Empty while there is no claim.
+    /// The UID of the claim; empty while there is none.
     pub claim_uid: String,
-    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release 0.2.0 let a node change
-    /// no other.
+    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release 0.2.0 let a node change no
+    /// other annotation.
     pub serial: u64,
 }
 

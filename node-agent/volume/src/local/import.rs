@@ -4,7 +4,7 @@
 use std::{
     fs::{self, File},
     io::{self, ErrorKind, Read},
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown, symlink},
+    os::unix::fs::{PermissionsExt as _, lchown, symlink},
     path::{Component, Path, PathBuf},
 };
 
@@ -16,22 +16,21 @@ use skiff_sys::tree;
 use tar::EntryType;
 
 use super::{
-    Info, Store, StoreError, Volume,
+    Info, Staging, Store, StoreError, Volume,
     archive::{Member, Reader, invalid},
     files::{make_dir, sync_dir},
     lineage,
-    store::{DATA, IMPORTED},
 };
-use crate::{fs::entries, walk::at};
+use crate::walk::at;
 
 impl Store {
     /// Makes the archive's files the content of a volume, which is created if this node lacks it.
     ///
     /// # Errors
-    /// If the archive is damaged or unsafe, the volume is in use or not provably this node's, or it has files and `replace` is
+    /// Fails if the archive is damaged or unsafe, if the volume is in use or not provably this node's, or if it has files and `replace` is
     /// false. The volume is then unchanged.
     pub fn import(&self, name: &str, archive: impl Read, replace: bool) -> Result<Volume, StoreError> {
-        self.import_from(name, Reader::new(archive, true), replace)
+        self.import_from(name, Reader::new(archive), replace)
     }
 
     /// As [`Self::import`], but ignores extended attributes and ACLs.
@@ -41,7 +40,7 @@ impl Store {
         archive: impl Read,
         replace: bool,
     ) -> Result<Volume, StoreError> {
-        self.import_from(name, Reader::new(archive, false), replace)
+        self.import_from(name, Reader::new(archive).without_xattrs(), replace)
     }
 
     fn import_from(
@@ -54,26 +53,17 @@ impl Store {
             Some(volume) => volume.dir.with_file_name(""),
             None => self.current_dir()?,
         };
-        let staging = parent.join(format!("{IMPORTED}{name}"));
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&staging);
-        let dir = created
-            .and_then(|()| File::open(&staging))
-            .map_err(StoreError::io("create", &staging))?;
-        dir.try_lock()
-            .map_err(|_| StoreError::Importing(name.to_owned()))?;
-        let data = staging.join(DATA);
-        entries(&staging)
-            .iter()
-            .try_for_each(tree::remove)
-            .map_err(StoreError::Remove)?;
+        let staging = Staging::open(&parent, name)?;
+        let data = staging.data();
+        staging.clear()?;
         let result = unpack(archive, &data)
-            .and_then(|origin| Ok(rustix::fs::syncfs(&dir).map(|()| origin)?))
+            .and_then(|origin| Ok(rustix::fs::syncfs(&staging.lock).map(|()| origin)?))
             .map_err(StoreError::Archive)
             .and_then(|origin| {
                 let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
                 self.install(name, &data, exported, replace)
             });
-        let removed = tree::remove(&staging).map_err(StoreError::Remove);
+        let removed = tree::remove(&staging.dir).map_err(StoreError::Remove);
         result.and_then(|volume| removed.map(|()| volume))
     }
 
@@ -119,7 +109,7 @@ impl Store {
         };
         let path = volume.path();
         let (has_files, is_continued) = (path.exists(), path.exists() && replace);
-        // The lineage goes first, and claims nothing that the previous files lack, in case this is killed before the rename.
+        // The lineage is written first, and claims nothing that the previous files lack, in case the process is killed before the rename.
         if is_continued {
             volume.advance()?;
         } else {
@@ -154,7 +144,8 @@ fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(Str
         let unpacked = resolve(root, &name).and_then(|path| {
             create(root, &path, &member, &mut archive)?;
             match member.kind {
-                // Creating their contents would change their times, and pass on their default ACLs.
+                // Directories get their attributes last, because creating their contents would change their times, and pass on their
+                // default ACLs.
                 EntryType::Directory => dirs.push((path, member)),
                 EntryType::Link => {}
                 _ => set_attributes(&path, &member)?,
@@ -233,7 +224,7 @@ fn set_attributes(path: &Path, member: &Member) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(unmapped()),
         changed => changed?,
     }
-    // After the owner, whose change clears capabilities and the setuid and setgid bits.
+    // Attributes and the mode are set after the owner, whose change clears capabilities and the setuid and setgid bits.
     xattr::replace(path, &member.xattrs).map_err(|error| {
         invalid(&format!(
             "{error}; pass --no-xattrs to import without extended attributes"

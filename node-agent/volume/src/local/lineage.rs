@@ -1,6 +1,6 @@
 //! Stores a volume's [`Lineage`] beside its files, as one symlink `timeline-<n>` for each timeline.
 //!
-//! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation changes one of them, in one
+//! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation changes one symlink, in one
 //! rename. A directory without any is from an earlier release, and gets a lineage that follows from its other records.
 
 use std::{
@@ -25,7 +25,8 @@ const PREFIX: &str = "timeline-";
 const UNFINISHED: &str = ".timeline";
 const VERSION: &str = "1 ";
 
-/// The generation that this process has recorded last, by directory. Only then may it raise that count.
+/// The generation that this process has recorded last, by directory. The process may raise the count only of a generation that it recorded
+/// itself.
 static WRITTEN: LazyLock<Mutex<HashMap<PathBuf, Generation>>> = LazyLock::new(Mutex::default);
 
 /// The label of a complete replica: an incoming or standby copy, or a checkpoint.
@@ -34,7 +35,7 @@ pub struct Label {
     /// The epoch of the owner that made the copy, and the time of its data.
     #[serde(flatten)]
     pub seal: Seal,
-    /// `None` from release 0.3.0.
+    /// The lineage of the replica's data; `None` if release 0.3.0 wrote the label.
     pub lineage: Option<Lineage>,
 }
 
@@ -57,7 +58,7 @@ impl Volume {
         Label::parse(&Replica::label_of(&self.dir).ok()??)
     }
 
-    /// Describes the directory for a report. `is_owner` and the placement's `epoch` matter only for one of an earlier release.
+    /// Describes the directory for a report. `is_owner` and the placement's `epoch` matter only for a directory of an earlier release.
     pub fn held(&self, is_owner: bool, epoch: u64) -> Result<HeldCopy, StoreError> {
         let of_label = |Label { seal, lineage }| Content {
             lineage: lineage.unwrap_or_else(|| match seal.epoch > epoch {
@@ -105,7 +106,7 @@ impl Volume {
         sync_dir(&self.dir)
     }
 
-    /// Whether this release has recorded a lineage for the directory.
+    /// Returns whether this release has recorded a lineage for the directory.
     pub(crate) fn has_lineage(&self) -> bool {
         matches!(read(&self.dir), Ok(Some(_)))
     }
@@ -137,17 +138,17 @@ impl Volume {
         Ok(result)
     }
 
-    /// Frees this process's memory of a directory that is renamed.
+    /// Forgets the generation that this process has recorded for a directory that is being renamed.
     pub(crate) fn forget_generation(&self) {
         WRITTEN.lock().remove(&self.dir);
     }
 }
 
 impl Store {
-    /// Returns the lineage for a copy that was just taken of a volume, whose own moves past it.
+    /// Returns the lineage for a copy that was just taken of a volume. The volume's own lineage advances past it.
     ///
     /// # Errors
-    /// If a move has closed the volume meanwhile. Its lineage then belongs to the final copy.
+    /// Fails if a move has closed the volume meanwhile. The lineage then belongs to the final copy.
     pub fn fork(&self, volume: &Volume) -> Result<Lineage, StoreError> {
         let _lock = self.lock()?;
         if volume.closed()?.is_some() {
@@ -159,13 +160,9 @@ impl Store {
 
 /// Records a lineage that continues nothing, in the directory of a new volume.
 pub(super) fn begin(dir: &Path) -> io::Result<()> {
-    write(
-        dir,
-        Some(&Content {
-            lineage: Lineage::new(Id(rand::random())),
-            time: Timestamp::now(),
-        }),
-    )
+    let lineage = Lineage::new(Id(rand::random()));
+    let time = Timestamp::now();
+    write(dir, Some(&Content { lineage, time }))
 }
 
 fn records(dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
@@ -176,7 +173,9 @@ fn records(dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
             .file_name()
             .to_str()
             .and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
-        found.extend(number.map(|number: u64| (number, entry.path())));
+        if let Some(number) = number {
+            found.insert(number, entry.path());
+        }
     }
     Ok(found)
 }
@@ -218,7 +217,8 @@ fn read(dir: &Path) -> io::Result<Option<Content>> {
     }))
 }
 
-/// Writes the oldest timeline first, so that an interrupted write claims no more than the whole.
+/// Records or removes the lineage of a directory. Writes the oldest timeline first, so that an interrupted write claims no more than the
+/// whole.
 pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
     let (mut stale, unfinished) = (records(dir)?, dir.join(UNFINISHED));
     if let Some(Content { lineage, time }) = content {

@@ -26,8 +26,8 @@ pub enum Owner {
     ThisNode,
     /// Another node, or this machine before its data directory was replaced.
     OtherNode,
-    /// Release 0.2.0 created it in a `--volume-dir`, or a copy of this data directory used it last, and this node's agent has not seen
-    /// its PersistentVolume since.
+    /// The owner is unproven: release 0.2.0 created the volume in a `--volume-dir`, or a copy of this data directory used it last, and this
+    /// node's agent has not seen its PersistentVolume since.
     Unknown,
 }
 
@@ -63,7 +63,7 @@ impl Store {
         })
     }
 
-    /// Whether a volume directory is part of the data directory, and neither a link, nor another disk, nor used by another node.
+    /// Returns whether a volume directory is part of the data directory, and neither a link, nor another disk, nor used by another node.
     pub(crate) fn is_private(&self, dir: &Path) -> Result<bool, StoreError> {
         let default = self.default_dir()?;
         let (Ok(found), Ok(parent)) = (fs::symlink_metadata(&default), fs::metadata(&self.data_dir)) else {
@@ -78,7 +78,7 @@ impl Store {
     /// Returns the owner of a volume.
     ///
     /// # Errors
-    /// If its description or this node's ID cannot be read.
+    /// Fails if the volume's description or this node's ID cannot be read.
     pub fn owner(&self, volume: &Volume) -> Result<Owner, StoreError> {
         if self.is_private(&volume.dir.with_file_name(""))? {
             return Ok(Owner::ThisNode);
@@ -101,7 +101,7 @@ impl Store {
         }
     }
 
-    /// Finds a volume that the cluster assigns to this node. That is proof enough for one whose owner is unknown.
+    /// Finds a volume that the cluster assigns to this node. The assignment is proof enough for a volume whose owner is unknown.
     pub(crate) fn find_assigned(&self, name: &str) -> Result<Option<Volume>, StoreError> {
         let found = self.find(name)?;
         match found.as_ref().map(|volume| self.check_own(volume)) {
@@ -110,7 +110,7 @@ impl Store {
         }
     }
 
-    /// Whether a volume may be mounted, but neither marked nor deleted: the cluster in a copy of a data directory assigns the same
+    /// Returns whether a volume may be mounted, but neither marked nor deleted: the cluster in a copy of a data directory assigns the same
     /// volumes as the original's.
     pub(crate) fn is_borrowed(&self, volume: &Volume) -> Result<bool, StoreError> {
         Ok(self.owner(volume)? != Owner::ThisNode && self.has_original(&volume.dir.with_file_name(""))?)
@@ -119,7 +119,7 @@ impl Store {
     /// Takes over a volume directory and all volumes in it from their previous node. Safe to repeat.
     ///
     /// # Errors
-    /// As [`Store::use_dir`], and if a volume's description cannot be replaced.
+    /// Fails as [`Store::use_dir`] does, and if a volume's description cannot be replaced.
     pub fn adopt(&self, dir: &Path) -> Result<(), StoreError> {
         self.take_dir(dir)?;
         let _lock = self.lock()?;

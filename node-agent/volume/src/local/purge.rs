@@ -21,7 +21,7 @@ impl Store {
     /// With `keeps_host_paths`, the [redirected files](Self::redirected_files) stay too.
     ///
     /// # Errors
-    /// The first failure, such as a named volume that is not this node's. Running it again continues.
+    /// Returns the first failure, such as a named volume that is not this node's. Running the purge again continues it.
     pub fn purge(&self, names: &[String], keeps_host_paths: bool) -> Result<(), StoreError> {
         if let Some(path) = skiff_csi::offline::remains(&self.data_dir).pop() {
             return Err(StoreError::CsiRemains(path));
@@ -53,7 +53,7 @@ impl Store {
             _ => {}
         }
         let needed = [owner::FILE, dirs::RECORD].map(|name| self.data_dir.join(name));
-        // The target of a link may hold other files.
+        // A data directory that is a symlink is not emptied, because its target may hold other files.
         let is_link = self.data_dir.is_symlink();
         for path in entries(&self.data_dir).into_iter().filter(|_| !is_link) {
             let is_needed = needed.contains(&path)
@@ -66,7 +66,7 @@ impl Store {
         if !is_in_use {
             return tree::remove(&self.data_dir).map_err(StoreError::Remove);
         }
-        // Last, because a full disk has room now. The ID also marks the directory as skiff's.
+        // The ID and the descriptions are written last, when a full disk has room again. The ID also marks the directory as skiff's.
         self.id()?;
         for volume in others {
             if let (Ok(Owner::ThisNode), Ok(mut info)) = (self.owner(&volume), volume.info()) {
@@ -77,7 +77,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the remains of interrupted operations. Where another node may be creating a volume, only those of deletions.
+    /// Removes the remains of interrupted operations. In a directory where another node may be creating a volume, removes only those of
+    /// deletions.
     fn remove_temporary(&self, dir: &Path) -> Result<(), StoreError> {
         let is_exclusive = self.is_private(dir)? || self.has_marked(dir)?;
         let prefixes = if is_exclusive { &TEMPORARY[..] } else { &[DELETED] };

@@ -9,7 +9,7 @@ use skiff_tasks::shares::{Limiter, Limits, Permit};
 
 use super::{StoreError, Usage, Volume};
 
-/// The volumes that are measured at once. Each occupies a blocking thread for as long as it has files.
+/// The limits on concurrent measurements. Each occupies a blocking thread until it has walked all files.
 const MEASUREMENTS: Limits = Limits {
     total: 2,
     per_tenant: 1,
@@ -28,7 +28,7 @@ pub struct Sample {
     pub capacity: u64,
     /// Bytes left of the capacity, or on the disk if that is less.
     pub available: u64,
-    /// The total and the free inodes, which only CSI volumes have of their own.
+    /// The total and the free inodes. Only CSI volumes have inodes of their own.
     pub inodes: Option<(u64, u64)>,
 }
 
@@ -107,13 +107,15 @@ impl Stats {
 
     pub(crate) fn set(&self, volume: &str, sample: Option<Sample>) {
         let mut samples = self.samples.lock();
-        samples.remove(volume);
-        samples.extend(sample.map(|sample| (volume.to_owned(), sample)));
+        match sample {
+            Some(sample) => samples.insert(volume.to_owned(), sample),
+            None => samples.remove(volume),
+        };
     }
 
     pub(crate) fn set_for_pod(&self, pod_uid: &str, volume: &str, sample: Sample) {
         let mut samples = self.samples.lock();
-        // Other pods of the claim have older samples.
+        // The new sample also replaces the older ones of other pods with the same claim.
         let shared = samples
             .values_mut()
             .filter(|old| old.labels.is_some() && old.labels == sample.labels);

@@ -52,12 +52,12 @@ pub struct Info {
     pub claim: String,
     /// The capacity as a quantity; empty if unknown.
     pub capacity: String,
-    /// The [`Store::signature`] of its node. Release 0.2.0 wrote none of the fields from here on.
+    /// The [`Store::signature`] of the volume's node. Release 0.2.0 wrote none of the fields from here on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) owner: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) binding: Option<Binding>,
-    /// A purge kept it, and no cluster has assigned it to this node since.
+    /// Whether a purge kept the volume, and no cluster has assigned it to this node since.
     #[serde(default, rename = "leftOver", skip_serializing_if = "std::ops::Not::not")]
     pub is_left_over: bool,
 }
@@ -137,7 +137,7 @@ impl Store {
         Hold::all(&self.run_dir, name).map_err(StoreError::io("find the users of a volume in", &self.run_dir))
     }
 
-    /// Whether a pod on this node uses the volume. It counts as used if that cannot be told.
+    /// Returns whether a pod on this node uses the volume. A volume whose holds cannot be read counts as used.
     pub fn is_in_use(&self, name: &str) -> bool {
         self.check_unused(name).is_err()
     }
@@ -208,14 +208,9 @@ impl Store {
             .and_then(|()| lineage::begin(&new))
             .and_then(|()| make_data(&new.join(DATA)));
         created.map_err(StoreError::io("create", &new))?;
-        let owner = Some(self.signature()?);
-        write(
-            &new.join(INFO),
-            &Info {
-                owner,
-                ..info.clone()
-            },
-        )?;
+        let mut info = info.clone();
+        info.owner = Some(self.signature()?);
+        write(&new.join(INFO), &info)?;
         fs::rename(&new, &dir).map_err(StoreError::io("create", &dir))?;
         sync_dir(&parent)?;
         // The first volume also creates the default directory.
@@ -246,7 +241,7 @@ impl Store {
     /// Deletes a volume at the user's request, whatever its reclaim policy.
     ///
     /// # Errors
-    /// If it is not provably this node's, or a pod may be using it.
+    /// Fails if the volume is not provably this node's, or if a pod may be using it.
     pub fn delete(&self, volume: &Volume) -> Result<(), StoreError> {
         let lock = self.lock()?;
         self.check_own(volume)?;
@@ -259,7 +254,7 @@ impl Store {
     /// Records the policy `Retain` for a volume of this node, in case the agent has not seen it.
     ///
     /// # Errors
-    /// If the volume's description cannot be read or replaced.
+    /// Fails if the volume's description cannot be read or replaced.
     pub fn retain(&self, volume: &Volume) -> Result<(), StoreError> {
         let _lock = self.lock()?;
         let mut info = volume.info()?;

@@ -19,10 +19,8 @@ pub(crate) fn placement(volume: &PersistentVolume) -> Result<Placement, Error> {
 
 /// Fails if the object lets no new pod on this node use the volume.
 pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
-    let (name, status) = (
-        volume.name_any(),
-        Status::of_volume(&context.node.name, volume.annotations())?,
-    );
+    let name = volume.name_any();
+    let status = Status::of_volume(&context.node.name, volume.annotations())?;
     match &status.placement.handover {
         _ if !is_stored_on(volume, &context.node.name) => return Err(Error::NodeAffinity(name)),
         _ if status.placement.admits_pods() => {}
@@ -34,11 +32,10 @@ pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Resul
     }
     let (store, home) = (context.store(), super::home(volume).unwrap_or_default());
     unblock(move || {
-        let own = store
-            .find_assigned(&name)?
-            .map(|found| found.lineage())
-            .transpose()?
-            .flatten();
+        let own = match store.find_assigned(&name)? {
+            Some(found) => found.lineage()?,
+            None => None,
+        };
         match own {
             _ if status.rivals(own.as_ref()).is_empty() => Ok(()),
             Some(_) => Err(StoreError::Disputed(name).into()),
@@ -76,7 +73,8 @@ pub(crate) async fn confirm(
         if is_closed {
             found.reopen()?;
         }
-        // A pod must be able to start on a full disk, to make room. No deletion of a volume rests on its lineage alone.
+        // A failure is only logged, because a pod must be able to start on a full disk, to make room. No deletion of a volume rests on its
+        // lineage alone.
         if (is_closed || !was_held || !found.has_lineage())
             && let Err(error) = found.advance()
         {

@@ -39,7 +39,8 @@ fn home(volume: &PersistentVolume) -> Option<PathBuf> {
     Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
 }
 
-/// Whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is gone, and its policy is `Delete`.
+/// Returns whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is gone, and its policy is
+/// `Delete`.
 pub fn is_discarded(volume: &PersistentVolume) -> bool {
     let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
         return false;

@@ -75,7 +75,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     }
 }
 
-/// Whether two versions differ in more than the records of moves and copies.
+/// Returns whether two versions differ in more than the records of moves and copies.
 fn differs(old: &PersistentVolume, new: &PersistentVolume) -> bool {
     !new.annotations().contains_key(PLACEMENT)
         || new.metadata.deletion_timestamp.is_some()
@@ -99,8 +99,10 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
                 pause = backoff.next_delay();
             }
         } else {
-            is_recorded = is_recorded || try_record(&context, &volume).await;
-            // A conflict with a report is not followed by an update.
+            if !is_recorded {
+                is_recorded = try_record(&context, &volume).await;
+            }
+            // The write is retried soon, because no update wakes this task after a conflict with a report.
             if !is_recorded
                 && updates.borrow().annotations().contains_key(PLACEMENT)
                 && backoff.failures() < QUICK_RECORD_RETRIES
@@ -120,7 +122,10 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
         }
         match tokio::time::timeout(pause, updates.changed()).await {
             Ok(Ok(())) => (is_stale, is_recorded) = (true, false),
-            Ok(Err(_)) => return context.stats.set(&name, None),
+            Ok(Err(_)) => {
+                context.stats.set(&name, None);
+                return;
+            }
             Err(_) => {}
         }
     }
@@ -195,15 +200,16 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     unblock(move || {
         let _lock = store.lock()?;
         new.owner = Some(store.signature()?);
-        store
-            .find_assigned(&name)?
-            .map_or(Ok(()), |found| found.describe(&new))
+        match store.find_assigned(&name)? {
+            Some(found) => found.describe(&new),
+            None => Ok(()),
+        }
     })
     .await?;
     Ok(true)
 }
 
-/// Whether the volume's data is to be deleted, and this node has yet to confirm that.
+/// Returns whether the volume's data is to be deleted, and this node has yet to confirm that.
 pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
     super::is_discarded(volume) && volume.finalizers().iter().any(|name| name == FINALIZER)
 }
@@ -237,7 +243,8 @@ fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Er
         error,
         Error::Api(_) | Error::Store(StoreError::InUse(_) | StoreError::Copying(_))
     ) {
-        return debug!(volume = name, error = message, "delete a volume");
+        debug!(volume = name, error = message, "delete a volume");
+        return;
     }
     warn!(volume = name, error = message, "failed to delete a volume");
     context

@@ -22,14 +22,14 @@ use self::pax::{Records, number};
 use crate::walk::at;
 
 pub const BLOCK: u64 = 512;
-/// The most stretches of data in a sparse file.
+/// The most extents (stretches of data) in a sparse file.
 pub const MAX_EXTENTS: usize = 4 << 20;
 const MAX_EXTENSION_BYTES: u64 = 16 << 20;
 
 /// An entry, with its extension headers applied.
 pub struct Member {
     pub kind: EntryType,
-    /// It is the character device 0:0 of overlayfs, marked by an export.
+    /// Whether the entry is overlayfs's character device 0:0, and an export has marked it as such.
     pub is_whiteout: bool,
     pub path: PathBuf,
     pub target: PathBuf,
@@ -42,25 +42,31 @@ pub struct Member {
 }
 
 pub struct Reader<R> {
-    /// Limited to the rest of the current member's data.
+    /// The archive, limited to the rest of the current member's data.
     input: io::Take<R>,
     padding: u64,
     reads_xattrs: bool,
     /// The current member's size with holes.
     size: u64,
-    /// Alternating offsets and lengths of its data.
+    /// The extents of the current member's data, as alternating offsets and lengths.
     map: Vec<u64>,
 }
 
 impl<R: Read> Reader<R> {
-    pub fn new(input: R, reads_xattrs: bool) -> Self {
+    pub fn new(input: R) -> Self {
         Self {
             input: input.take(0),
             padding: 0,
-            reads_xattrs,
+            reads_xattrs: true,
             size: 0,
             map: Vec::new(),
         }
+    }
+
+    /// Makes the reader ignore extended attributes and ACLs.
+    pub fn without_xattrs(mut self) -> Self {
+        self.reads_xattrs = false;
+        self
     }
 
     /// Returns the next member; `None` only after a whole end marker.
@@ -111,11 +117,8 @@ impl<R: Read> Reader<R> {
 
     /// Skips to the next header; `None` for a block of zeros.
     fn header(&mut self) -> io::Result<Option<Header>> {
-        self.input.set_limit(
-            self.input
-                .limit()
-                .saturating_add(std::mem::take(&mut self.padding)),
-        );
+        let padding = std::mem::take(&mut self.padding);
+        self.input.set_limit(self.input.limit().saturating_add(padding));
         io::copy(&mut self.input, &mut io::sink())?;
         let mut header = Header::new_old();
         fill(self.input.get_mut(), header.as_mut_bytes())?;
@@ -213,18 +216,20 @@ impl<R: Read> Reader<R> {
                 .ok_or_else(bad_map)?;
             total += length;
         }
-        (odd.is_empty() && end <= self.size && total == self.input.limit())
-            .then_some(())
-            .ok_or_else(bad_map)
+        if !odd.is_empty() || end > self.size || total != self.input.limit() {
+            return Err(bad_map());
+        }
+        Ok(())
     }
 
     fn add_extents(&mut self, extents: &[GnuSparseHeader]) -> io::Result<()> {
         for extent in extents.iter().filter(|extent| !extent.is_empty()) {
             self.map.extend([extent.offset()?, extent.length()?]);
         }
-        (self.map.len() <= 2 * MAX_EXTENTS)
-            .then_some(())
-            .ok_or_else(bad_map)
+        if self.map.len() > 2 * MAX_EXTENTS {
+            return Err(bad_map());
+        }
+        Ok(())
     }
 
     /// Reads whole blocks of decimal lines: the number of extents, and then the map.

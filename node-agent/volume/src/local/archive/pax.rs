@@ -9,7 +9,7 @@ use skiff_protocol::volume::Lineage;
 use super::invalid;
 
 const XATTR: &str = "SCHILY.xattr.";
-/// Attributes of other systems, such as `com.apple.provenance`, are ignored.
+/// The namespaces of extended attributes that are read. Attributes of other systems, such as `com.apple.provenance`, are ignored.
 const NAMESPACES: [&[u8]; 4] = [b"user.", b"security.", b"system.", b"trusted."];
 /// The `comment` on a whiteout that was exported from a volume. GNU tar would warn about a key of our own.
 pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
@@ -17,14 +17,13 @@ pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
 pub const LINEAGE: &str = "skiff.dev/lineage";
 const NANOS: i128 = 1_000_000_000;
 
-/// Returns the records for all that a plain header cannot hold.
+/// Returns the pax records for the metadata that a plain header cannot hold.
 pub fn encode(mtime: Timespec, xattrs: &Xattrs, comment: Option<&[u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut add = |key: &[u8], value: &[u8]| {
         // The length counts its own digits.
-        let (rest, digits) = (key.len() + value.len() + 3, |length: usize| {
-            length.to_string().len()
-        });
+        let digits = |length: usize| length.to_string().len();
+        let rest = key.len() + value.len() + 3;
         let length = rest + digits(rest + digits(rest));
         out.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
     };
@@ -34,10 +33,8 @@ pub fn encode(mtime: Timespec, xattrs: &Xattrs, comment: Option<&[u8]>) -> Vec<u
     if mtime.tv_sec < 0 || mtime.tv_nsec != 0 {
         let nanos = (i128::from(mtime.tv_sec) * NANOS + i128::from(mtime.tv_nsec)).abs();
         let sign = if mtime.tv_sec < 0 { "-" } else { "" };
-        add(
-            b"mtime",
-            format!("{sign}{}.{:09}", nanos / NANOS, nanos % NANOS).as_bytes(),
-        );
+        let seconds = format!("{sign}{}.{:09}", nanos / NANOS, nanos % NANOS);
+        add(b"mtime", seconds.as_bytes());
     }
     for (name, value) in xattrs {
         let mut key = Vec::from(XATTR);
@@ -58,10 +55,9 @@ impl<'a> Records<'a> {
     pub fn parse(mut bytes: &'a [u8]) -> io::Result<Self> {
         let take = |bytes: &mut &'a [u8]| {
             let length = number(cut(bytes, b' ')?.0).ok()?.try_into().ok()?;
-            cut(
-                cut(bytes.split_off(..length)?.strip_suffix(b"\n")?, b' ')?.1,
-                b'=',
-            )
+            let record = bytes.split_off(..length)?.strip_suffix(b"\n")?;
+            let (_length, pair) = cut(record, b' ')?;
+            cut(pair, b'=')
         };
         let mut records = Vec::new();
         while bytes.first().is_some_and(|byte| *byte != 0) {
@@ -76,7 +72,7 @@ impl<'a> Records<'a> {
         (!value.is_empty()).then_some(value)
     }
 
-    /// Yields the records whose keys have a prefix, without it.
+    /// Yields the records whose keys start with `prefix`, with the prefix removed.
     pub fn below(&self, prefix: &str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.0
             .iter()
@@ -149,13 +145,8 @@ fn parse_acl(text: &[u8]) -> Option<Vec<u8>> {
         } else {
             fields.next().unwrap_or(name).parse().ok()?
         };
-        entries.push((
-            tag,
-            id,
-            "rwx"
-                .chars()
-                .fold(0, |bits, right| bits << 1 | u32::from(rights.contains(right))),
-        ));
+        let bit = |right| u32::from(rights.contains(right));
+        entries.push((tag, id, bit('r') << 2 | bit('w') << 1 | bit('x')));
     }
     entries.sort_unstable();
     let words = entries

@@ -1,4 +1,4 @@
-//! Archives between skiff and GNU tar.
+//! Tests that skiff and GNU tar read each other's archives.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::local::{Info, Store, Volume};
 
-/// Prints all that every format keeps.
+/// A script that prints the metadata and contents that every format keeps.
 const BASICS: &str =
     "find . -printf '%p %M %U:%G %n %l %Ts\\n' | sort; find . -type f -exec cksum {} + | sort";
 const EXTRAS: &str =
