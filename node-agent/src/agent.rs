@@ -184,7 +184,7 @@ pub(crate) async fn run(
         () = shut_down => reached(Stage::Alone),
         () = displaced::confirmed(&node.client, &node.unauthorized) => Err(displaced::leave(config, &pods, &traffic, &tasks).await),
         retires = signals.next() => match traffic.data_path().filter(|_| retires && !*pods.is_shutting_down().borrow()) {
-            // Without `tasks.stop()`, so that load balancer addresses stay on this node.
+            // The agent retires without `tasks.stop()`, so that load balancer addresses stay on this node.
             Some(path) => {
                 info!("node agent restarting; pods and connections go on");
                 let port_file = node.port_file().try_clone()?;

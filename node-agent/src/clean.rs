@@ -48,14 +48,14 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
         .into_iter()
         .filter(|mount| first.is_none() && !mounts_of_host.contains(mount))
     {
-        // A purge reports one that stays.
+        // A failure is ignored here, because a purge reports a mount that stays.
         let _ = runtime.block_on(skiff_tasks::offload::on_host_path(
             "",
             &mount.clone(),
             move || volume::unmount(&mount),
         ));
     }
-    // Without waiting for an unmount that hangs.
+    // The runtime is shut down without waiting for an unmount that hangs.
     runtime.shutdown_background();
     // The network of one of several nodes ends with its namespace, and this process is in the machine's.
     if config.lan.is_none() {
@@ -77,7 +77,7 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
 
 /// Stops the pods with CSI volumes and releases those while their drivers still run. A pod that fails here is tried again with the rest.
 fn unpublish(config: &Config) -> io::Result<()> {
-    // Then no driver runs either, and the records may be a copy of another node's.
+    // Without a running pod no driver runs either, and the records may be a copy of another node's.
     if supervisors::any_running(&config.run_dir).is_none() {
         return Ok(());
     }

@@ -25,13 +25,13 @@ pub struct Config {
     pub volume_dir: Option<PathBuf>,
     /// Kubeconfig with the node's client certificate.
     pub kubeconfig: PathBuf,
-    /// The identifier of that certificate's key, by which the server recognizes this node.
+    /// The identifier of the client certificate's key, by which the server recognizes this node.
     pub key: String,
     /// Node name, lower case.
     pub node_name: String,
     /// The node's address; `None`: that of the route to the API server.
     pub node_ip: Option<std::net::IpAddr>,
-    /// Set for one of several nodes on this machine.
+    /// The node's attachment to the local network, if it is one of several nodes on this machine.
     pub lan: Option<crate::lan::Attachment>,
     /// Labels to register with, beside the well-known ones.
     pub labels: Vec<(String, String)>,
@@ -53,13 +53,13 @@ pub struct Config {
     pub forwarder_port: Option<u16>,
     /// Ports of an API server that has run on this machine or is configured to. No Service or pod gets them.
     pub server_ports: Vec<u16>,
-    /// How pods reach external networks; `None`: the best available mode.
+    /// The way in which pods reach external networks; `None`: the best available mode.
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
     /// The number of nodes from which endpoints are followed on demand; `None`: the default.
     pub on_demand_endpoints: Option<u32>,
-    /// How the agent hands over to the next one.
+    /// The settings of the handover to the next agent.
     pub restart: crate::RestartConfig,
     /// Where the built-in Ingress listens.
     pub ingress: IngressConfig,
@@ -114,7 +114,7 @@ impl Config {
         skiff_traffic::Config {
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
-            // Such a node is root in its own network namespace.
+            // One of several nodes on a machine is root in its own network namespace.
             rootless: entered.rootless && self.lan.is_none(),
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,

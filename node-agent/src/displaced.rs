@@ -1,4 +1,4 @@
-//! A machine whose node name has gone to another machine.
+//! Handles a machine whose node name has gone to another machine.
 //!
 //! ```text
 //! 401 NodeDisplaced ─► displaced.json ─► addresses released, pods stopped ─► exit, which closes all ports
@@ -29,7 +29,7 @@ use tracing::{error, warn};
 
 use crate::{Config, Handover, Stage};
 
-/// The reason in the server's answer. No other refusal is definite.
+/// The reason in the server's 401 answer to a displaced node. No other refusal is definite.
 const REASON: &str = "NodeDisplaced";
 const FILE: &str = "displaced.json";
 const VERSION: u32 = 1;
@@ -54,7 +54,7 @@ pub struct Displaced {
     key: String,
 }
 
-/// Why the record cannot be read.
+/// The reason that the record cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum DisplacedError {
     /// Reading failed.
@@ -104,7 +104,7 @@ impl Displaced {
         reached: &dyn Fn(Stage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         handover.retain(&[]);
-        // An exit would only lead to another attempt every few seconds.
+        // A failure is only logged, because an exit would lead to another attempt every few seconds.
         if let Err(error) = crate::clean::clean(config) {
             warn!(
                 error = format!("{error:#}"),
@@ -143,7 +143,7 @@ fn end_signal() -> io::Result<impl Future<Output = ()>> {
 pub(crate) async fn confirmed(client: &Client, unauthorized: &Notify) {
     loop {
         unauthorized.notified().await;
-        // Other answers may come from a webhook or an aggregated API. This one is the server's own.
+        // The version is requested, because the server answers that itself. Other answers may come from a webhook or an aggregated API.
         let answer = timeout(ASK_TIMEOUT, client.apiserver_version()).await;
         if matches!(answer, Ok(Err(kube::Error::Api(status))) if status.code == 401 && status.reason == REASON)
         {
@@ -166,7 +166,7 @@ pub(crate) async fn leave(config: &Config, pods: &Pods, traffic: &Traffic, tasks
     );
     let end = end_signal();
     let (record, dir) = (displaced.clone(), config.data_dir.clone());
-    // The pods stop even if the disk hangs.
+    // The write is awaited last, so that the pods stop even if the disk hangs.
     let written = tokio::task::spawn_blocking(move || record.write(&dir));
     pods.begin_shutdown();
     tasks.stop();
@@ -186,7 +186,7 @@ async fn remove(worker: &PodWorker) {
     worker.terminate();
     let stopped = worker.state.wait_for(|view| view.sandbox == Sandbox::Removed);
     let _ = timeout(MAX_GRACE, stopped).await;
-    // Kills what still runs, and unmounts the volumes.
+    // The removal kills the containers that still run, and unmounts the volumes.
     worker.remove();
     if timeout(REMOVAL_TIMEOUT, worker.ended()).await.is_err() {
         warn!("a pod was not removed in time; the next start or `skiff down` removes it");

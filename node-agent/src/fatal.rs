@@ -69,7 +69,7 @@ pub(crate) async fn exit_with_essential(tasks: Tasks) {
 /// Exits without destructors or exit handlers, which could wait for a hung thread.
 fn exit(report: impl FnOnce()) -> ! {
     let code = ENDING.get().copied().unwrap_or(EXIT_CODE);
-    // This thread may have panicked inside the logger, with its lock.
+    // Another thread enforces the exit, because this one may have panicked inside the logger while holding its lock.
     let _ = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(LOG_TIMEOUT);
         skiff_sys::process::exit(code)

@@ -31,6 +31,7 @@ pub mod volumes {
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 pub use skiff_devices::{DeviceConfig, is_resource_name};
 pub use skiff_netns_proxy::{Handover, dns::name_servers, succession::sockets};
 pub use skiff_node_client::tls;
@@ -64,9 +65,9 @@ pub enum Stage {
     Locked,
     /// All its parts run; the Node may not be ready yet. It is reported within the async runtime.
     Running,
-    /// It has stopped acting on the node, and waits for a successor.
+    /// The agent has stopped acting on the node, and waits for a successor.
     Retired,
-    /// Its retired predecessors must end: the pods are gone for good, or the handover has failed.
+    /// The agent's retired predecessors must end: the pods are gone for good, or the handover has failed.
     Alone,
 }
 
@@ -97,8 +98,6 @@ fn start(
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     use std::os::{fd::AsFd as _, unix::fs::MetadataExt as _};
-
-    use anyhow::Context as _;
 
     for dir in [&config.data_dir, &config.run_dir] {
         std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
@@ -132,13 +131,8 @@ fn start(
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
     let namespaces = ["/proc/self/ns/net".into(), node].map(|path: PathBuf| path.metadata());
-    handover.retain(
-        &namespaces
-            .into_iter()
-            .flatten()
-            .map(|found| found.ino())
-            .collect::<Vec<_>>(),
-    );
+    let inodes = Vec::from_iter(namespaces.into_iter().flatten().map(|found| found.ino()));
+    handover.retain(&inodes);
     let spawner = spawner.join(&[lock.as_fd()]).context("start the spawner")?;
     log::start_writer().context("start the log thread")?;
     fatal::exit_on_panic();
@@ -185,8 +179,6 @@ fn end_child(pidfd: &impl std::os::fd::AsFd) {
 /// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released by the last process
 /// that holds the file, which is the spawner if that outlives its agent.
 fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
-    use anyhow::Context as _;
-
     let path = run_dir.join("lock");
     let lock = std::fs::File::create(&path).with_context(|| format!("create {path:?}"))?;
     if lock.try_lock().is_err() {
@@ -205,8 +197,6 @@ pub fn clean(config: &Config) -> anyhow::Result<()> {
 /// Opens the image store of this node, as the agent does: moves the process into the agent's user namespace first, where
 /// the owners of files in layers exist. Must be called before any thread is started.
 pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
-    use anyhow::Context as _;
-
     let entered = enter::enter(&config.run_dir).context("enter the agent's namespaces")?;
     Ok(skiff_image::ImageStore::open(config.images(entered))?)
 }

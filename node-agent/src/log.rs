@@ -13,7 +13,7 @@ use std::{
 
 use skiff_tasks::shares::{Allowance, Charge};
 
-/// The bytes of the lines that wait to be written. Those beyond a namespace's share are dropped.
+/// The limit on the bytes that wait to be written. Lines beyond a namespace's share are dropped.
 const QUEUE_BYTES: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -22,7 +22,7 @@ static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
 enum Entry {
     Line(Vec<u8>, Charge),
-    /// Dropped when all earlier lines are written.
+    /// A marker whose sender is dropped when all earlier lines are written.
     Flush(Sender<()>),
 }
 
@@ -37,10 +37,12 @@ impl Queue {
         (Self { entries, room }, receiver)
     }
 
-    /// Returns whether the line has found room.
+    /// Queues a line, and returns whether there was room.
     fn push(&self, line: &[u8]) -> bool {
-        let charge = self.room.take(namespace_of(line), line.len());
-        charge.is_some_and(|charge| self.entries.send(Entry::Line(line.to_vec(), charge)).is_ok())
+        let Some(charge) = self.room.take(namespace_of(line), line.len()) else {
+            return false;
+        };
+        self.entries.send(Entry::Line(line.to_vec(), charge)).is_ok()
     }
 }
 
@@ -83,7 +85,9 @@ pub(crate) fn start_writer() -> io::Result<()> {
     std::thread::Builder::new().name("log".into()).spawn(move || {
         for entry in entries {
             match entry {
-                Entry::Line(line, _charge) => drop(io::stderr().write_all(&line)),
+                Entry::Line(line, _charge) => {
+                    let _ = io::stderr().write_all(&line);
+                }
                 Entry::Flush(waiter) => drop(waiter),
             }
             if let count @ 1.. = DROPPED.swap(0, Ordering::Relaxed) {
@@ -101,10 +105,8 @@ pub(crate) fn start_writer() -> io::Result<()> {
 /// Waits until the queued lines are written, for a second at most.
 pub(crate) fn flush() {
     let (waiter, written) = mpsc::channel();
-    if QUEUE
-        .get()
-        .is_some_and(|queue| queue.entries.send(Entry::Flush(waiter)).is_ok())
-    {
+    let Some(queue) = QUEUE.get() else { return };
+    if queue.entries.send(Entry::Flush(waiter)).is_ok() {
         let _ = written.recv_timeout(FLUSH_TIMEOUT);
     }
 }

@@ -93,7 +93,7 @@ pub fn free_subordinate_range() -> Range<u64> {
     first_gap(&[read(SUBUID), read(SUBGID)].join("\n"))
 }
 
-/// Counts malformed lines too, because they may be repaired later.
+/// Returns the first free range of IDs in the text of subuid(5) files. Malformed lines count as taken, because they may be repaired later.
 fn first_gap(text: &str) -> Range<u64> {
     let range = |line: &str| {
         let mut numbers = line.split(':').skip(1).map(|field| parse_number(field.trim()));

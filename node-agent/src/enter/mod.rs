@@ -65,8 +65,8 @@ pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
     enter_after(run_dir, None)
 }
 
-/// Like [`enter`], for an agent whose `predecessor` may still run. That keeps the node namespace alive, and with it root's link and
-/// routes on the host, so root joins it even without pods.
+/// Like [`enter`], for an agent whose `predecessor` may still run. A predecessor keeps the node namespace alive, and with it root's link
+/// and routes on the host, so root joins its namespaces even without pods.
 pub(crate) fn enter_after(run_dir: &Path, predecessor: Option<u32>) -> Result<Entered, Error> {
     // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -98,27 +98,19 @@ pub(crate) fn enter_after(run_dir: &Path, predecessor: Option<u32>) -> Result<En
 
 /// Lets the host's mounts propagate to this namespace, and none back.
 pub(crate) fn detach_mounts() -> Result<(), Error> {
-    mount(
-        None::<&str>,
-        "/",
-        None::<&str>,
-        MsFlags::MS_SLAVE | MsFlags::MS_REC,
-        None::<&str>,
-    )
-    .map_err(|source| Error::Propagation { source })
+    set_propagation(MsFlags::MS_SLAVE)
 }
 
-/// Lets mounts propagate between this namespace and containers. Those of the host still come in, and none go out.
+/// Lets mounts propagate between this namespace and containers. The host's mounts still come in, and none go out.
 pub(crate) fn share_mounts() -> Result<(), Error> {
     // Existing peer groups stay, so this is harmless in the namespace of running pods.
-    mount(
-        None::<&str>,
-        "/",
-        None::<&str>,
-        MsFlags::MS_SHARED | MsFlags::MS_REC,
-        None::<&str>,
-    )
-    .map_err(|source| Error::Propagation { source })
+    set_propagation(MsFlags::MS_SHARED)
+}
+
+fn set_propagation(kind: MsFlags) -> Result<(), Error> {
+    let flags = kind | MsFlags::MS_REC;
+    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
+        .map_err(|source| Error::Propagation { source })
 }
 
 pub(crate) fn new_user_namespace() -> Result<(), Error> {
@@ -130,11 +122,7 @@ pub(crate) fn new_user_namespace() -> Result<(), Error> {
         what: "a user and mount namespace",
         source,
     })?;
-    let ranged = match helper {
-        Ok(child) => finish_map(child),
-        Err(reason) => Err(reason),
-    };
-    if let Err(reason) = ranged {
+    if let Err(reason) = helper.and_then(finish_map) {
         warn!(
             %reason,
             "no range of user ids: only one user exists inside pods. Images with several users will not work; \

@@ -1,4 +1,4 @@
-//! The command's side: enters the namespace that the agent grants, and makes the resolver ask cluster DNS.
+//! The command's side of `skiff exec`: enters the namespace that the agent grants, and makes the resolver ask cluster DNS.
 
 use std::{
     fs::{self, File},
@@ -27,7 +27,8 @@ const NSCD_SOCKET: &str = "/var/run/nscd/socket";
 /// and its view of files. Short names resolve in the Kubernetes namespace `namespace`.
 ///
 /// # Errors
-/// The agent does not run or refuses, or the kernel does. The process may then be in some of the namespaces, and should exit.
+/// Fails if the agent does not run or refuses, or if the kernel refuses. The process may then be in some of the namespaces, and should
+/// exit.
 pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
     let stream = UnixStream::connect(run_dir.join(SOCKET)).context("connect to this machine's agent")?;
     let agent = getsockopt(&stream, PeerCredentials)?.pid();
@@ -62,10 +63,8 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
 
 fn use_cluster_dns(grant: &Grant, namespace: &str) -> Result<()> {
     let read = |path| fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    cover(
-        RESOLV_CONF,
-        &resolv_conf(&read(RESOLV_CONF).unwrap_or_default(), grant, namespace),
-    )?;
+    let of_host = read(RESOLV_CONF).unwrap_or_default();
+    cover(RESOLV_CONF, &resolv_conf(&of_host, grant, namespace))?;
     if let Ok(text) = read(NSSWITCH_CONF) {
         cover(NSSWITCH_CONF, &nsswitch_conf(&text))?;
     }

@@ -1,4 +1,4 @@
-//! The agent's side: one network namespace for each process that connects.
+//! The agent's side of `skiff exec`: creates one network namespace for each process that connects.
 
 use std::{
     fs, io,
@@ -30,9 +30,9 @@ use tracing::warn;
 use super::{Answer, Grant, SOCKET};
 use crate::Config;
 
-/// Each takes an address of the node's pod range.
+/// The limit of concurrent commands. Each takes an address of the node's pod range.
 const MAX_COMMANDS: usize = 32;
-/// For all commands together. Further connections wait.
+/// The limit of API connections of all commands together. Further connections wait.
 const MAX_API_CONNECTIONS: usize = 256;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -48,7 +48,10 @@ struct Server {
 pub(crate) fn start(config: &Config, node: Arc<NodeContext>, traffic: Traffic, tasks: &Tasks) {
     let listener = match listen(&config.run_dir.join(SOCKET)) {
         Ok(listener) => listener,
-        Err(error) => return warn!(%error, "cannot listen for `skiff exec`"),
+        Err(error) => {
+            warn!(%error, "cannot listen for `skiff exec`");
+            return;
+        }
     };
     let server = Arc::new(Server {
         config: config.clone(),
@@ -101,7 +104,7 @@ impl Server {
             network
                 .attach(uid, namespace.as_fd().try_clone_to_owned()?)
                 .await?;
-            // So that the host's kubeconfig works inside.
+            // The API's loopback ports are forwarded, so that the host's kubeconfig works inside.
             let mut forwarders = JoinSet::new();
             for address in self.node.local_server().into_iter().chain([self.node.forwarder]) {
                 let listener = namespace

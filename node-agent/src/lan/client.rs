@@ -24,10 +24,10 @@ static IS_ENTERED: AtomicBool = AtomicBool::new(false);
 /// A failed exchange with the switch.
 #[derive(Debug, thiserror::Error)]
 pub enum SwitchError {
-    /// It does not run, or does not answer.
+    /// The switch does not run, or does not answer.
     #[error("ask the nodes' switch")]
     Ask(#[source] io::Error),
-    /// It could not apply the topology.
+    /// The switch could not apply the topology.
     #[error("the nodes' switch failed: {0}")]
     Apply(String),
     /// The topology lacks the node.
@@ -41,12 +41,12 @@ pub enum SwitchError {
 /// Makes the switch at `socket` apply the current topology, and returns its state. Blocks.
 ///
 /// # Errors
-/// `Ask` and `Apply`. Calling it again is harmless.
+/// Fails with `Ask` or `Apply`. Calling it again is harmless.
 pub fn sync(socket: &Path) -> Result<Report, SwitchError> {
     ask(socket).map(|(_, report)| report)
 }
 
-/// Also returns the switch's PID.
+/// Like [`sync`], and also returns the switch's PID.
 fn ask(socket: &Path) -> Result<(i32, Report), SwitchError> {
     let exchange = || -> io::Result<(i32, Answer)> {
         let stream = UnixStream::connect(socket)?;
@@ -58,7 +58,7 @@ fn ask(socket: &Path) -> Result<(i32, Report), SwitchError> {
     Ok((pid, answer.map_err(SwitchError::Apply)?))
 }
 
-/// Whether this process belongs to one of several nodes on its machine.
+/// Returns whether this process belongs to one of several nodes on its machine.
 pub(crate) fn is_entered() -> bool {
     IS_ENTERED.load(Ordering::Relaxed)
 }
@@ -70,7 +70,7 @@ pub struct Attachment {
     pub socket: PathBuf,
     /// The node's number.
     pub number: u8,
-    /// The host name of its processes.
+    /// The host name of the node's processes.
     pub host_name: String,
 }
 
@@ -78,7 +78,7 @@ impl Attachment {
     /// Moves the calling process, which must have one thread, into the node's namespaces. An ordinary user has UID 0 afterwards.
     ///
     /// # Errors
-    /// The process may then be in some of the namespaces, and should exit.
+    /// After an error the process may be in some of the namespaces, and should exit.
     pub fn enter(&self) -> Result<(), SwitchError> {
         let (switch, report) = ask(&self.socket)?;
         let &(descriptor, inode) = report
@@ -87,18 +87,16 @@ impl Attachment {
             .ok_or(SwitchError::Disconnected)?;
         let open_network = || {
             let file = File::open(format!("/proc/{switch}/fd/{descriptor}"))?;
-            let is_same = file.metadata()?.ino() == inode;
-            is_same
-                .then_some(file)
-                .ok_or(io::Error::from(io::ErrorKind::NotFound))
+            if file.metadata()?.ino() != inode {
+                return Err(io::Error::from(io::ErrorKind::NotFound));
+            }
+            Ok(file)
         };
         let enter = || -> io::Result<()> {
             let network = open_network()?;
             if !geteuid().is_root() {
-                setns(
-                    File::open(format!("/proc/{switch}/ns/user"))?,
-                    CloneFlags::CLONE_NEWUSER,
-                )?;
+                let user = File::open(format!("/proc/{switch}/ns/user"))?;
+                setns(user, CloneFlags::CLONE_NEWUSER)?;
             }
             setns(network, CloneFlags::CLONE_NEWNET)?;
             unshare(CloneFlags::CLONE_NEWUTS)?;

@@ -33,7 +33,7 @@ use tracing::debug;
 use super::SwitchConfig;
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// For the API, and for ports that are taken.
+/// The longest delay before a retry, both of the API and of ports that are taken.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 type Ports = BTreeSet<(Protocol, u16)>;
@@ -64,7 +64,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Puts the proxy into `slot` when it is needed. Returns only if it cannot start.
+    /// Publishes the ports, and puts the proxy into `slot` once it is needed. Returns only if it cannot start.
     pub async fn run(
         mut self,
         slot: &OnceLock<Arc<Proxy>>,
@@ -154,7 +154,7 @@ fn service(name: &str, addresses: &[IpAddr], ports: Ports, nodes: &[Ipv4Addr]) -
     }
 }
 
-/// Keeps `demand` current. It stays as it is while the API is down.
+/// Keeps `demand` current. The demand stays unchanged while the API is down.
 async fn follow(config: Arc<SwitchConfig>, demand: watch::Sender<Demand>) {
     let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
@@ -164,7 +164,7 @@ async fn follow(config: Arc<SwitchConfig>, demand: watch::Sender<Demand>) {
     }
 }
 
-/// Ends at the first error, so that the next attempt reads renewed credentials.
+/// Watches Services and Ingresses. Ends at the first error, so that the next attempt reads renewed credentials.
 async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) -> Result<Infallible> {
     let kubeconfig = Kubeconfig::read_from(&config.kubeconfig)?;
     let mut settings =
@@ -203,7 +203,7 @@ async fn watch_objects(config: &SwitchConfig, demand: &watch::Sender<Demand>) ->
     }
 }
 
-/// Whether the store holds all objects after this event.
+/// Returns whether the store holds all objects after this event.
 fn is_complete<K>(event: Option<watcher::Event<K>>) -> bool {
     !matches!(event, Some(watcher::Event::Init | watcher::Event::InitApply(_)))
 }

@@ -57,7 +57,7 @@ pub struct SwitchConfig {
     pub cluster_cidr: Ipv4Net,
     /// The cluster's IPv4 Service range.
     pub service_cidr: Ipv4Net,
-    /// How nodes reach external networks; `None`: sockets, or else pasta.
+    /// The way in which nodes reach external networks; `None`: sockets, or else pasta.
     pub egress: Option<EgressMode>,
     /// The port of every server.
     pub api_port: u16,
@@ -71,15 +71,15 @@ pub struct SwitchConfig {
     pub processes: Vec<(u8, u32)>,
     /// The agents' run directories, where pods may run without an agent.
     pub agent_dirs: Vec<PathBuf>,
-    /// How the switch hands over to the next one.
+    /// The settings of the handover to the next switch.
     pub restart: RestartConfig,
 }
 
-/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the current topology.
-/// It has `reached` [`Stage::Running`] once that is applied and the socket listens.
+/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the current topology. `reached` gets
+/// [`Stage::Running`] once the topology is applied and the socket listens.
 ///
 /// # Errors
-/// A port of the API is taken, or the kernel refuses the namespaces.
+/// Fails if a port of the API is taken, or if the kernel refuses the namespaces.
 pub fn run(
     config: SwitchConfig,
     load: &dyn Fn() -> Result<Topology>,
@@ -102,7 +102,7 @@ pub fn run(
         let mut signals = Signals::new(config.restart)?;
         let mut switch = Switch::start(config, inherited).await?;
         switch.apply(&load()?).await?;
-        // The rest belong to nodes that are being killed.
+        // The remaining namespaces belong to nodes that are being killed.
         switch.inherited.clear();
         let socket = &switch.config.socket;
         let _ = fs::remove_file(socket);
@@ -150,7 +150,8 @@ fn foreign_namespace(pid: u32, kind: &str) -> Option<File> {
     (theirs.metadata().ok()?.ino() != own.ino()).then_some(theirs)
 }
 
-/// Enters the predecessor's mount namespace, which has the router, or a new one. Also enters for an ordinary user the nodes' user namespace or a new one.
+/// Enters the predecessor's mount namespace, which has the router, or a new one. An ordinary user first enters the nodes' user namespace,
+/// or a new one.
 fn enter_namespaces(config: &SwitchConfig) -> Result<()> {
     if !geteuid().is_root() {
         let pods = config
@@ -196,7 +197,7 @@ struct Switch {
     /// The network namespaces of the previous switch.
     inherited: BTreeMap<u8, File>,
     links: BTreeMap<u8, Link>,
-    /// `None` while the router may have a predecessor's rules.
+    /// The pairs of nodes that the router separates; `None` while it may have a predecessor's rules.
     blocked: Option<Vec<(Ipv4Addr, Ipv4Addr)>>,
     _api: Vec<Task>,
     servers: watch::Sender<Vec<api::Server>>,
@@ -240,7 +241,7 @@ impl Switch {
         })
     }
 
-    /// Answers one client at a time. None can stall it: nothing is read, and the answer fits into the socket's buffer.
+    /// Answers one client at a time. No client can stall the switch: nothing is read, and the answer fits into the socket's buffer.
     async fn serve(
         &mut self,
         listener: UnixListener,
@@ -264,7 +265,7 @@ impl Switch {
     async fn apply(&mut self, topology: &Topology) -> Result<()> {
         let (range, port) = (self.config.range, self.config.api_port);
         let address = |number| address(range, number);
-        // First, so that a restart of the switch does not heal a partition for a moment.
+        // Partitions are applied first, so that a restart of the switch does not heal one for a moment.
         let blocked: Vec<_> = topology
             .separated()
             .map(|(from, to)| (address(from), address(to)))
@@ -302,7 +303,7 @@ impl Switch {
 
     async fn connect(&self, address: Ipv4Addr, existing: Option<File>) -> Result<Link> {
         let namespace = self.lan.connect(address, existing.map(Into::into)).await?;
-        // Through these ports of the machine, a node would get around a partition.
+        // The machine's API ports are not shared, because a node would get around a partition through them.
         let own_ports = self
             .config
             .api_addresses
@@ -328,9 +329,9 @@ impl Switch {
             return Ok(None);
         }
         let config = dns::Config {
-            // It has no records of its own.
+            // This DNS server has no records of its own.
             domain: "skiff.invalid".into(),
-            // Not one of `local`: a server never forwards to its first address.
+            // The first address is not one of `local`, because a DNS server never forwards to its own first address.
             listen: (SPARE_LOOPBACK, 53).into(),
             node: Arc::clone(node),
             upstream: self.lan.machine(),
@@ -347,10 +348,8 @@ impl Switch {
         let mut namespaces = BTreeMap::new();
         let mut warnings = self.port_errors.borrow().clone();
         for (number, link) in &self.links {
-            namespaces.insert(
-                *number,
-                (link.namespace.as_fd().as_raw_fd(), link.namespace.id()?),
-            );
+            let descriptor = link.namespace.as_fd().as_raw_fd();
+            namespaces.insert(*number, (descriptor, link.namespace.id()?));
             let errors = [link.loopback.as_ref().err(), link.resolvers.as_ref().err()];
             warnings.extend(errors.into_iter().flatten().map(|error| chain(&**error)));
         }

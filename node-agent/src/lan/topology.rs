@@ -13,16 +13,16 @@ pub fn address(range: Ipv4Net, number: u8) -> Ipv4Addr {
 /// A connected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Whether it runs a server.
+    /// Whether the node runs a server.
     pub is_server: bool,
-    /// Nodes reach each other only within a partition. They start in partition 0.
+    /// The node's partition, at first 0. Nodes reach each other only within a partition.
     pub partition: u32,
 }
 
 /// The connected nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
-    /// By node number.
+    /// The nodes by their numbers.
     pub hosts: BTreeMap<u8, Host>,
 }
 

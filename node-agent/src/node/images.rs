@@ -26,6 +26,12 @@ pub(super) const MIN_AGE: Duration = Duration::from_secs(120);
 /// A goal that removes all unused images, and is not expected to be met.
 const EVERYTHING: u64 = u64::MAX;
 
+/// Whether a collection spares the images of sleeping Services.
+pub(crate) enum SleepingImages {
+    Keep,
+    Remove,
+}
+
 /// Removes the images that neither the pods of this node nor sleeping Services use. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ImageCollector {
@@ -39,9 +45,9 @@ impl ImageCollector {
     /// Checks the disk periodically.
     pub async fn run(self) {
         loop {
-            // Also before the first check: not all pods are known until the API has answered.
+            // The first check waits too, because not all pods are known until the API has answered.
             tokio::time::sleep(PERIOD).await;
-            collect(&self, &self.pods.list(), true, excess).await;
+            collect(&self, &self.pods.list(), SleepingImages::Keep, excess).await;
         }
     }
 
@@ -58,11 +64,11 @@ impl ImageCollector {
     }
 
     /// Removes every image that no unfinished pod uses, to relieve disk pressure.
-    pub async fn remove_unused(&self, keep_sleeping: bool) {
+    pub async fn remove_unused(&self, sleeping: SleepingImages) {
         if self.pods.is_synced() {
             let mut active = self.pods.list();
             active.retain(|pod| pod::ended(pod).is_none());
-            collect(self, &active, keep_sleeping, |_, _| EVERYTHING).await;
+            collect(self, &active, sleeping, |_, _| EVERYTHING).await;
         }
     }
 }
@@ -71,21 +77,18 @@ impl ImageCollector {
 async fn collect(
     collector: &ImageCollector,
     pods: &[Arc<Pod>],
-    keep_sleeping: bool,
+    sleeping: SleepingImages,
     goal: fn(u64, u64) -> u64,
 ) {
     let names = pods.iter().flat_map(|pod| names(pod)).collect();
-    let (store, dir) = (
-        collector.images.clone(),
-        collector.pods.config().dirs.data.join("images"),
-    );
-    let sleeping: Vec<_> = collector
-        .traffic
-        .sleeping_images()
-        .filter(|_| keep_sleeping)
-        .collect();
+    let store = collector.images.clone();
+    let dir = collector.pods.config().dirs.data.join("images");
+    let sleeping: Vec<_> = match sleeping {
+        SleepingImages::Keep => collector.traffic.sleeping_images().collect(),
+        SleepingImages::Remove => Vec::new(),
+    };
     let free_space = tokio::task::spawn_blocking(move || {
-        // Not noted as used, which would make them too young to remove under disk pressure.
+        // The images of sleeping Services are held but not noted as used, which would make them too young to remove under disk pressure.
         let _held = store.hold_all(&sleeping);
         free_space(&store, &dir, &names, goal)
     });
@@ -125,12 +128,12 @@ fn free_space(
     names: &BTreeSet<String>,
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
-    // Holding these protects them from removal.
+    // Holding the images protects them from removal.
     let used: Vec<Image> = names
         .iter()
         .filter_map(|name| store.find(name).ok().flatten())
         .collect();
-    // This write fails on a full disk, where collection matters most.
+    // A failure is only logged, because this write fails on a full disk, where collection matters most.
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");
     }

@@ -113,10 +113,8 @@ async fn watch_node(reporter: Arc<Reporter>) {
 async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkStatus>) {
     let api: Api<Node> = Api::all(reporter.node.client.clone());
     let mut backoff = retry::backoff(Duration::from_secs(5));
-    let (dir, rootless) = (
-        reporter.pods.config().dirs.data.clone(),
-        reporter.pods.config().rootless,
-    );
+    let dir = reporter.pods.config().dirs.data.clone();
+    let rootless = reporter.pods.config().rootless;
     let refusal = tokio::task::spawn_blocking(move || overlay::refusal(&dir, rootless));
     let mut node = loop {
         match register(&reporter, &api).await {

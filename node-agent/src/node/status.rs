@@ -36,7 +36,7 @@ pub(crate) fn labels(node_name: &str, configured: &[(String, String)]) -> BTreeM
         ("kubernetes.io/hostname", node_name),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", architecture()),
-        // Deprecated, but some node selectors still use it.
+        // The beta labels are deprecated, but some node selectors still use them.
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", architecture()),
     ]
@@ -66,26 +66,17 @@ pub(super) fn status(
     now: Timestamp,
 ) -> NodeStatus {
     let capacity = reporter.pods.usable_capacity();
-    let quantity = |value: i64| Quantity(value.to_string());
-    let resources: BTreeMap<String, Quantity> = [
-        (
-            "cpu".to_owned(),
-            Quantity((capacity.cpu_milli / 1000).to_string()),
-        ),
-        (
-            "memory".to_owned(),
-            Quantity(format!("{}Ki", capacity.memory / 1024)),
-        ),
-        (
-            "ephemeral-storage".to_owned(),
-            Quantity(format!("{}Ki", capacity.storage / 1024)),
-        ),
-        ("pods".to_owned(), quantity(i64::from(capacity.pods))),
-    ]
-    .into();
+    let amounts = [
+        ("cpu", (capacity.cpu_milli / 1000).to_string()),
+        ("memory", format!("{}Ki", capacity.memory / 1024)),
+        ("ephemeral-storage", format!("{}Ki", capacity.storage / 1024)),
+        ("pods", capacity.pods.to_string()),
+    ];
+    let resources = BTreeMap::from(amounts.map(|(name, amount)| (name.to_owned(), Quantity(amount))));
     let pressure = reporter.pods.pressure().borrow().clone();
     let pressure = |condition| Observed::pressure(condition, pressure.contains(&condition));
-    let missing = reporter.pods.config().cgroups.missing();
+    let cgroups = &reporter.pods.config().cgroups;
+    let missing = cgroups.missing();
     let limits = if missing.is_empty() {
         Observed::new(
             "CgroupLimits",
@@ -94,13 +85,8 @@ pub(super) fn status(
             "limits of cpu, memory and pids are enforced",
         )
     } else {
-        let reason = reporter
-            .pods
-            .config()
-            .cgroups
-            .reason
-            .as_deref()
-            .unwrap_or("the controllers are not available");
+        let reason = cgroups.reason.as_deref();
+        let reason = reason.unwrap_or("the controllers are not available");
         let text = format!("limits of {} are not enforced: {reason}", missing.join(", "));
         Observed::new("CgroupLimits", false, "LimitsNotEnforced", &text)
     };
@@ -250,7 +236,7 @@ fn system_info() -> NodeSystemInfo {
     }
 }
 
-/// Whether the Ready condition is true.
+/// Returns whether the Ready condition is true.
 pub(super) fn is_ready(status: &NodeStatus) -> bool {
     status
         .conditions
@@ -281,7 +267,7 @@ pub(super) fn pressures(before: Option<&NodeStatus>, now: &NodeStatus) -> Vec<St
         .collect()
 }
 
-/// Whether two statuses are equal except for their heartbeat times.
+/// Returns whether two statuses are equal except for their heartbeat times.
 pub(super) fn same(old: &NodeStatus, new: &NodeStatus) -> bool {
     let timeless = |status: &NodeStatus| {
         let mut status = status.clone();

@@ -93,7 +93,7 @@ pub(super) fn connect(dir: &Path) -> io::Result<Option<(net::UnixStream, Passed)
 }
 
 pub(super) async fn report_loaded(predecessor: &mut UnixStream) {
-    // One that has exited has stopped too.
+    // A failure is ignored, because a predecessor that has exited has stopped too.
     let _ = predecessor.write_all(LOADED).await;
 }
 

@@ -1,13 +1,13 @@
-//! Takes write access to the node from all threads of this process.
+//! The fence: a seccomp filter that takes write access to the node from all threads of this process.
 //!
-//! A blocking call, such as the removal of a large volume, cannot be cancelled. Behind the fence it fails at its next step, and leaves
-//! what a crash would have left. So the successor need not wait for it. This is no sandbox: open files stay writable, and so do logs.
+//! A blocking call, such as the removal of a large volume, cannot be cancelled. Behind the fence it fails at its next step, and leaves what
+//! a crash would have left. So the successor need not wait for it. The fence is no sandbox: open files stay writable, and so do logs.
 
 use std::io;
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, c_long};
 
-/// It has this number on every architecture.
+/// The number of fchmodat2(2), which is the same on every architecture.
 const FCHMODAT2: c_long = 452;
 #[cfg(target_arch = "aarch64")]
 const RENAMEAT: c_long = 38;
@@ -76,7 +76,7 @@ fn instruction(code: u32, value: u32, unless: u8) -> Vec<u8> {
     .concat()
 }
 
-/// Source: seccomp(2), `struct seccomp_data`, on a little-endian machine.
+/// Returns the BPF program of the fence. Source: seccomp(2), `struct seccomp_data`, on a little-endian machine.
 fn filter() -> Vec<u8> {
     let load = |offset| instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0);
     let is_call = |call: c_long, unless| instruction(BPF_JMP | BPF_JEQ, call as u32, unless);
@@ -97,7 +97,7 @@ fn filter() -> Vec<u8> {
         ]);
         program.extend([test(BPF_JSET, WRITES), deny(), allow()]);
     }
-    // Unix sockets lead to pods' supervisors.
+    // Unix sockets are denied, because they lead to pods' supervisors.
     program.extend([
         is_call(libc::SYS_socket, 3),
         argument(0),
@@ -108,7 +108,7 @@ fn filter() -> Vec<u8> {
     program.concat()
 }
 
-/// Makes those calls fail with `EROFS` for the rest of the process's life.
+/// Makes the denied system calls fail with `EROFS` for the rest of the process's life.
 pub(super) fn raise() -> io::Result<()> {
     rustix::thread::set_no_new_privs(true)?;
     let flags = libc::SECCOMP_FILTER_FLAG_TSYNC

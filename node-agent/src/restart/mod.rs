@@ -25,13 +25,13 @@ use crate::fatal;
 
 /// The name of the main thread once the process has retired.
 const TITLE: &std::ffi::CStr = c"skiff-draining";
-/// Time for blocking calls to end by themselves.
+/// How long blocking calls get to end by themselves.
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a retired process serves without a successor, and in all. Its endpoints and policies age meanwhile.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long readiness and a further restart wait for the takeover. Less than a parent gives a process to retire.
+/// How long readiness and a further restart wait for the takeover. This is less than the time that a parent gives a process to retire.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits a limited time until this process serves, and returns whether it does.
@@ -107,7 +107,7 @@ impl Runtimes {
         })
     }
 
-    /// Ends both, before the process exits with `outcome`.
+    /// Ends both runtimes, before the process exits with `outcome`.
     pub fn end(self, outcome: Result<()>) -> Result<()> {
         fatal::ending_with(i32::from(outcome.is_err()));
         self.control.shutdown_timeout(BLOCKING_TIMEOUT);

@@ -65,7 +65,9 @@ impl Collector {
         let render: fn(&Snapshot) -> String = match format {
             UsageFormat::Resource => prometheus::resource,
             UsageFormat::Cadvisor => prometheus::cadvisor,
-            UsageFormat::CpuAndMemory => |snapshot| summary::render(snapshot, false).to_string(),
+            UsageFormat::CpuAndMemory => {
+                |snapshot| summary::render(snapshot, UsageFormat::CpuAndMemory).to_string()
+            }
             UsageFormat::Summary => {
                 let dirs = &self.pods.config().dirs;
                 let node_dirs = dirs.clone();
@@ -74,7 +76,7 @@ impl Collector {
                 let disks = self.storage.measure(&pods, walk).await;
                 let (dir, volumes) = (dirs.data.clone(), self.volumes.clone());
                 return on_path(&dirs.data, move || {
-                    let mut summary = summary::render(&snapshot, true);
+                    let mut summary = summary::render(&snapshot, UsageFormat::Summary);
                     disk::add_to(&mut summary, &dir, volumes.stats(), &snapshot, &disks);
                     Ok(summary.to_string())
                 })

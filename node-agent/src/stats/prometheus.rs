@@ -148,7 +148,7 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     page.text
 }
 
-/// Only cgroups with a CPU limit have throttling series, as in cAdvisor.
+/// Returns the throttling counters of a cgroup with a CPU limit. As in cAdvisor, other cgroups have no throttling series.
 fn throttling(usage: &Usage) -> Option<Throttling> {
     usage.limits.cpu_quota_us.and(usage.counters.throttling)
 }

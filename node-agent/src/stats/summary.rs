@@ -3,15 +3,18 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_pod_spec::pod;
+use skiff_streaming::monitoring::UsageFormat;
 
 use super::snapshot::{Interface, PodUsage, Snapshot, Usage};
 
-/// Returns the summary with CPU and memory, and optionally the network. Pods keep the snapshot's order.
-pub(super) fn render(snapshot: &Snapshot, with_network: bool) -> Value {
+/// Returns the summary with CPU and memory, and for [`UsageFormat::Summary`] with the network. Pods keep the snapshot's order.
+pub(super) fn render(snapshot: &Snapshot, format: UsageFormat) -> Value {
     let now = time(snapshot.time);
     let entry = |usage: &Usage, interfaces: &[Interface]| {
         let mut entry = cpu_and_memory(usage, &now);
-        if with_network && let Some(default) = interfaces.first() {
+        if matches!(format, UsageFormat::Summary)
+            && let Some(default) = interfaces.first()
+        {
             let mut network = interface(default);
             network["time"] = now.clone();
             network["interfaces"] = interfaces.iter().map(interface).collect();
@@ -76,7 +79,7 @@ mod tests {
     #[test]
     fn the_summary_has_the_kubelets_fields() {
         let now = "2023-11-14T22:14:20Z";
-        let summary = render(&Snapshot::example(), true);
+        let summary = render(&Snapshot::example(), UsageFormat::Summary);
         let pod = &summary["pods"][0];
         assert_eq!(summary["node"]["nodeName"], "n1");
         assert_eq!(summary["node"]["memory"]["availableBytes"], 6800);
@@ -95,7 +98,7 @@ mod tests {
         });
         assert_eq!(pod["containers"], json!([container]));
         assert!(
-            !render(&Snapshot::example(), false)
+            !render(&Snapshot::example(), UsageFormat::CpuAndMemory)
                 .to_string()
                 .contains("network")
         );

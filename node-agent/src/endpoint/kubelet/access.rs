@@ -166,8 +166,12 @@ impl<K: Hash + Eq, V: Clone> Cache<K, V> {
 
     fn put(&self, key: K, answer: Option<V>, now: Instant) {
         match answer {
-            Some(value) => drop(self.allowed.lock().put(key, (now + ALLOWED_TTL, value))),
-            None => drop(self.denied.lock().put(key, now + DENIED_TTL)),
+            Some(value) => {
+                self.allowed.lock().put(key, (now + ALLOWED_TTL, value));
+            }
+            None => {
+                self.denied.lock().put(key, now + DENIED_TTL);
+            }
         }
     }
 }

@@ -150,7 +150,7 @@ impl Server {
             | Report::Probes
             | Report::Usage(UsageFormat::Resource | UsageFormat::Cadvisor) => "metrics",
         };
-        // The kubelet also accepts nodes/proxy for these two, as it did before they had their own subresources.
+        // For `/healthz` and `/configz` the kubelet also accepts nodes/proxy, as it did before they had their own subresources.
         let is_allowed = self.access.authorize(&user, subresource).await?
             || matches!(report, Report::Health | Report::Configuration)
                 && self.access.authorize(&user, "proxy").await?;

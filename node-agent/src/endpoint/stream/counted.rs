@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::failed;
 
-/// Descriptors of an exec or an attachment: stdin, stdout and stderr.
+/// The number of descriptors of an exec or an attachment: stdin, stdout and stderr.
 pub(super) const PER_SESSION: usize = 3;
 
 /// Draws the descriptors of one stream from the budget.

@@ -22,7 +22,7 @@ pub(super) async fn dial(
     let pod = shared.pod();
     let name = pod::name(&pod);
     let sandbox = shared.view().sandbox.clone();
-    // `None` for `hostNetwork`.
+    // `ip` is `None` for a `hostNetwork` pod.
     let Sandbox::Ready(ip) = sandbox else {
         return Err(failed(400, format!("pod \"{name}\" is not running")));
     };
@@ -56,13 +56,14 @@ pub(super) async fn dial(
     let address = SocketAddr::new(address, port);
     let connected = match ip {
         None => TcpStream::connect(address).await,
-        // From the node namespace, like a probe: NetworkPolicy admits it, and the pod sees the node's address in the pod range.
+        // The connection comes from the node namespace, like a probe's: NetworkPolicy admits it, and the pod sees the node's address in the
+        // pod range.
         Some(_) => traffic.network().await.connect(address).await,
     };
     connected.map_err(|error| failed(500, refused(address, &error)))
 }
 
-/// Picks among a pod's addresses, of which the first is the primary one. Those that lead to the host's loopback never count.
+/// Picks among a pod's addresses, of which the first is the primary one. Addresses that lead to the host's loopback are skipped.
 fn choose(addresses: &[IpAddr], prefers_ipv6: bool) -> Option<IpAddr> {
     let is_allowed = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
     let allowed = addresses.iter().map(IpAddr::to_canonical).filter(is_allowed);

@@ -1,6 +1,6 @@
 //! The listening TCP sockets of pods, read on request for `skiff why` and the dashboard.
 //!
-//! They come from sock_diag(7), because each read of `/proc/PID/net/tcp` walks the connection table of the whole host.
+//! The sockets come from sock_diag(7), because each read of `/proc/PID/net/tcp` walks the connection table of the whole host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use skiff_pod::{Pods, model::Sandbox};
 use skiff_pod_spec::pod;
 use skiff_traffic::Traffic;
 
-/// For each pod.
+/// The most sockets that are reported for one pod.
 const MAX_SOCKETS: usize = 1024;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST | NLM_F_DUMP`.
@@ -22,7 +22,7 @@ const DUMP: u16 = 0x301;
 const IPPROTO_TCP: u8 = 6;
 const TCPF_LISTEN: u32 = 1 << 10;
 
-/// Returns the addresses by pod UID, for one namespace or all. It leaves out `hostNetwork` pods, and those with too many.
+/// Returns the listening addresses by pod UID, for one namespace or all. Leaves out `hostNetwork` pods, and pods with too many sockets.
 pub(super) async fn report(
     pods: &Pods,
     traffic: &Traffic,
@@ -36,19 +36,16 @@ pub(super) async fn report(
             .as_deref()
             .filter(|own| namespace.is_none_or(|wanted| wanted == *own))?;
         let state = pods.find(own, pod::name(&pod))?;
-        let Sandbox::Ready(Some(ip)) = state.view().sandbox.clone() else {
+        let Sandbox::Ready(Some(ip)) = state.view().sandbox else {
             return None;
         };
         Some((state.pod().metadata.uid.clone()?, network.pod(ip.v4.into())?))
     }));
     let mut found = BTreeMap::new();
     for (uid, netns) in sandboxes {
-        found.extend(
-            netns
-                .run(|| list(MAX_SOCKETS))
-                .await??
-                .map(|sockets| (uid, sockets)),
-        );
+        if let Some(sockets) = netns.run(|| list(MAX_SOCKETS)).await?? {
+            found.insert(uid, sockets);
+        }
     }
     Ok(serde_json::json!(found))
 }
@@ -64,7 +61,7 @@ fn list(limit: usize) -> io::Result<Option<BTreeSet<SocketAddr>>> {
     )?);
     let (mut found, mut buffer) = (Vec::new(), vec![0; 32 << 10]);
     'families: for family in [AddressFamily::INET, AddressFamily::INET6] {
-        // `nlmsghdr`, then `inet_diag_req_v2`.
+        // The request is an `nlmsghdr` followed by an `inet_diag_req_v2`.
         let head = [
             &72u32.to_ne_bytes()[..],
             &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
@@ -88,7 +85,7 @@ fn list(limit: usize) -> io::Result<Option<BTreeSet<SocketAddr>>> {
                         code => return Err(io::Error::from_raw_os_error(-code)),
                     }
                 }
-                // The source port and address of `inet_diag_msg`.
+                // These offsets are the source port and address of `inet_diag_msg`.
                 let ip = match family {
                     AddressFamily::INET => IpAddr::from(field::<4>(rest, 24)?),
                     _ => IpAddr::from(field::<16>(rest, 24)?).to_canonical(),

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
 use futures::FutureExt as _;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::PodSpec;
 use skiff_node_client::NodeContext;
 use skiff_pod::{
     Handle, PodState, Pods, exec,
@@ -75,7 +75,7 @@ impl Streams {
         otherwise: impl FnOnce() -> String,
     ) -> Result<(Arc<PodState>, Arc<Handle>, u32), NodeError> {
         let shared = self.pod(ns, pod)?;
-        let (_, instance) = find(&shared, pod, container)?;
+        let instance = find(&shared, pod, container)?;
         let handle = shared.supervisor();
         match (handle, instance.state.started_at()) {
             (Some(handle), Some(_)) => Ok((shared, handle, instance.attempt)),
@@ -84,23 +84,17 @@ impl Streams {
     }
 }
 
-fn find(shared: &PodState, pod: &str, container: &str) -> Result<(Container, Instance), NodeError> {
+fn find(shared: &PodState, pod: &str, container: &str) -> Result<Instance, NodeError> {
     let object = shared.pod();
-    let wanted = pod::containers(&object)
-        .into_iter()
-        .find(|(_, candidate)| candidate.name == container)
-        .map(|(_, candidate)| candidate)
-        .ok_or_else(|| failed(400, format!("container {container} is not valid for pod {pod}")))?;
-    let instance = shared
-        .view()
-        .containers
-        .get(container)
-        .cloned()
-        .unwrap_or_default();
-    Ok((wanted, instance))
+    if pod::container(&object, container).is_none() {
+        return Err(failed(
+            400,
+            format!("container {container} is not valid for pod {pod}"),
+        ));
+    }
+    Ok(shared.view().containers.remove(container).unwrap_or_default())
 }
 
-/// Whether the pod has init containers.
 fn has_init(spec: &PodSpec) -> bool {
     spec.init_containers.iter().flatten().next().is_some()
 }
@@ -128,7 +122,7 @@ impl Node for Streams {
         previous: bool,
     ) -> Result<LogFiles, NodeError> {
         let shared = self.pod(ns, pod)?;
-        let (_, instance) = find(&shared, pod, container)?;
+        let instance = find(&shared, pod, container)?;
         let object = shared.pod();
         let dirs = self.pods.config().dirs.pod(&object);
         let path = |attempt| dirs.log(container, attempt);

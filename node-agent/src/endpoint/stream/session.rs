@@ -98,7 +98,7 @@ enum Kind {
 /// The exit status of an exec.
 enum ExitState {
     Awaited(oneshot::Receiver<Exit>),
-    /// `None`: the container exited first.
+    /// The exit code, or `None` if the container exited first.
     Exited(Option<i32>),
 }
 

@@ -30,10 +30,10 @@ use tracing::warn;
 pub use self::threshold::{ThresholdError, Thresholds};
 use self::{
     policy::Candidate,
-    pressure::{History, Observation},
+    pressure::{Group, History, Observation},
     threshold::Signal,
 };
-use super::images::ImageCollector;
+use super::images::{ImageCollector, SleepingImages};
 use crate::stats::Processes;
 
 /// How long to wait for an evicted pod to release its resources, or for a worker to adopt its pod.
@@ -73,7 +73,7 @@ pub(crate) fn start(
         history: History::default(),
         syncs: Lane::default(),
     };
-    let disks = pressure::observe(&evictor.config.hard, &evictor.dirs.data, true);
+    let disks = pressure::observe(&evictor.config.hard, &evictor.dirs.data, Group::Disks);
     evictor.publish(disks);
     tasks.spawn_essential_until_stop("eviction", evictor.run());
 }
@@ -112,7 +112,7 @@ impl Evictor {
     async fn observe(&mut self) -> Vec<Observation> {
         let (thresholds, dir) = (self.config.hard.clone(), self.dirs.data.clone());
         let disks = on_path(&self.dirs.data, move || {
-            pressure::observe(&thresholds, &dir, true)
+            pressure::observe(&thresholds, &dir, Group::Disks)
         });
         let disks = tokio::time::timeout(DISK_TIMEOUT, disks).await;
         self.publish(disks.unwrap_or_default())
@@ -120,11 +120,8 @@ impl Evictor {
 
     /// Adds the other signals to those of the disks, and publishes the conditions.
     fn publish(&mut self, disks: Vec<Observation>) -> Vec<Observation> {
-        let mut observations = [
-            pressure::observe(&self.config.hard, &self.dirs.data, false),
-            disks,
-        ]
-        .concat();
+        let mut observations = pressure::observe(&self.config.hard, &self.dirs.data, Group::MemoryAndPids);
+        observations.extend(disks);
         observations.sort_by_key(|observation| observation.threshold.signal);
         let transition = self.config.transition_period;
         let conditions = self.history.record(&observations, Instant::now(), transition);
@@ -150,10 +147,10 @@ impl Evictor {
         let is_disk = |low: &&Observation| low.threshold.signal.condition() == Condition::Disk;
         if let Some(low) = shortages.iter().find(is_disk) {
             self.remove_dead_containers(*low).await;
-            // A slow wake is better than an eviction.
-            for keep_sleeping in [true, false] {
+            // The images of sleeping Services go last, but before any pod: a slow wake is better than an eviction.
+            for sleeping in [SleepingImages::Keep, SleepingImages::Remove] {
                 if self.shortages().await.iter().any(|low| is_disk(&low)) {
-                    self.images.remove_unused(keep_sleeping).await;
+                    self.images.remove_unused(sleeping).await;
                 }
             }
         }

@@ -27,14 +27,21 @@ pub(super) struct Observation {
     pub available: u64,
 }
 
+/// Signals that are measured together.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Group {
+    Disks,
+    MemoryAndPids,
+}
+
 impl Observation {
     pub fn is_low(&self) -> bool {
         self.available < self.level
     }
 }
 
-/// Measures the signals of the disks, which blocks, or all others. Signals that the system does not report are left out, such as inodes on btrfs.
-pub(super) fn observe(thresholds: &Thresholds, data_dir: &Path, of_disks: bool) -> Vec<Observation> {
+/// Measures the signals of one group. Blocks for the disks. Signals that the system does not report are left out, such as inodes on btrfs.
+pub(super) fn observe(thresholds: &Thresholds, data_dir: &Path, group: Group) -> Vec<Observation> {
     let observe = |threshold: Threshold| {
         let (available, capacity) = measure(threshold.signal, data_dir)?;
         (capacity > 0).then(|| Observation {
@@ -43,7 +50,10 @@ pub(super) fn observe(thresholds: &Thresholds, data_dir: &Path, of_disks: bool) 
             available,
         })
     };
-    let is_wanted = |threshold: &Threshold| (threshold.signal.condition() == Condition::Disk) == of_disks;
+    let is_wanted = |threshold: &Threshold| match threshold.signal.condition() {
+        Condition::Disk => group == Group::Disks,
+        Condition::Memory | Condition::Pid => group == Group::MemoryAndPids,
+    };
     thresholds.iter().filter(is_wanted).filter_map(observe).collect()
 }
 
