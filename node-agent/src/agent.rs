@@ -1,6 +1,6 @@
 //! Builds the parts of the agent in the order of their dependencies, and runs them until the agent is to end.
 
-use std::sync::Arc;
+use std::{os::fd::OwnedFd, sync::Arc};
 
 use anyhow::Context as _;
 use skiff_devices::Devices;
@@ -67,12 +67,8 @@ pub(crate) async fn run(
     skiff_traffic::release_inherited(&traffic_config, &mut handover);
     let mut signals = Signals::new(config.restart)?;
     let mut power_off = signal(SignalKind::from_raw(libc::SIGPWR))?;
-    #[expect(
-        deprecated,
-        reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-    )]
-    let spawner_end = AsyncFd::with_interest(spawner.pidfd().try_clone_to_owned()?, Interest::READABLE)
-        .context("watch the spawner")?;
+
+    let spawner_end = watch_exit(&spawner)?;
     let tasks = Tasks::default();
     tokio::spawn(fatal::exit_with_essential(tasks.clone()));
 
@@ -131,16 +127,7 @@ pub(crate) async fn run(
         pods: pods.clone(),
         images: images.clone(),
     };
-    eviction::start(
-        config.eviction.clone(),
-        Arc::clone(&node),
-        pods.clone(),
-        collector.clone(),
-        &tasks,
-    );
-    let users = collector.clone();
-    let _holder = Holder::start(Cluster(Arc::clone(&node)), images.clone(), move || users.in_use());
-    tasks.spawn_until_stop(collector.run());
+    let _holder = start_reclaiming(config, collector, &tasks);
     let local_pods = pods.clone();
     let running_traffic = traffic_starter.start(move || local_pods.list(), handover);
     let reporter = Reporter {
@@ -201,4 +188,33 @@ pub(crate) async fn run(
     tasks.stop();
     running_traffic.finish().await;
     outcome.map(|()| None)
+}
+
+/// Returns a descriptor that becomes readable when the spawner exits.
+#[expect(
+    deprecated,
+    reason = "its successor is unsafe for types that may close early; OwnedFd does not"
+)]
+fn watch_exit(spawner: &Spawner) -> anyhow::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::with_interest(spawner.pidfd().try_clone_to_owned()?, Interest::READABLE)
+        .context("watch the spawner")
+}
+
+/// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in use. The holder serves
+/// until it is dropped.
+fn start_reclaiming(config: &Config, collector: ImageCollector, tasks: &Tasks) -> Arc<Holder> {
+    let ImageCollector {
+        node, pods, images, ..
+    } = collector.clone();
+    eviction::start(
+        config.eviction.clone(),
+        Arc::clone(&node),
+        pods,
+        collector.clone(),
+        tasks,
+    );
+    let users = collector.clone();
+    let holder = Holder::start(Cluster(node), images, move || users.in_use());
+    tasks.spawn_until_stop(collector.run());
+    holder
 }

@@ -9,7 +9,9 @@ use std::{
 
 use skiff_image::Image;
 use skiff_image_pull::Source;
-use skiff_volume::{Access, Bind, Propagation};
+use skiff_volume::{Access, Bind};
+
+use super::private_bind;
 
 /// Directory in the instance's directory that holds the copies.
 pub(crate) const DIR: &str = "volumes";
@@ -54,13 +56,7 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error>
     for (number, path) in uncovered(declared, &mounted).into_iter().enumerate() {
         let source = dir.join(number.to_string());
         match image.copy_directory(&path, &source) {
-            Ok(()) => volumes.push(Bind {
-                source,
-                target: path.to_string_lossy().into_owned(),
-                access: Access::Write,
-                recursive: false,
-                propagation: Propagation::None,
-            }),
+            Ok(()) => volumes.push(private_bind(source, &path.to_string_lossy(), Access::Write)),
             // A file cannot be a volume, and stays as it is.
             Err(error) if error.kind() == ErrorKind::NotADirectory => {}
             Err(source) => return Err(Error::Copy { path, source }),

@@ -21,6 +21,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, SecurityContext};
 use kube::Api;
 use nix::sys::resource::{Resource, getrlimit};
+use oci_spec::runtime::Spec;
 use skiff_devices::Edits;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{
@@ -128,7 +129,6 @@ async fn prepare(
     let edits = devices::allocate(context, pod, &request.container).await?;
     let pid_of = target(&request).await?;
     let dirs = context.config.dirs.pod(pod);
-    let namespace = skiff_pod_spec::pod::namespace(pod);
     Box::pin(volume::check_csi_mounts(
         namespace,
         &request.mounted,
@@ -184,7 +184,7 @@ async fn target(request: &StartRequest) -> Result<Option<u32>, CreateError> {
     Ok(Some(state.pid))
 }
 
-fn bundle_process(spec: &oci_spec::runtime::Spec) -> skiff_image::ImageProcess {
+fn bundle_process(spec: &Spec) -> skiff_image::ImageProcess {
     let Some(process) = spec.process() else {
         return skiff_image::ImageProcess::default();
     };
@@ -207,8 +207,7 @@ fn build(
     pid_of: Option<u32>,
     mut edits: Edits,
 ) -> Result<(supervisor::Container, Option<String>), CreateError> {
-    let pod = &*request.pod;
-    let container = &request.container;
+    let (pod, container) = (&*request.pod, &request.container);
     let dirs = context.config.dirs.pod(pod);
     let pod_security = pod
         .spec
@@ -222,101 +221,21 @@ fn build(
         return Err(CreateError::NoCommand);
     }
     let apparmor_profile = apparmor::profile(context, pod, container)?;
-    let layers = match &request.source {
-        Source::Image(image) => image.layers.clone(),
-        Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
-    };
-    let mut user = user::resolve(
-        &run_as(&pod_security, &security),
-        &process.user,
-        &user::read(&layers, "etc/passwd").unwrap_or_default(),
-        &user::read(&layers, "etc/group").unwrap_or_default(),
-    )
-    .map_err(|error| match error {
-        user::Error::NonRoot(violation) => CreateError::NonRoot {
-            violation,
-            pod: format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod)),
-            container: container.name.clone(),
-        },
-        error => CreateError::User(error),
-    })?;
-
-    if context.config.single_id {
-        if (user.uid, user.gid) != (0, 0) {
-            return Err(CreateError::SingleId {
-                uid: user.uid,
-                gid: user.gid,
-            });
-        }
-        // No group but our own exists here, and the kernel refuses setgroups.
-        user.groups.clear();
-    }
-    IdRanges::of(pod, context.config.rootless).check(
-        user.uid,
-        std::iter::once(user.gid).chain(user.groups.iter().copied()),
-    )?;
+    let user = resolve_user(context, request, &run_as(&pod_security, &security), &process.user)?;
     let mut environment = env::merged(&process.env, given);
-    let set = |environment: &[String], name: &str| {
-        environment
-            .iter()
-            .any(|variable| variable.split('=').next() == Some(name))
-    };
-    if !set(&environment, "HOSTNAME") {
-        environment.push(format!("HOSTNAME={}", context.hostname(pod)));
-    }
-    if container.tty == Some(true) && !set(&environment, "TERM") {
-        environment.push("TERM=xterm".into());
-    }
-    if !set(&environment, "HOME") {
-        environment.push(format!("HOME={}", user.home.as_deref().unwrap_or("/")));
-    }
+    add_default_variables(&mut environment, context, request, &user);
 
     let instance = dirs.instance(&container.name, request.attempt);
     fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
     let rootfs = rootfs::create(context, &request.source, &instance)?;
     let mut binds = volume::binds(&request.mounted, container, given)?;
-    binds.extend(files(&dirs, container));
-    // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a Bidirectional one would stay
-    // on the host.
-    let keeps_dev = binds.iter().any(|bind| {
-        let dev = Path::new("/dev");
-        Path::new(&bind.target) == dev
-            && (bind.propagation == Propagation::Bidirectional
-                || context.config.rootless && bind.source == dev)
-    });
-    let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
-    let shm = if host_ipc {
-        // Message queues are visible through a mount of their IPC namespace, so bind the host's.
-        let queues = PathBuf::from("/dev/mqueue");
-        if queues.is_dir() && !keeps_dev {
-            binds.push(Bind {
-                source: queues,
-                target: "/dev/mqueue".into(),
-                access: Access::Write,
-                recursive: false,
-                propagation: Propagation::None,
-            });
-        }
+    add_pod_files(&mut binds, context, request)?;
+    declared_volumes::add(&request.source, &instance, &mut binds)?;
+    let shm = if has_host_ipc(pod) {
         PathBuf::from("/dev/shm")
     } else {
         dirs.shm()
     };
-    let target = container.termination_message_path.as_deref();
-    let target = path::absolute(target.unwrap_or("/dev/termination-log"));
-    let source = dirs.termination(&container.name, request.attempt);
-    fs::write(&source, "").map_err(CreateError::file(&source))?;
-    let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
-    if !(keeps_dev && target.starts_with("/dev/")) {
-        binds.push(Bind {
-            source,
-            target,
-            access: Access::Write,
-            recursive: false,
-            propagation: Propagation::None,
-        });
-    }
-
-    declared_volumes::add(&request.source, &instance, &mut binds)?;
 
     let log = dirs.log(&container.name, request.attempt);
     if let Some(dir) = log.parent() {
@@ -375,7 +294,130 @@ fn build(
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
     crate::instance_files::link_log(&dirs, pod::uid(pod), &container.name, request.attempt);
-    let container = supervisor::Container {
+    Ok((describe(context, request, spec, rootfs, log), hook_config))
+}
+
+/// Resolves the user of a container, and checks that its IDs exist in the pod's user namespace. Blocks.
+fn resolve_user(
+    context: &Context,
+    request: &StartRequest,
+    run_as: &user::RunAs,
+    image_user: &str,
+) -> Result<user::User, CreateError> {
+    let pod = &*request.pod;
+    let layers = match &request.source {
+        Source::Image(image) => image.layers.clone(),
+        Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
+    };
+    let mut user = user::resolve(
+        run_as,
+        image_user,
+        &user::read(&layers, "etc/passwd").unwrap_or_default(),
+        &user::read(&layers, "etc/group").unwrap_or_default(),
+    )
+    .map_err(|error| match error {
+        user::Error::NonRoot(violation) => CreateError::NonRoot {
+            violation,
+            pod: format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod)),
+            container: request.container.name.clone(),
+        },
+        error => CreateError::User(error),
+    })?;
+
+    if context.config.single_id {
+        if (user.uid, user.gid) != (0, 0) {
+            return Err(CreateError::SingleId {
+                uid: user.uid,
+                gid: user.gid,
+            });
+        }
+        // No group but our own exists here, and the kernel refuses setgroups.
+        user.groups.clear();
+    }
+    IdRanges::of(pod, context.config.rootless).check(
+        user.uid,
+        std::iter::once(user.gid).chain(user.groups.iter().copied()),
+    )?;
+    Ok(user)
+}
+
+/// Adds `HOSTNAME`, `TERM` and `HOME` where neither the image nor the pod sets them.
+fn add_default_variables(
+    environment: &mut Vec<String>,
+    context: &Context,
+    request: &StartRequest,
+    user: &user::User,
+) {
+    let mut add = |name: &str, value: &str| {
+        let has_name = |variable: &String| variable.split('=').next() == Some(name);
+        if !environment.iter().any(has_name) {
+            environment.push(format!("{name}={value}"));
+        }
+    };
+    add("HOSTNAME", &context.hostname(&request.pod));
+    if request.container.tty == Some(true) {
+        add("TERM", "xterm");
+    }
+    add("HOME", user.home.as_deref().unwrap_or("/"));
+}
+
+/// Adds the binds of the `/etc` files, of the host's message queues, and of the termination log, which is created empty. Blocks.
+fn add_pod_files(
+    binds: &mut Vec<Bind>,
+    context: &Context,
+    request: &StartRequest,
+) -> Result<(), CreateError> {
+    let (container, dirs) = (&request.container, context.config.dirs.pod(&request.pod));
+    binds.extend(files(&dirs, container));
+    // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a Bidirectional one would stay
+    // on the host.
+    let keeps_dev = binds.iter().any(|bind| {
+        let dev = Path::new("/dev");
+        Path::new(&bind.target) == dev
+            && (bind.propagation == Propagation::Bidirectional
+                || context.config.rootless && bind.source == dev)
+    });
+    // Message queues are visible through a mount of their IPC namespace, so bind the host's.
+    let queues = PathBuf::from("/dev/mqueue");
+    if has_host_ipc(&request.pod) && queues.is_dir() && !keeps_dev {
+        binds.push(private_bind(queues, "/dev/mqueue", Access::Write));
+    }
+    let target = container.termination_message_path.as_deref();
+    let target = path::absolute(target.unwrap_or("/dev/termination-log"));
+    let source = dirs.termination(&container.name, request.attempt);
+    fs::write(&source, "").map_err(CreateError::file(&source))?;
+    let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
+    if !(keeps_dev && target.starts_with("/dev/")) {
+        binds.push(private_bind(source, &target, Access::Write));
+    }
+    Ok(())
+}
+
+fn has_host_ipc(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true))
+}
+
+/// Returns a bind mount without submounts or propagation.
+fn private_bind(source: PathBuf, target: &str, access: Access) -> Bind {
+    Bind {
+        source,
+        target: target.to_owned(),
+        access,
+        recursive: false,
+        propagation: Propagation::None,
+    }
+}
+
+/// Returns the instance as the supervisor takes it.
+fn describe(
+    context: &Context,
+    request: &StartRequest,
+    spec: Spec,
+    rootfs: RootFs,
+    log: PathBuf,
+) -> supervisor::Container {
+    let StartRequest { pod, container, .. } = request;
+    supervisor::Container {
         id: model::instance_id(&container.name, request.attempt),
         spec,
         rootfs,
@@ -392,8 +434,7 @@ fn build(
             ("name".to_owned(), container.name.clone()),
             ("attempt".to_owned(), request.attempt.to_string()),
         ]),
-    };
-    Ok((container, hook_config))
+    }
 }
 
 /// The cap on `RLIMIT_NOFILE`. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
@@ -449,17 +490,14 @@ fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
     ]
     .into_iter()
     .filter(|(_, target)| !own(target))
-    .map(|(file, target)| Bind {
-        source: dirs.data.join(file),
-        target: target.into(),
+    .map(|(file, target)| {
         // The kubelet mounts `/etc/hosts` itself, and always writable.
-        access: if read_only && target != "/etc/hosts" {
+        let access = if read_only && target != "/etc/hosts" {
             Access::Read
         } else {
             Access::Write
-        },
-        recursive: false,
-        propagation: Propagation::None,
+        };
+        private_bind(dirs.data.join(file), target, access)
     })
     .collect()
 }
