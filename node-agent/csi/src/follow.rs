@@ -6,7 +6,7 @@ use serde_json::Value;
 use skiff_support::chain;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
+use tracing::{Instrument as _, debug};
 
 use crate::{
     attach,
@@ -53,7 +53,7 @@ impl Follower {
             request: Arc::clone(request),
             is_republish_due: origin == Origin::Adopted,
         };
-        AbortOnDropHandle::new(tokio::spawn(follower.run()))
+        AbortOnDropHandle::new(tokio::spawn(follower.run().in_current_span()))
     }
 
     async fn run(mut self) {

@@ -4,6 +4,7 @@ use std::{io, time::Duration};
 
 use futures::TryStreamExt as _;
 use skiff_protocol::image::Blob;
+use tracing::Instrument as _;
 
 use crate::{
     BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress,
@@ -29,6 +30,18 @@ struct Holders<'a> {
 impl ImageStore {
     /// Pulls the cluster image `digest` from `nodes`, and gives it the name `reference`.
     pub async fn pull_from_cluster(
+        &self,
+        reference: &str,
+        digest: &str,
+        nodes: Vec<String>,
+    ) -> Result<Image, Error> {
+        let span = tracing::info_span!("pull", image = reference);
+        self.pull_from_holders(reference, digest, nodes)
+            .instrument(span)
+            .await
+    }
+
+    async fn pull_from_holders(
         &self,
         reference: &str,
         digest: &str,

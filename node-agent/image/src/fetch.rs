@@ -72,8 +72,8 @@ impl<R: Read> Read for Tee<R> {
 impl ImageStore {
     /// Runs `work` on a blocking thread, because the store's filesystem may hang.
     pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
-        let store = self.clone();
-        let task = tokio::task::spawn_blocking(move || work(&store));
+        let (store, span) = (self.clone(), tracing::Span::current());
+        let task = tokio::task::spawn_blocking(move || span.in_scope(|| work(&store)));
         match task.await.map_err(|error| error.try_into_panic()) {
             Ok(done) => done,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -174,8 +174,10 @@ impl ImageStore {
         let (store, target, diff_id) = (self.clone(), self.layer_dir(diff_id), diff_id.to_owned());
         let (runtime, abandoned) = (Handle::current(), CancellationToken::new());
         let wanted = abandoned.clone().drop_guard();
+        let span = tracing::Span::current();
         // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.
         let started = std::thread::Builder::new().name("unpack".into()).spawn(move || {
+            let _entered = span.enter();
             let result = store.unpack_pulled(&diff_id, &mut reader, &runtime, &abandoned);
             if let Some(entry) = reader.1.take().filter(|_| result.is_ok()) {
                 entry.commit();

@@ -60,6 +60,7 @@ pub use peers::Peers;
 pub use progress::Progress;
 pub use registry::{check_mirror, check_registry};
 use scratch::Scratch;
+use tracing::Instrument as _;
 pub use user_files::UserFiles;
 
 /// Ends the name of an image's layer of inherited directories, so that it is never taken for a diff id.
@@ -319,7 +320,10 @@ impl ImageStore {
         keyring: &Keyring,
         progress: &Progress,
     ) -> Result<Image, Error> {
-        registry::pull(self, &parse(reference)?, keyring, progress).await
+        let span = tracing::info_span!("pull", image = reference);
+        registry::pull(self, &parse(reference)?, keyring, progress)
+            .instrument(span)
+            .await
     }
 
     /// All images.

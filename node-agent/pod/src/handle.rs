@@ -9,7 +9,7 @@ use tokio::{
     io::unix::AsyncFd,
     sync::{OwnedMutexGuard, oneshot},
 };
-use tracing::warn;
+use tracing::{Instrument as _, warn};
 
 /// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is forgotten.
 const UNCLAIMED_EXITS: u64 = 256;
@@ -58,7 +58,7 @@ impl Handle {
             execs: Mutex::default(),
         });
         let weak = Arc::downgrade(&handle);
-        tokio::spawn(async move {
+        let read_events = async move {
             loop {
                 let Ok(mut ready) = events.readable().await else {
                     return;
@@ -87,7 +87,8 @@ impl Handle {
                     }
                 }
             }
-        });
+        };
+        tokio::spawn(read_events.in_current_span());
         Ok(handle)
     }
 

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use skiff_host_paths::log_links;
 use skiff_pod_spec::PodDirs;
 use skiff_tasks::offload::on_path;
-use tracing::{debug, warn};
+use tracing::{Instrument as _, debug, warn};
 
 use crate::{container::declared_volumes, handle::Handle, model};
 
@@ -13,7 +13,7 @@ use crate::{container::declared_volumes, handle::Handle, model};
 pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, attempt: u32) {
     let id = model::instance_id(name, attempt);
     let (dirs, name) = (dirs.clone(), name.to_owned());
-    tokio::spawn(async move {
+    let task = async move {
         if let Some(handle) = handle
             && let Err(error) = handle.call(move |pod| pod.remove(&id)).await
         {
@@ -30,7 +30,8 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, at
             }
         };
         on_path(&lane, remove).await;
-    });
+    };
+    tokio::spawn(task.in_current_span());
 }
 
 /// Links the log of an instance in `/var/log/containers`. As with a kubelet, a failure does not stop the container. Blocks.

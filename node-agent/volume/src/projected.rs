@@ -9,7 +9,7 @@ use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, warn};
+use tracing::{Instrument as _, debug, warn};
 
 use crate::{
     atomic,
@@ -78,7 +78,7 @@ impl Refresher {
         payload_volumes(&latest()).next()?;
         let wake = Arc::new(Notify::new());
         let (context, woken) = (Arc::clone(context), Arc::clone(&wake));
-        let task = tokio::spawn(async move {
+        let refresh = async move {
             loop {
                 tokio::select! {
                     () = context.objects.tick() => {}
@@ -88,7 +88,8 @@ impl Refresher {
                 // Boxed, so that the task is small while it waits.
                 Box::pin(update(&context, &pod)).await;
             }
-        });
+        };
+        let task = tokio::spawn(refresh.in_current_span());
         Some(Self {
             wake,
             _task: AbortOnDropHandle::new(task),

@@ -9,7 +9,7 @@ use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tracing::{debug, info, warn};
+use tracing::{Instrument as _, debug, info, warn};
 
 use super::{Worker, container_name, hold};
 use crate::{
@@ -61,11 +61,10 @@ impl Worker {
                 }
             }
         }
-        let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
-        let key = name.clone();
-        let task = tokio::spawn(async move {
+        let (context, pod, key) = (self.context.clone(), self.pod.clone(), name.clone());
+        let task = self.spawn(async move {
             let result = context.puller.ensure(&pod, &container).await;
-            let _ = sender.send(Msg::Image(name, container.image, result));
+            Msg::Image(name, container.image, result)
         });
         // Replacing the task ends the pull of an image that the container no longer has.
         self.pulls.insert(key, AbortOnDropHandle::new(task));
@@ -140,12 +139,13 @@ impl Worker {
         };
         let (context, sender) = (self.context.clone(), self.sender.clone());
         let activity = Arc::clone(&self.shared.activity);
-        tokio::spawn(async move {
+        let task = async move {
             let _unpaused = activity.read().await;
             cgroup_update::resize_sandbox(&context, &request.pod, &request.handle).await;
             let result = container::start(&context, request).await;
             let _ = sender.send(Msg::Started(name, attempt, result));
-        });
+        };
+        tokio::spawn(task.in_current_span());
     }
 
     pub(super) fn stop(&mut self, name: String, why: String, grace_s: i64, again: bool, now: Timestamp) {
@@ -189,12 +189,8 @@ impl Worker {
             exited,
             pod_ip: self.ip(),
         };
-        let task = tokio::spawn(lifecycle::stop(
-            self.context.clone(),
-            self.pod.clone(),
-            handle,
-            stop,
-        ));
+        let stopping = lifecycle::stop(self.context.clone(), self.pod.clone(), handle, stop);
+        let task = tokio::spawn(stopping.in_current_span());
         self.stops.insert(name, task.abort_handle());
     }
 
@@ -266,14 +262,13 @@ impl Worker {
                 match (hook, self.handle.clone()) {
                     (Some(hook), Some(handle)) => {
                         instance.hooking = true;
-                        let (context, pod, sender) =
-                            (self.context.clone(), self.pod.clone(), self.sender.clone());
+                        let (context, pod) = (self.context.clone(), self.pod.clone());
                         let (name, ip) = (name.to_owned(), self.ip());
                         let id = model::instance_id(&name, attempt);
-                        let task = tokio::spawn(async move {
+                        let task = self.spawn(async move {
                             let result =
                                 lifecycle::hook(&context, &pod, &handle, &container, &id, &hook, ip).await;
-                            let _ = sender.send(Msg::Hooked(name, attempt, result));
+                            Msg::Hooked(name, attempt, result)
                         });
                         self.tasks
                             .entry(container_name(&state))

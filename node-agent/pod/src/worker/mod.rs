@@ -8,6 +8,7 @@ mod sandboxing;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
+use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::RwLock;
@@ -18,7 +19,7 @@ use skiff_support::chain;
 use skiff_volume::{self as volume, Mounted};
 use tokio::{
     sync::{mpsc, watch},
-    task::AbortHandle,
+    task::{AbortHandle, JoinHandle},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument as _, debug, info, info_span, warn};
@@ -54,7 +55,7 @@ pub(crate) fn start(
         changed: watch::Sender::new(0),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
-    let publisher = publish::start(Arc::clone(&context));
+    let publisher = span.in_scope(|| publish::start(Arc::clone(&context)));
     let worker = Worker {
         dirs: context.config.dirs.pod(&pod),
         before_resize: resize::before_resize(&pod, &view).map(Arc::new),
@@ -209,11 +210,9 @@ impl Worker {
             }
             Action::Volumes => {
                 self.view.volumes = Step::Doing;
-                let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
-                let leaving = self.leaving.clone();
-                tokio::spawn(async move {
-                    let result = context.volumes.set_up(&pod, &leaving).await.map(Arc::new);
-                    let _ = sender.send(Msg::Volumes(result));
+                let (context, pod, leaving) = (self.context.clone(), self.pod.clone(), self.leaving.clone());
+                self.spawn(async move {
+                    Msg::Volumes(context.volumes.set_up(&pod, &leaving).await.map(Arc::new))
                 });
             }
             Action::Pull(name) => self.pull(name),
@@ -305,11 +304,9 @@ impl Worker {
                 self.view.volumes = Step::Ready;
                 let shared = Arc::clone(&self.shared);
                 self.refresh = self.context.volumes.refresh(move || shared.pod());
-                self.usage = volume::usage::watch(&self.dirs, &self.pod).map(|exceeded| {
-                    let sender = self.sender.clone();
-                    tokio::spawn(async move { drop(sender.send(Msg::Evicted(exceeded.await))) })
-                        .abort_handle()
-                });
+                if let Some(exceeded) = volume::usage::watch(&self.dirs, &self.pod) {
+                    self.usage = Some(self.spawn(exceeded.map(Msg::Evicted)).abort_handle());
+                }
             }
             Msg::Volumes(Err(failed)) => {
                 if !self.leaving.is_cancelled() {
@@ -439,6 +436,15 @@ impl Worker {
         .await;
         self.context.volumes.forget(pod::uid(&self.pod));
         info!("pod removed");
+    }
+
+    /// Runs `work` as a task in the pod's span, and sends the resulting message to this worker.
+    fn spawn(&self, work: impl Future<Output = Msg> + Send + 'static) -> JoinHandle<()> {
+        let sender = self.sender.clone();
+        let report = move |message| {
+            let _ = sender.send(message);
+        };
+        tokio::spawn(work.map(report).in_current_span())
     }
 
     fn ip(&self) -> IpAddr {

@@ -90,11 +90,11 @@ impl Worker {
             self.view.pod_level_is_uncertain = true;
             self.save();
         }
-        let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
-        tokio::spawn(async move {
+        let (context, pod) = (self.context.clone(), self.pod.clone());
+        self.spawn(async move {
             let id = model::instance_id(&name, attempt);
             let result = cgroup_update::resize(&context, &pod, &handle, &container, id, pod_follows).await;
-            let _ = sender.send(Msg::Resized(name, attempt, pod, result));
+            Msg::Resized(name, attempt, pod, result)
         });
     }
 
@@ -137,10 +137,10 @@ impl Worker {
         self.view.resize = Step::Doing;
         self.view.pod_level_is_uncertain = true;
         self.save();
-        let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
-        tokio::spawn(async move {
+        let (context, pod) = (self.context.clone(), self.pod.clone());
+        self.spawn(async move {
             let result = cgroup_update::resize_pod(&context, &pod, &handle).await;
-            let _ = sender.send(Msg::PodResized(pod, result));
+            Msg::PodResized(pod, result)
         });
     }
 
