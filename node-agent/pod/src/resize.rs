@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_pod_spec::{
+    pod::init_and_main,
     quantity,
     resources::{inherit_limits, pod_level},
 };
@@ -71,15 +72,9 @@ pub(crate) fn is_pod_changing(pod: &Pod, view: &View) -> bool {
             .is_some_and(|applied| *applied != pod_level(pod))
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec
-        .iter()
-        .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
-}
-
 /// Returns the resources in a pod's spec.
 pub(crate) fn resources(pod: &Pod) -> Resources {
-    containers(pod)
+    init_and_main(pod)
         .map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()))
         .chain([(POD_LEVEL.to_owned(), pod_level(pod))])
         .collect()

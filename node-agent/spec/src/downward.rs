@@ -121,14 +121,7 @@ pub fn resource(
         .filter(|name| !name.is_empty())
     {
         None => own,
-        Some(name) => pod
-            .spec
-            .iter()
-            .flat_map(|spec| {
-                spec.containers
-                    .iter()
-                    .chain(spec.init_containers.iter().flatten())
-            })
+        Some(name) => pod::init_and_main(pod)
             .find(|container| container.name == name)
             .ok_or_else(|| Error::ContainerNotFound(name.to_owned()))?,
     };

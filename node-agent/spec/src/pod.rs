@@ -24,6 +24,12 @@ pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
         .collect()
 }
 
+/// Returns the init containers and then the main containers of a pod, without the ephemeral ones.
+pub fn init_and_main(pod: &Pod) -> impl Iterator<Item = &Container> {
+    let specs = pod.spec.iter();
+    specs.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
+}
+
 /// Returns one container of a pod with its role, and copies no other.
 pub fn container<'p>(pod: &'p Pod, name: &str) -> Option<(Kind, Cow<'p, Container>)> {
     containers_named(pod, |other| other == name).next()

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
 use kube::{Api, api::PostParams};
 use skiff_pod_spec::{
     downward, path,
-    pod::{name, namespace, uid},
+    pod::{init_and_main, name, namespace, uid},
 };
 
 use crate::{
@@ -200,11 +200,7 @@ fn sole_user(pod: &Pod) -> Option<u32> {
         .security_context
         .as_ref()
         .and_then(|context| context.run_as_user);
-    let containers = spec
-        .containers
-        .iter()
-        .chain(spec.init_containers.iter().flatten());
-    let mut users = containers.map(|container| {
+    let mut users = init_and_main(pod).map(|container| {
         let context = container.security_context.as_ref();
         context.and_then(|context| context.run_as_user).or(of_pod)
     });

@@ -31,12 +31,7 @@ impl Request<'_> {
 
     /// Returns whether a container mounts the volume as `Bidirectional`.
     pub fn is_bidirectional(&self) -> bool {
-        let containers = self
-            .pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
-        containers
+        skiff_pod_spec::pod::init_and_main(self.pod)
             .flat_map(|container| container.volume_mounts.iter().flatten())
             .any(|mount| {
                 mount.name == self.volume.name && Propagation::of(mount) == Propagation::Bidirectional

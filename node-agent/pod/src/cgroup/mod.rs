@@ -5,6 +5,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
+use skiff_pod_spec::pod::init_and_main;
 use skiff_pod_spec::resources::{Bound, amount, qos, request, sum};
 
 /// The cgroup features that are available on this node.
@@ -135,17 +136,9 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
 /// Names the limits a pod asks for that are not enforced here.
 fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
     let missing = support.missing();
-    let spec = pod.spec.iter();
-    let all: Vec<Option<&ResourceRequirements>> = spec
-        .flat_map(|spec| {
-            let containers = spec
-                .containers
-                .iter()
-                .chain(spec.init_containers.iter().flatten());
-            containers
-                .map(|container| container.resources.as_ref())
-                .chain([spec.resources.as_ref()])
-        })
+    let all: Vec<Option<&ResourceRequirements>> = init_and_main(pod)
+        .map(|container| container.resources.as_ref())
+        .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
         .collect();
     ["cpu", "memory"]
         .into_iter()
