@@ -3,7 +3,7 @@
 use std::{fs, io, path::PathBuf, sync::Arc};
 
 use skiff_pod_spec::PodDirs;
-use skiff_runtime::supervisor::{self, Exec};
+use skiff_runtime::supervisor::Exec;
 use skiff_tasks::offload::on_path;
 use tokio::io::AsyncReadExt as _;
 
@@ -37,12 +37,9 @@ pub async fn process(
     command: Vec<String>,
     tty: bool,
 ) -> Result<oci_spec::runtime::Process, ExecError> {
-    let (container, attempt) = id
-        .rsplit_once('-')
-        .ok_or_else(|| ExecError::BadContainerId(id.to_owned()))?;
-    let attempt = attempt
-        .parse()
-        .map_err(|_| ExecError::BadContainerId(id.to_owned()))?;
+    let bad_id = || ExecError::BadContainerId(id.to_owned());
+    let (container, attempt) = id.rsplit_once('-').ok_or_else(bad_id)?;
+    let attempt = attempt.parse().map_err(|_| bad_id())?;
     let path = dirs.instance(container, attempt).join(PROCESS);
     let file = path.clone();
     let text = on_path(&path, move || fs::read(file))
@@ -92,12 +89,7 @@ pub(crate) async fn run(
         handle: Some(Arc::clone(handle)),
         exec,
     };
-    let supervisor::Streams {
-        stdin,
-        stdout,
-        stderr,
-    } = streams;
-    drop(stdin);
+    drop(streams.stdin);
     let read = |fd: Option<std::os::fd::OwnedFd>| async move {
         let mut kept = Vec::new();
         let Some(mut fd) = fd.and_then(|fd| Fd::new(fd).ok()) else {
@@ -111,7 +103,7 @@ pub(crate) async fn run(
         kept
     };
     let output = async {
-        let (mut out, err) = tokio::join!(read(stdout), read(stderr));
+        let (mut out, err) = tokio::join!(read(streams.stdout), read(streams.stderr));
         out.extend(err);
         out.truncate(limit);
         out

@@ -145,22 +145,16 @@ pub(crate) fn signal_number(name: &str) -> Option<i32> {
     } else {
         format!("SIG{name}")
     };
+    let parse_offset = |text: &str| match text {
+        "" => Some(0),
+        _ => text.parse::<u8>().ok().map(i32::from),
+    };
     // 34 and 64 with glibc, which images expect.
     if let Some(offset) = full.strip_prefix("SIGRTMIN") {
-        let offset = offset.trim_start_matches('+');
-        return if offset.is_empty() {
-            Some(34)
-        } else {
-            offset.parse::<u8>().ok().map(|n| 34 + i32::from(n))
-        };
+        return Some(34 + parse_offset(offset.trim_start_matches('+'))?);
     }
     if let Some(offset) = full.strip_prefix("SIGRTMAX") {
-        let offset = offset.trim_start_matches('-');
-        return if offset.is_empty() {
-            Some(64)
-        } else {
-            offset.parse::<u8>().ok().map(|n| 64 - i32::from(n))
-        };
+        return Some(64 - parse_offset(offset.trim_start_matches('-'))?);
     }
     full.parse::<nix::sys::signal::Signal>()
         .ok()

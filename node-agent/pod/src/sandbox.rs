@@ -141,19 +141,15 @@ pub(crate) async fn attach(
         let (context, dirs, pod) = owned;
         context.write_etc(&dirs, &pod, ip)
     };
-    on_path(&dirs.data, write_etc)
-        .await
-        .map_err(|source| SandboxError::WriteEtc {
-            dir: dirs.data.clone(),
-            source,
-        })?;
+    let failed = |source| SandboxError::WriteEtc {
+        dir: dirs.data.clone(),
+        source,
+    };
+    on_path(&dirs.data, write_etc).await.map_err(failed)?;
     let obstacle = redirect::obstacle(context, pod).await;
     let adapted = context.traffic.attach_host_network(pod, &dirs.data, obstacle);
     if let Some(Err(source)) = leaving.run_until_cancelled(adapted).await {
-        return Err(SandboxError::WriteEtc {
-            dir: dirs.data.clone(),
-            source,
-        });
+        return Err(failed(source));
     }
     Ok(ip)
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{self, ErrorKind},
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +11,7 @@ use skiff_image::Image;
 use skiff_image_pull::Source;
 use skiff_volume::{Access, Bind};
 
-use super::private_bind;
+use super::{CreateError, private_bind};
 
 /// Directory in the instance's directory that holds the copies.
 pub(crate) const DIR: &str = "volumes";
@@ -19,19 +19,8 @@ pub(crate) const DIR: &str = "volumes";
 /// The runtime mounts these itself.
 const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// A failure to create an image's volumes.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    RemoveStale(io::Error),
-    #[error("create {path:?}")]
-    Create { path: PathBuf, source: io::Error },
-    #[error("copy the image's volume {path:?}")]
-    Copy { path: PathBuf, source: io::Error },
-}
-
 /// Creates the volumes of an instance and puts their mounts before the pod's `binds`. Blocks.
-pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Result<(), Error> {
+pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Result<(), CreateError> {
     if let Source::Image(image) = source
         && !image.process.volumes.is_empty()
     {
@@ -41,17 +30,14 @@ pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Re
     Ok(())
 }
 
-fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error> {
+fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, CreateError> {
     let resolve = |path: &str| image.resolve(Path::new(path)).ok();
     let declared = image.process.volumes.iter().filter_map(|path| resolve(path));
     let mounted = binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM);
     let mounted: Vec<_> = mounted.filter_map(resolve).collect();
     // Existing files belong to an instance that never ran.
-    skiff_sys::tree::remove(dir).map_err(Error::RemoveStale)?;
-    fs::create_dir(dir).map_err(|source| Error::Create {
-        path: dir.to_owned(),
-        source,
-    })?;
+    skiff_sys::tree::remove(dir).map_err(CreateError::RemoveStale)?;
+    fs::create_dir(dir).map_err(CreateError::file(dir))?;
     let mut volumes = Vec::new();
     for (number, path) in uncovered(declared, &mounted).into_iter().enumerate() {
         let source = dir.join(number.to_string());
@@ -59,7 +45,7 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error>
             Ok(()) => volumes.push(private_bind(source, &path.to_string_lossy(), Access::Write)),
             // A file cannot be a volume, and stays as it is.
             Err(error) if error.kind() == ErrorKind::NotADirectory => {}
-            Err(source) => return Err(Error::Copy { path, source }),
+            Err(source) => return Err(CreateError::CopyVolume { path, source }),
         }
     }
     Ok(volumes)

@@ -7,7 +7,7 @@ use std::{
 
 use skiff_volume::{BindError, IdError, MountPointError, NfsError};
 
-use super::{apparmor, declared_volumes, devices, objects, rootfs, seccomp, user};
+use super::{apparmor, devices, objects, seccomp, user};
 use crate::env;
 
 /// The reason that a container did not start.
@@ -54,9 +54,9 @@ pub(crate) enum CreateError {
     #[error("create {path:?}")]
     File { path: PathBuf, source: io::Error },
     #[error(transparent)]
-    RootFs(#[from] rootfs::Error),
-    #[error(transparent)]
-    DeclaredVolumes(#[from] declared_volumes::Error),
+    RemoveStale(io::Error),
+    #[error("copy the image's volume {path:?}")]
+    CopyVolume { path: PathBuf, source: io::Error },
     #[error(transparent)]
     MountPoint(#[from] MountPointError),
     #[error(transparent)]
@@ -86,8 +86,8 @@ impl CreateError {
             | Self::Bind(_) => "CreateContainerConfigError",
             Self::NoCommand
             | Self::File { .. }
-            | Self::RootFs(_)
-            | Self::DeclaredVolumes(_)
+            | Self::RemoveStale(_)
+            | Self::CopyVolume { .. }
             | Self::MountPoint(_)
             | Self::Nfs(_)
             | Self::Seccomp(_)

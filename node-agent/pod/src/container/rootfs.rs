@@ -1,37 +1,23 @@
 //! The root filesystem of a container instance.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 use skiff_image_pull::Source;
 use skiff_runtime::supervisor::RootFs;
 
+use super::CreateError;
 use crate::context::Context;
 
-/// A failure to create a writable layer.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    RemoveStale(io::Error),
-    #[error("create {path:?}")]
-    Create { path: PathBuf, source: io::Error },
-}
-
 /// Returns a bundle's directory, or an overlay of an image with an empty writable layer in `instance`. Blocks.
-pub(super) fn create(context: &Context, source: &Source, instance: &Path) -> Result<RootFs, Error> {
+pub(super) fn create(context: &Context, source: &Source, instance: &Path) -> Result<RootFs, CreateError> {
     match source {
         Source::Bundle { rootfs, .. } => Ok(RootFs::Dir(rootfs.clone())),
         Source::Image(image) => {
             let (upper, work) = (instance.join("upper"), instance.join("work"));
             for dir in [&upper, &work] {
                 // A writable layer belongs to one instance; existing files are from one that never ran.
-                skiff_sys::tree::remove(dir).map_err(Error::RemoveStale)?;
-                fs::create_dir_all(dir).map_err(|source| Error::Create {
-                    path: dir.clone(),
-                    source,
-                })?;
+                skiff_sys::tree::remove(dir).map_err(CreateError::RemoveStale)?;
+                fs::create_dir_all(dir).map_err(CreateError::file(dir))?;
             }
             Ok(RootFs::Overlay {
                 lower: image.layers.clone(),

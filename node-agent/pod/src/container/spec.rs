@@ -300,9 +300,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     let host_network = pod::host_network(input.pod);
     // Group 5 owns terminals by convention, where it exists.
     let tty = if input.single_id { "gid=0" } else { "gid=5" };
-    let spec = input.pod.spec.as_ref();
-    let host_pid = spec.is_some_and(|spec| spec.host_pid == Some(true));
-    let host_ipc = spec.is_some_and(|spec| spec.host_ipc == Some(true));
+    let host_pid = input.pod.spec.as_ref().and_then(|spec| spec.host_pid) == Some(true);
     // Only the owner of a namespace may mount its procfs or mqueue, so the host's mounts are bound instead.
     let processes = if input.rootless && host_pid {
         json!({"destination": "/proc", "type": "none", "source": "/proc",
@@ -318,7 +316,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
         json!({"destination": "/dev/pts", "type": "devpts", "source": "devpts",
                "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", tty]}),
     ];
-    if !host_ipc {
+    if !super::has_host_ipc(input.pod) {
         list.push(
             json!({"destination": "/dev/mqueue", "type": "mqueue", "source": "mqueue",
                          "options": ["nosuid", "noexec", "nodev"]}),

@@ -404,24 +404,18 @@ fn is_over(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
 
 /// Returns whether every container has ended for good (a sidecar does not keep a pod alive), or an init container has failed for good.
 fn completed(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
-    let done = |container: &Container| {
-        let ended = view.containers.get(&container.name).and_then(|i| i.state.ended());
-        ended.is_some_and(|ended| !restarts(pod, container, ended))
-    };
-    let failed = |container: &Container| {
-        view.containers
-            .get(&container.name)
-            .and_then(|i| i.state.ended())
-            .is_some_and(|e| e.code != 0)
+    let final_code = |container: &Container| {
+        let ended = view.containers.get(&container.name)?.state.ended()?;
+        (!restarts(pod, container, ended)).then_some(ended.code)
     };
     let init_failed = containers
         .iter()
-        .any(|(kind, c)| *kind == Kind::Init && done(c) && failed(c));
+        .any(|(kind, c)| *kind == Kind::Init && final_code(c).is_some_and(|code| code != 0));
     let mut main = containers
         .iter()
         .filter(|(kind, _)| *kind == Kind::Main)
         .peekable();
-    init_failed || (main.peek().is_some() && main.all(|(_, container)| done(container)))
+    init_failed || (main.peek().is_some() && main.all(|(_, container)| final_code(container).is_some()))
 }
 
 /// Returns the termination grace period in seconds.

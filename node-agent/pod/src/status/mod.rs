@@ -58,8 +58,7 @@ pub(crate) fn status(
     let init = statuses(&[Kind::Init, Kind::Sidecar]);
     let main = statuses(&[Kind::Main]);
     let ephemeral = statuses(&[Kind::Ephemeral]);
-    let terminal = plan.finished;
-    let phase = phase(pod, view, &containers, terminal);
+    let phase = phase(pod, view, &containers, plan.finished);
     let conditions = conditions(pod, sent, view, &containers, &init, &main, phase, now);
     let own = |address: Option<PodAddress>| address.into_iter().flat_map(PodAddress::all).collect();
     let ips: Vec<IpAddr> = match view.sandbox {
@@ -478,15 +477,10 @@ fn conditions(
         let status = if is { "True" } else { "False" };
         let previous = old.get(kind).filter(|previous| previous.status == status);
         conditions.push(PodCondition {
-            type_: kind.into(),
             status: status.into(),
             reason: reason.map(Into::into),
             message,
-            last_transition_time: previous
-                .and_then(|previous| previous.last_transition_time.clone())
-                .or(Some(Time(now))),
-            observed_generation: pod.metadata.generation,
-            ..PodCondition::default()
+            ..condition(pod, kind, previous, now)
         });
     }
     conditions.extend(resize_condition(pod, view, containers, &old, now));
@@ -496,18 +490,24 @@ fn conditions(
     {
         let previous = old.get("DisruptionTarget");
         conditions.push(PodCondition {
-            type_: "DisruptionTarget".into(),
-            status: "True".into(),
             reason: Some("TerminationByKubelet".into()),
             message: Some(message.clone()),
-            last_transition_time: previous
-                .and_then(|previous| previous.last_transition_time.clone())
-                .or(Some(Time(now))),
-            observed_generation: pod.metadata.generation,
-            ..PodCondition::default()
+            ..condition(pod, "DisruptionTarget", previous, now)
         });
     }
     conditions
+}
+
+/// Returns a true condition, which keeps the transition time of the `previous` one.
+fn condition(pod: &Pod, kind: &str, previous: Option<&&PodCondition>, now: Timestamp) -> PodCondition {
+    let since = previous.and_then(|previous| previous.last_transition_time.clone());
+    PodCondition {
+        type_: kind.into(),
+        status: "True".into(),
+        last_transition_time: since.or(Some(Time(now))),
+        observed_generation: pod.metadata.generation,
+        ..PodCondition::default()
+    }
 }
 
 /// Returns the condition of a resize that is pending or in progress.
@@ -538,15 +538,10 @@ fn resize_condition(
             (RESIZE_IN_PROGRESS, failed)
         }
     };
-    let since = old.get(kind).and_then(|old| old.last_transition_time.clone());
     Some(PodCondition {
-        type_: kind.into(),
-        status: "True".into(),
         reason: cause.map(|(reason, _)| reason.to_owned()),
         message: cause.map(|(_, message)| message.clone()),
-        last_transition_time: since.or(Some(Time(now))),
-        observed_generation: pod.metadata.generation,
-        ..PodCondition::default()
+        ..condition(pod, kind, old.get(kind), now)
     })
 }
 

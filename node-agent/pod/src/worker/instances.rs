@@ -215,11 +215,8 @@ impl Worker {
                 };
                 let backoff_s = plan::next_delay_s(before);
                 let pulled = missing.reason == model::ERR_IMAGE_PULL;
-                let hold = hold(
-                    missing.reason,
-                    missing.message,
-                    if pulled { 1 } else { i64::from(backoff_s) },
-                );
+                let seconds = if pulled { 1 } else { i64::from(backoff_s) };
+                let hold = hold(missing.reason, missing.message, seconds);
                 instance.image = Image::Failed {
                     hold,
                     backoff_s,
