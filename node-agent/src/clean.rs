@@ -11,8 +11,9 @@ use tracing::warn;
 
 use crate::{Config, enter};
 
-/// See [`crate::clean`].
-pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
+/// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace they
+/// left (`skiff down`). Must be called before any thread is started.
+pub fn clean(config: &Config) -> anyhow::Result<()> {
     if !config.run_dir.exists() && !config.data_dir.exists() {
         return Ok(());
     }

@@ -41,6 +41,7 @@ pub use skiff_traffic::IngressConfig;
 use tracing::error;
 
 pub use self::{
+    clean::clean,
     config::Config,
     displaced::{Displaced, DisplacedError},
     endpoint::kubelet::{KubeletConfig, KubeletPort},
@@ -186,12 +187,6 @@ fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
         lock.lock().with_context(|| format!("lock {path:?}"))?;
     }
     Ok(lock)
-}
-
-/// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace they
-/// left (`skiff down`). Must be called before any thread is started.
-pub fn clean(config: &Config) -> anyhow::Result<()> {
-    clean::clean(config)
 }
 
 /// Opens the image store of this node, as the agent does: moves the process into the agent's user namespace first, where

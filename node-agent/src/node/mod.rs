@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         coordination::v1::{Lease, LeaseSpec},
-        core::v1::{Node, NodeSpec},
+        core::v1::{Node, NodeSpec, NodeStatus},
     },
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
 };
@@ -34,7 +34,10 @@ use skiff_netns_proxy::succession::{self, Phase};
 use skiff_node_client::{NodeContext, retry};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
-use skiff_protocol::names::pki::NODE_KEY;
+use skiff_protocol::{
+    names::{local_volume, node_feature, pki::NODE_KEY},
+    volume,
+};
 use skiff_tasks::Tasks;
 use skiff_traffic::NetworkStatus;
 use tokio::sync::watch;
@@ -142,7 +145,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         let _ = tokio::time::timeout(START_TIMEOUT, started).await;
     }
     let mut reported: Option<tokio::time::Instant> = None;
-    let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
+    let mut sent: Option<NodeStatus> = None;
     let mut backoff = retry::backoff(Duration::from_secs(10));
     let mut own = reporter.node.object.subscribe();
     let mut pressure = reporter.pods.pressure();
@@ -212,17 +215,11 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
 }
 
 /// Waits for a new version of the Node whose Ready condition is Unknown, and returns its status.
-async fn marked_unknown(
-    own: &mut watch::Receiver<Option<Arc<Node>>>,
-) -> k8s_openapi::api::core::v1::NodeStatus {
+async fn marked_unknown(own: &mut watch::Receiver<Option<Arc<Node>>>) -> NodeStatus {
     while own.changed().await.is_ok() {
         let node = own.borrow_and_update().clone();
         if let Some(status) = node.as_ref().and_then(|node| node.status.as_ref())
-            && status
-                .conditions
-                .iter()
-                .flatten()
-                .any(|one| one.type_ == "Ready" && one.status == "Unknown")
+            && status::has_ready_status(status, "Unknown")
         {
             return status.clone();
         }
@@ -230,12 +227,7 @@ async fn marked_unknown(
     std::future::pending().await
 }
 
-fn emit_transitions(
-    reporter: &Reporter,
-    node: &Node,
-    before: Option<&k8s_openapi::api::core::v1::NodeStatus>,
-    status: &k8s_openapi::api::core::v1::NodeStatus,
-) {
+fn emit_transitions(reporter: &Reporter, node: &Node, before: Option<&NodeStatus>, status: &NodeStatus) {
     if before.is_none() {
         reporter
             .node
@@ -270,27 +262,17 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
     let volume_dir = skiff_tasks::offload::in_place(|| {
         skiff_volume::local::Store::new(&reporter.pods.config().dirs).current_dir()
     })?;
-    let annotations: BTreeMap<String, String> = [
-        (
-            skiff_protocol::names::local_volume::VOLUME_DIR.to_owned(),
-            volume_dir.display().to_string(),
-        ),
-        (
-            skiff_protocol::volume::NODE_VERSION.to_owned(),
-            skiff_protocol::volume::VERSION.to_owned(),
-        ),
-        (skiff_protocol::volume::NODE_LINEAGE.to_owned(), "1".to_owned()),
-        (
-            skiff_protocol::names::node_feature::ROOTLESS.to_owned(),
-            reporter.pods.config().rootless.to_string(),
-        ),
-        (
-            "volumes.kubernetes.io/controller-managed-attach-detach".to_owned(),
-            "true".to_owned(),
-        ),
-        (NODE_KEY.to_owned(), reporter.node.key().to_owned()),
+    let rootless = reporter.pods.config().rootless.to_string();
+    let annotations = [
+        (local_volume::VOLUME_DIR, &*volume_dir.to_string_lossy()),
+        (volume::NODE_VERSION, volume::VERSION),
+        (volume::NODE_LINEAGE, "1"),
+        (node_feature::ROOTLESS, &rootless),
+        ("volumes.kubernetes.io/controller-managed-attach-detach", "true"),
+        (NODE_KEY, reporter.node.key()),
     ]
-    .into();
+    .map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let annotations = BTreeMap::from(annotations);
     if let Some(known) = api.get_opt(name).await.context("get the Node")? {
         let has = |known: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>| {
             let mut wanted = wanted.iter();

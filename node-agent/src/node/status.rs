@@ -238,11 +238,12 @@ fn system_info() -> NodeSystemInfo {
 
 /// Returns whether the Ready condition is true.
 pub(super) fn is_ready(status: &NodeStatus) -> bool {
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    has_ready_status(status, "True")
+}
+
+pub(super) fn has_ready_status(status: &NodeStatus, wanted: &str) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == wanted)
 }
 
 /// Returns the event reasons, such as `NodeHasDiskPressure`, of the pressure conditions whose status has changed.
