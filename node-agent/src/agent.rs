@@ -28,7 +28,7 @@ use crate::{
     endpoint::{kubelet::KubeletSocket, stream::Streams},
     enter::Entered,
     fatal, host, host_command,
-    node::{Reporter, configz, eviction, images::ImageCollector, shutdown},
+    node::{Reporter, eviction, images::ImageCollector, shutdown},
     restart::{self, Predecessor, Signals},
 };
 
@@ -145,7 +145,8 @@ pub(crate) async fn run(
         pods.clone(),
         traffic.clone(),
         volumes,
-        configz::render(config, kubelet.port()),
+        config,
+        kubelet.port(),
     ));
     kubelet.serve(Arc::clone(&node), Arc::clone(&streams), &tasks);
     tasks.spawn(skiff_streaming::tunnel::run(

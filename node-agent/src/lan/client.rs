@@ -5,7 +5,6 @@ use std::{
     io::{self, BufReader},
     os::unix::{fs::MetadataExt as _, net::UnixStream},
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -18,8 +17,6 @@ use nix::{
 use super::{Answer, Report};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-static IS_ENTERED: AtomicBool = AtomicBool::new(false);
 
 /// A failed exchange with the switch.
 #[derive(Debug, thiserror::Error)]
@@ -56,11 +53,6 @@ fn ask(socket: &Path) -> Result<(i32, Report), SwitchError> {
     };
     let (pid, answer) = exchange().map_err(SwitchError::Ask)?;
     Ok((pid, answer.map_err(SwitchError::Apply)?))
-}
-
-/// Returns whether this process belongs to one of several nodes on its machine.
-pub(crate) fn is_entered() -> bool {
-    IS_ENTERED.load(Ordering::Relaxed)
 }
 
 /// A node's place at the switch.
@@ -105,8 +97,6 @@ impl Attachment {
             nix::sys::prctl::set_dumpable(true)?;
             open_network().map(drop)
         };
-        enter().map_err(SwitchError::Enter)?;
-        IS_ENTERED.store(true, Ordering::Relaxed);
-        Ok(())
+        enter().map_err(SwitchError::Enter)
     }
 }

@@ -17,7 +17,6 @@ use std::{collections::BTreeMap, os::fd::RawFd};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::client::is_entered;
 pub use self::{
     client::{Attachment, SwitchError, sync},
     switch::{SwitchConfig, run},

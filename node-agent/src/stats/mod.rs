@@ -28,7 +28,7 @@ use skiff_volume::{Volumes, usage};
 use tokio::sync::Mutex;
 
 pub(crate) use self::processes::Processes;
-use self::{disk::EphemeralStorage, sampler::Sampler, snapshot::Snapshot};
+use self::{disk::EphemeralStorage, sampler::Sampler, share::NodeShare, snapshot::Snapshot};
 
 /// How long a snapshot is reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
@@ -49,12 +49,14 @@ struct Cache {
 }
 
 impl Collector {
-    pub fn new(node_name: String, pods: Pods, volumes: Volumes) -> Self {
+    pub fn new(config: &crate::Config, pods: Pods, volumes: Volumes) -> Self {
+        let mut cache = Cache::default();
+        cache.sampler.share = config.lan.is_some().then(NodeShare::default);
         Self {
-            node_name,
+            node_name: config.node_name.clone(),
             pods,
             volumes,
-            cache: Arc::default(),
+            cache: Arc::new(Mutex::new(cache)),
             storage: EphemeralStorage::default(),
         }
     }

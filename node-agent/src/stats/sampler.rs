@@ -30,7 +30,8 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     rates: Rates,
-    share: NodeShare,
+    /// Set for one of several nodes on this machine.
+    pub share: Option<NodeShare>,
     /// By pod UID.
     ledgers: HashMap<String, PodLedger>,
 }
@@ -74,8 +75,8 @@ impl Sampler {
             self.ledgers.insert(uid, ledger);
         }
         let mut usage = host::usage()?;
-        if crate::lan::is_entered() {
-            usage.counters = self.share.measure(&pods);
+        if let Some(share) = &mut self.share {
+            usage.counters = share.measure(&pods);
         }
         self.rate(String::new(), &mut usage, Instant::now());
         let node = NodeUsage {

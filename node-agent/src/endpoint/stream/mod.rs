@@ -30,7 +30,7 @@ use self::{
     counted::{Counted, PER_SESSION, admit},
     session::Control,
 };
-use crate::{descriptors, stats};
+use crate::{Config, descriptors, node::configz, stats};
 
 /// The node's implementation of the streaming API.
 pub(crate) struct Streams {
@@ -48,15 +48,16 @@ impl Streams {
         pods: Pods,
         traffic: Traffic,
         volumes: Volumes,
-        configz: String,
+        config: &Config,
+        kubelet_port: u16,
     ) -> Self {
         Self {
-            usage: stats::Collector::new(node.name.clone(), pods.clone(), volumes.clone()),
+            usage: stats::Collector::new(config, pods.clone(), volumes.clone()),
             node,
             pods,
             traffic,
             volumes,
-            configz,
+            configz: configz::render(config, kubelet_port),
         }
     }
 
