@@ -4,6 +4,7 @@ use std::{io, time::Duration};
 
 use futures::TryStreamExt as _;
 use skiff_protocol::image::Blob;
+use tracing::Instrument as _;
 
 use crate::{
     BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress,
@@ -13,7 +14,7 @@ use crate::{
     parse, peers,
 };
 
-/// The longest silence of a holder.
+/// How long a node that holds the image may send nothing before the read fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The sources of an image's blobs: this store, and then other nodes.
@@ -21,7 +22,7 @@ struct Holders<'a> {
     store: &'a ImageStore,
     /// The image's name, for errors.
     name: &'a str,
-    /// A node that fails moves to the end.
+    /// The nodes in the order in which they are tried. A node that fails moves to the end.
     nodes: parking_lot::Mutex<Vec<String>>,
     progress: Progress,
 }
@@ -29,6 +30,18 @@ struct Holders<'a> {
 impl ImageStore {
     /// Pulls the cluster image `digest` from `nodes`, and gives it the name `reference`.
     pub async fn pull_from_cluster(
+        &self,
+        reference: &str,
+        digest: &str,
+        nodes: Vec<String>,
+    ) -> Result<Image, Error> {
+        let span = tracing::info_span!("pull", image = reference);
+        self.pull_from_holders(reference, digest, nodes)
+            .instrument(span)
+            .await
+    }
+
+    async fn pull_from_holders(
         &self,
         reference: &str,
         digest: &str,
@@ -63,7 +76,7 @@ impl ImageStore {
             .await
     }
 
-    /// Copies the blobs that are not here from `nodes`.
+    /// Copies the blobs that this store lacks from `nodes`.
     pub async fn copy_blobs(&self, blobs: &[Blob], nodes: Vec<String>) -> io::Result<()> {
         let holders = Holders::new(self, "", nodes);
         for blob in blobs {

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_pod_spec::{
+    pod::init_and_main,
     quantity,
     resources::{inherit_limits, pod_level},
 };
@@ -21,7 +22,8 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Compares a running instance. Any other needs no change, because the next one starts with the current spec.
+    /// Compares a running instance with its container's spec. An instance that does not run needs no change, because the next one starts
+    /// with the current spec.
     pub fn of(pod: &Pod, container: &Container, instance: &Instance) -> Self {
         let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
@@ -70,15 +72,9 @@ pub(crate) fn is_pod_changing(pod: &Pod, view: &View) -> bool {
             .is_some_and(|applied| *applied != pod_level(pod))
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec
-        .iter()
-        .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
-}
-
 /// Returns the resources in a pod's spec.
 pub(crate) fn resources(pod: &Pod) -> Resources {
-    containers(pod)
+    init_and_main(pod)
         .map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()))
         .chain([(POD_LEVEL.to_owned(), pod_level(pod))])
         .collect()
@@ -122,7 +118,7 @@ pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
     let whole = view.pod_level.clone().or_else(|| {
         let status = pod.status.as_ref().filter(|_| view.containers.is_empty())?;
         let is_behind = status.start_time.is_some() && status.observed_generation < pod.metadata.generation;
-        // A status without them is an older agent's, unless a resize may have added them.
+        // A status without pod-level resources is an older agent's, unless a resize may have added them.
         status
             .resources
             .clone()
@@ -191,7 +187,7 @@ mod tests {
             ..instance.clone()
         };
         assert!(!Change::of(&Pod::default(), &container(json!({}), json!([])), &ended).any());
-        // Started by an agent that did not record the resources.
+        // The instance was started by an agent that did not record the resources.
         let unknown = Instance {
             given: None,
             ..instance

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crate::{pod, quantity, resources::Capacity};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
-/// Why a downward API reference has no value.
+/// The reason that a downward API reference has no value.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The `fieldPath` is unknown.
@@ -121,14 +121,7 @@ pub fn resource(
         .filter(|name| !name.is_empty())
     {
         None => own,
-        Some(name) => pod
-            .spec
-            .iter()
-            .flat_map(|spec| {
-                spec.containers
-                    .iter()
-                    .chain(spec.init_containers.iter().flatten())
-            })
+        Some(name) => pod::init_and_main(pod)
             .find(|container| container.name == name)
             .ok_or_else(|| Error::ContainerNotFound(name.to_owned()))?,
     };

@@ -28,7 +28,7 @@ use skiff_volume::{Volumes, usage};
 use tokio::sync::Mutex;
 
 pub(crate) use self::processes::Processes;
-use self::{disk::EphemeralStorage, sampler::Sampler, snapshot::Snapshot};
+use self::{disk::EphemeralStorage, sampler::Sampler, share::NodeShare, snapshot::Snapshot};
 
 /// How long a snapshot is reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
@@ -49,12 +49,14 @@ struct Cache {
 }
 
 impl Collector {
-    pub fn new(node_name: String, pods: Pods, volumes: Volumes) -> Self {
+    pub fn new(config: &crate::Config, pods: Pods, volumes: Volumes) -> Self {
+        let mut cache = Cache::default();
+        cache.sampler.share = config.lan.is_some().then(NodeShare::default);
         Self {
-            node_name,
+            node_name: config.node_name.clone(),
             pods,
             volumes,
-            cache: Arc::default(),
+            cache: Arc::new(Mutex::new(cache)),
             storage: EphemeralStorage::default(),
         }
     }
@@ -65,7 +67,9 @@ impl Collector {
         let render: fn(&Snapshot) -> String = match format {
             UsageFormat::Resource => prometheus::resource,
             UsageFormat::Cadvisor => prometheus::cadvisor,
-            UsageFormat::CpuAndMemory => |snapshot| summary::render(snapshot, false).to_string(),
+            UsageFormat::CpuAndMemory => {
+                |snapshot| summary::render(snapshot, UsageFormat::CpuAndMemory).to_string()
+            }
             UsageFormat::Summary => {
                 let dirs = &self.pods.config().dirs;
                 let node_dirs = dirs.clone();
@@ -74,7 +78,7 @@ impl Collector {
                 let disks = self.storage.measure(&pods, walk).await;
                 let (dir, volumes) = (dirs.data.clone(), self.volumes.clone());
                 return on_path(&dirs.data, move || {
-                    let mut summary = summary::render(&snapshot, true);
+                    let mut summary = summary::render(&snapshot, UsageFormat::Summary);
                     disk::add_to(&mut summary, &dir, volumes.stats(), &snapshot, &disks);
                     Ok(summary.to_string())
                 })

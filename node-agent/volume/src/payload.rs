@@ -12,7 +12,7 @@ use k8s_openapi::api::{
 use kube::{Api, api::PostParams};
 use skiff_pod_spec::{
     downward, path,
-    pod::{name, namespace, uid},
+    pod::{init_and_main, name, namespace, uid},
 };
 
 use crate::{
@@ -124,7 +124,7 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 warn: &|reason, message| context.node.events.pod(pod, None, true, reason, message),
             };
             let now = jiff::Timestamp::now();
-            // Boxed, so that other sources do not pay for its size.
+            // The future is boxed, so that other sources do not pay for its size.
             let files = Box::pin(context.certificates.files(&requester, &volume.name, index, now)).await?;
             let ownership = defaults.with(None, part.user).of_credential(context, pod);
             let file = |(path, text): (String, String)| (path, ownership.file(text.into_bytes()));
@@ -135,14 +135,10 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 .objects
                 .get(Source::TrustBundles(part.clone()), freshness)
                 .await?;
-            let ownership = defaults.with(None, part.user);
-            return select(
+            return Ok(all_files(
                 &data.unwrap_or_default(),
-                None,
-                false,
-                ownership,
-                "clustertrustbundle",
-            );
+                defaults.with(None, part.user),
+            ));
         }
         if *source == Default::default() {
             return Ok(Files::new());
@@ -204,11 +200,7 @@ fn sole_user(pod: &Pod) -> Option<u32> {
         .security_context
         .as_ref()
         .and_then(|context| context.run_as_user);
-    let containers = spec
-        .containers
-        .iter()
-        .chain(spec.init_containers.iter().flatten());
-    let mut users = containers.map(|container| {
+    let mut users = init_and_main(pod).map(|container| {
         let context = container.security_context.as_ref();
         context.and_then(|context| context.run_as_user).or(of_pod)
     });
@@ -268,10 +260,7 @@ fn select(
     what: &str,
 ) -> Result<Files, Error> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
-        return Ok(data
-            .iter()
-            .map(|(key, value)| (key.clone(), defaults.file(value.clone())))
-            .collect());
+        return Ok(all_files(data, defaults));
     };
     let mut files = Files::new();
     for item in items {
@@ -290,6 +279,11 @@ fn select(
         }
     }
     Ok(files)
+}
+
+fn all_files(data: &Data, ownership: Ownership) -> Files {
+    let file = |(key, value): (&String, &Vec<u8>)| (key.clone(), ownership.file(value.clone()));
+    data.iter().map(file).collect()
 }
 
 fn downward(

@@ -31,12 +31,7 @@ impl Request<'_> {
 
     /// Returns whether a container mounts the volume as `Bidirectional`.
     pub fn is_bidirectional(&self) -> bool {
-        let containers = self
-            .pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
-        containers
+        skiff_pod_spec::pod::init_and_main(self.pod)
             .flat_map(|container| container.volume_mounts.iter().flatten())
             .any(|mount| {
                 mount.name == self.volume.name && Propagation::of(mount) == Propagation::Bidirectional
@@ -116,7 +111,7 @@ pub(super) trait Plugin: Sync {
     /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
     ///
     /// # Errors
-    /// The caller keeps the record and the pod's directory, reports the error and tries again.
+    /// After an error, the caller keeps the record and the pod's directory, reports the error and tries again.
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error>;
 }
 

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
-use skiff_pod_spec::resources::{amount, qos, request, sum};
+use skiff_pod_spec::pod::init_and_main;
+use skiff_pod_spec::resources::{Bound, amount, qos, request, sum};
 
 /// The cgroup features that are available on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub struct Support {
     pub controllers: Vec<String>,
     /// The host has cgroup v2.
     pub v2: bool,
-    /// Why cgroups or a controller are unavailable.
+    /// The reason that cgroups or a controller are unavailable.
     pub reason: Option<String>,
 }
 
@@ -57,8 +58,8 @@ pub fn container_resources(support: &Support, container: &Container) -> Value {
     resources(
         support,
         request(container.resources.as_ref(), "cpu"),
-        amount(container.resources.as_ref(), true, "cpu"),
-        amount(container.resources.as_ref(), true, "memory"),
+        amount(container.resources.as_ref(), Bound::Limit, "cpu"),
+        amount(container.resources.as_ref(), Bound::Limit, "memory"),
     )
 }
 
@@ -72,14 +73,14 @@ pub(crate) fn initial_resources(support: &Support, container: &Container) -> Val
     resources
 }
 
-/// OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit only if
-/// every container has one.
+/// Returns the OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit
+/// only if every container has one.
 pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     resources(
         support,
-        sum(pod, false, "cpu"),
-        sum(pod, true, "cpu"),
-        sum(pod, true, "memory"),
+        sum(pod, Bound::Request, "cpu"),
+        sum(pod, Bound::Limit, "cpu"),
+        sum(pod, Bound::Limit, "memory"),
     )
 }
 
@@ -95,8 +96,9 @@ pub(crate) fn as_update(mut resources: Value) -> Value {
     resources
 }
 
-/// Converts CPU in millicores and memory in bytes. Source: Kubernetes' conversion to shares (1024 per core, at least 2) and quota (period
-/// 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is noticed.
+/// Converts CPU in millicores and memory in bytes to OCI `linux.resources`. Source: Kubernetes' conversion to shares (1024 per core, at
+/// least 2) and quota (period 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is
+/// noticed.
 fn resources(
     support: &Support,
     cpu_request: Option<i64>,
@@ -134,24 +136,16 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
 /// Names the limits a pod asks for that are not enforced here.
 fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
     let missing = support.missing();
-    let spec = pod.spec.iter();
-    let all: Vec<Option<&ResourceRequirements>> = spec
-        .flat_map(|spec| {
-            let containers = spec
-                .containers
-                .iter()
-                .chain(spec.init_containers.iter().flatten());
-            containers
-                .map(|container| container.resources.as_ref())
-                .chain([spec.resources.as_ref()])
-        })
+    let all: Vec<Option<&ResourceRequirements>> = init_and_main(pod)
+        .map(|container| container.resources.as_ref())
+        .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
         .collect();
     ["cpu", "memory"]
         .into_iter()
         .filter(|name| missing.contains(name))
         .filter(|name| {
             all.iter()
-                .any(|resources| amount(*resources, true, name).is_some())
+                .any(|resources| amount(*resources, Bound::Limit, name).is_some())
         })
         .collect()
 }

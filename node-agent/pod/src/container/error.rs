@@ -1,4 +1,4 @@
-//! Why a container did not start. The texts appear in `Failed` events and in container statuses.
+//! The errors of a container's start. Their texts appear in `Failed` events and in container statuses.
 
 use std::{
     io,
@@ -7,21 +7,21 @@ use std::{
 
 use skiff_volume::{BindError, IdError, MountPointError, NfsError};
 
-use super::{apparmor, declared_volumes, devices, objects, rootfs, seccomp, user};
+use super::{apparmor, devices, objects, seccomp, user};
 use crate::env;
 
-/// Why a container did not start.
+/// The reason that a container did not start.
 #[derive(Debug)]
 pub(crate) enum StartError {
-    /// It was not created. The next try does not count as a restart.
+    /// The container was not created. The next try does not count as a restart.
     Create(CreateError),
-    /// The runtime could not create or start it, which counts as an instance that has exited.
+    /// The runtime could not create or start the container, which counts as an instance that has exited.
     Start(io::Error),
     /// The supervisor exited before it answered, which is not the container's fault.
     Lost,
 }
 
-/// Why a container's configuration or files could not be prepared.
+/// A failure to prepare a container's configuration or files.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateError {
     #[error(transparent)]
@@ -54,9 +54,9 @@ pub(crate) enum CreateError {
     #[error("create {path:?}")]
     File { path: PathBuf, source: io::Error },
     #[error(transparent)]
-    RootFs(#[from] rootfs::Error),
-    #[error(transparent)]
-    DeclaredVolumes(#[from] declared_volumes::Error),
+    RemoveStale(io::Error),
+    #[error("copy the image's volume {path:?}")]
+    CopyVolume { path: PathBuf, source: io::Error },
     #[error(transparent)]
     MountPoint(#[from] MountPointError),
     #[error(transparent)]
@@ -86,8 +86,8 @@ impl CreateError {
             | Self::Bind(_) => "CreateContainerConfigError",
             Self::NoCommand
             | Self::File { .. }
-            | Self::RootFs(_)
-            | Self::DeclaredVolumes(_)
+            | Self::RemoveStale(_)
+            | Self::CopyVolume { .. }
             | Self::MountPoint(_)
             | Self::Nfs(_)
             | Self::Seccomp(_)
