@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use skiff_node_client::retry;
 use skiff_pod_spec::pod::{ended, name, namespace, uid};
 use tokio::sync::watch;
-use tracing::{debug, warn};
+use tracing::{Instrument as _, debug, warn};
 
 use crate::{context::Context, debounce, model::RESIZE_PENDING, status};
 
@@ -214,7 +214,7 @@ impl DesiredStatus {
 /// Starts the publisher of one pod. The publisher ends when the sender is dropped.
 pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     let (sender, mut receiver) = watch::channel(DesiredStatus::default());
-    tokio::spawn(async move {
+    let publisher = async move {
         let mut published = Published::Observed;
         let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
@@ -259,7 +259,8 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
             }
         }
-    });
+    };
+    tokio::spawn(publisher.in_current_span());
     sender
 }
 

@@ -152,7 +152,7 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
     let at = path.field("selector");
     let selector = get(spec, "selector");
     match selector {
-        // A DaemonSet without a selector is refused below, because no selector matches the template.
+        // A DaemonSet without a selector is refused below, because an absent selector does not match the template.
         None if kind == "DaemonSet" => {}
         None => errors.required(&at, ""),
         Some(found) => {

@@ -77,6 +77,6 @@ pub struct Answer {
     pub is_success: bool,
     /// One sentence for the user.
     pub message: String,
-    /// The age of the data after a failover: the volume has every write before this time.
+    /// The time of the data after a failover: the volume has every write before this time.
     pub data_time: Option<Timestamp>,
 }

@@ -24,8 +24,8 @@ use crate::{
 };
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-/// The alias that marks a host interface whose network turned forwarding on. Removing the last such interface turns forwarding off again.
-/// The mark is an alias because it must live as long as the interface, whatever happens to the agent and its directory.
+/// The alias that marks our host interfaces while forwarding is on only because one of our networks turned it on. Removing the last such
+/// interface turns forwarding off again. An alias lives as long as its interface, whatever happens to the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
 /// The alias that replaces [`WAS_OFF`] once another program, such as Docker, may rely on forwarding.
 const IS_SHARED: &str = "forwarding is shared";
