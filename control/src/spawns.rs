@@ -42,7 +42,7 @@ const ALLOWED: &[(&str, usize)] = &[
     ("src/peers/dial.rs", 1),
     ("src/peers/mod.rs", 1),
     // They are timers, or only host a runtime.
-    ("api/src/listener/shards.rs", 2),
+    ("api/src/connection/shards.rs", 2),
     ("api/src/usage/scrape.rs", 2),
     ("store/src/rounds.rs", 1),
     // It logs its end, and starts again on demand.

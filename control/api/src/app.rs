@@ -1,27 +1,30 @@
-//! The state that filters and handlers share.
+//! The services and state that the listener, filters, router and handlers share. No service imports [`App`].
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
+use skiff_auth::User;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     Join, Members,
     aggregation::Aggregator,
     audit,
-    budget::Budgets,
+    budget::{Budgets, relayed::RelayedReads},
+    connection::{shards::Shards, timeouts::Timeouts},
     dialer::Dialer,
     discovery::Discovery,
-    filters::authn::TokenCache,
+    endpoints,
     flow::FlowControl,
-    listener::{shards::Shards, timeouts::Timeouts},
+    images::ImageService,
     members::Certificate,
     oidc::Oidc,
     openapi::OpenApi,
     registry::Registry,
     storage::Catalog,
+    token_cache::TokenCache,
     usage::Usage,
     watch,
 };
@@ -42,15 +45,14 @@ pub(crate) struct App {
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
-    pub(crate) endpoints: crate::endpoints::Hub,
+    pub(crate) endpoints: endpoints::Hub,
     pub(crate) gateway_feed: Arc<OnceLock<GatewayFeed>>,
     pub(crate) join: Option<Arc<dyn Join>>,
     pub(crate) members: Option<Arc<dyn Members>>,
     /// Permits for the reads that are relayed to the leader.
-    pub(crate) relayed_reads: crate::handlers::stream::leader::RelayedReads,
+    pub(crate) relayed_reads: RelayedReads,
     pub(crate) audit: Option<Arc<audit::Audit>>,
-    pub(crate) exposes_registry: bool,
-    pub(crate) unreachable_holders: crate::images::Unreachable,
+    pub(crate) images: ImageService,
     pub(crate) stop: CancellationToken,
     pub(crate) shards: Shards,
     pub(crate) timeouts: Timeouts,
@@ -75,6 +77,12 @@ impl App {
     /// The OpenAPI documents of the current catalog.
     pub(crate) fn openapi(&self) -> Arc<OpenApi> {
         self.openapi.get(self.registry.catalog(), |_| true, OpenApi::new)
+    }
+
+    /// Returns the user of an OpenID Connect token, or the reason for a refusal; `None` for any other token.
+    pub(crate) async fn verify_id_token(&self, token: &[u8]) -> Option<Result<User, String>> {
+        // The future is boxed, or every request's future would have room for it.
+        Box::pin(self.oidc.as_ref()?.verify(token)).await
     }
 
     /// Resolves when a certificate is revoked; never for connections without one.

@@ -1,16 +1,18 @@
 //! The Kubernetes API server: serves HTTP over TLS, and turns requests into transactions on the store.
 //!
-//! The main path starts at `handle` in `filters/mod.rs`. Each step of a request imports only later ones:
+//! The main path starts at `handle` in `filters/mod.rs`. The modules form layers, and none imports from a layer above it.
+//! The test in `tests.rs` has the exact order.
 //!
-//! 1. `listener`: accept, TLS, HTTP.
-//! 2. `filters`: audit, authentication, authorization.
-//! 3. `router`: path to handler.
-//! 4. `handlers`: request to registry call, and result to response; or to the server of an APIService (`aggregation`),
-//!    the built-in metrics APIs (`usage`) or the cluster images (`images`).
-//! 5. [`registry`]: writes, with `admission`, which calls webhooks through the `dialer`.
-//! 6. [`storage`]: the catalog of resources, and reads.
-//!
-//! [`server`] starts and stops it all. Errors are [`status::Status`] everywhere.
+//! 1. [`server`] starts and stops everything.
+//! 2. The steps of a request: `listener` (accept, TLS, HTTP), `filters` (audit, authentication, authorization, flow control),
+//!    `router` (path to handler) and `handlers` (request to registry call, and result to response).
+//! 3. `app` holds the services that those steps share.
+//! 4. The services, each with only the state that it needs: `aggregation` (APIServices), `usage` (the built-in metrics APIs),
+//!    `images` (cluster images), `endpoints` (EndpointSlices on demand), `sleep` (scale to zero), `watch`, `flow`, [`audit`],
+//!    `discovery` and `openapi`.
+//! 5. [`registry`] writes objects. It runs `admission`, which calls webhooks through the `dialer`.
+//! 6. [`storage`] has the catalog of resources, and reads objects.
+//! 7. `response`, `request` and `budget` have the types of an exchange. Clients see every error as a [`status::Status`].
 
 mod admission;
 mod aggregation;
@@ -18,6 +20,7 @@ mod app;
 pub mod audit;
 mod budget;
 mod component;
+mod connection;
 mod conversion;
 mod dialer;
 mod discovery;
@@ -44,6 +47,9 @@ mod sleep;
 pub mod status;
 pub mod storage;
 mod table;
+#[cfg(test)]
+mod tests;
+mod token_cache;
 mod tunnels;
 mod usage;
 mod watch;

@@ -8,14 +8,13 @@
 //!
 //! Its watch of Services leaves out the bookkeeping of their writers, which is about half of each.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
-use skiff_store::{Event, Filter, Revision};
+use skiff_store::{Event, Filter};
 
 use crate::{
     request::{Call, accept::Shape},
@@ -64,10 +63,6 @@ pub(crate) fn applies(
     })
 }
 
-/// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of once per agent.
-#[derive(Default)]
-pub(crate) struct NodeCache(Mutex<HashMap<Bytes, (Revision, Bytes)>>);
-
 /// Redacts the items of a list.
 pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]) {
     if !resource.is("", "nodes") {
@@ -76,7 +71,7 @@ pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]
             .for_each(|item| item.bytes = object(resource, &item.bytes));
     }
     let nodes = storage.store().count(&crate::storage::prefix(resource, ""));
-    let mut cache = storage.redacted_nodes().0.lock();
+    let mut cache = storage.redacted_nodes().lock();
     // Deletions are not tracked: start again when most entries are of deleted Nodes.
     if cache.len() > 2 * nodes {
         cache.clear();

@@ -25,7 +25,7 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
         return Box::pin(gateway_config::answer(app, call)).await;
     }
     if images::is_ours(&call.info.path) {
-        return Box::pin(images::answer(app, call)).await;
+        return Box::pin(images::answer(&app.images, call)).await;
     }
     if secret_changes::is_ours(&call.info) {
         return Box::pin(secret_changes::answer(app, call)).await;
@@ -76,7 +76,7 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
         return crate::sleep::answer(&app.registry, call).await;
     }
     if call.info.path == skiff_protocol::endpoints::PATH {
-        return crate::endpoints::answer(app, call).await;
+        return crate::endpoints::answer(&app.endpoints, call).await;
     }
     if volume_backups::is_ours(&call.info) {
         return volume_backups::answer(app, call).await;

@@ -11,19 +11,23 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-pub use crate::listener::timeouts::Timeouts;
+pub use crate::connection::timeouts::Timeouts;
 use crate::{
     Config,
     aggregation::{self, Aggregator, Extensions},
     app::{App, PerCatalog},
     audit,
+    budget::{Budgets, relayed::RelayedReads},
+    connection::shards::Shards,
     conversion::WebhookConverter,
     dialer::Dialer,
-    filters::authn::TokenCache,
-    listener::{self, shards::Shards},
+    endpoints,
+    images::{self, ImageService},
+    listener,
     oidc::{self, Oidc},
     registry::{self, Registry},
     storage::{Codec, KeyError, Storage},
+    token_cache::TokenCache,
     usage::Usage,
 };
 
@@ -82,7 +86,12 @@ impl Server {
         let stop = tasks.stop_token();
         let dialer = Arc::new(Dialer::new(config.members.as_ref(), stop.clone()));
         storage.set_converter(Arc::new(WebhookConverter(dialer.clone())));
-        let registry = Registry::new(storage, dialer.clone(), config.service_cidr, config.node_ports);
+        let registry = Registry::new(
+            storage.clone(),
+            dialer.clone(),
+            config.service_cidr,
+            config.node_ports,
+        );
         let connections = TaskTracker::new();
         let dropped = CancellationToken::new();
         let _shards = dropped.clone().drop_guard();
@@ -93,26 +102,30 @@ impl Server {
         }
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let (aggregator, join) = (Arc::<Aggregator>::default(), config.join.clone());
+        let is_aggregated = {
+            let (aggregator, storage) = (aggregator.clone(), storage.clone());
+            move |group: &str| aggregator.has_group(&storage, group)
+        };
         let usage = Arc::new(Usage::new(
-            (*registry).clone(),
-            aggregator.clone(),
+            storage.clone(),
+            is_aggregated,
             &dialer,
             &config.disabled,
         ));
         let extensions = Extensions {
             usage: usage.clone(),
             aggregator: aggregator.clone(),
-            storage: (*registry).clone(),
+            storage: storage.clone(),
             dialer: dialer.clone(),
         };
         let gateway_feed = Arc::default();
         let app = Arc::new(App {
-            endpoints: Default::default(),
+            endpoints: endpoints::Hub::new(storage.clone(), stop.clone()),
             gateway_feed: Arc::clone(&gateway_feed),
             registry: registry.clone(),
             tokens: TokenCache::default(),
             flow: Arc::default(),
-            budgets: crate::budget::Budgets::new(crate::listener::connection_share()),
+            budgets: Budgets::new(listener::connection_share()),
             oidc: oidc.clone(),
             dialer: dialer.clone(),
             aggregator: aggregator.clone(),
@@ -123,17 +136,14 @@ impl Server {
             join: config.join,
             members: config.members,
             // The leader counts them among this member's connections, and Raft's must still fit.
-            relayed_reads: crate::handlers::stream::leader::RelayedReads::new(
-                listener::connection_share() / 2,
-            ),
+            relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: config
                 .audit
                 .as_ref()
                 .map(|config| audit::Audit::open(config, &tasks))
                 .transpose()?
                 .map(Arc::new),
-            exposes_registry: config.exposes_registry,
-            unreachable_holders: Default::default(),
+            images: ImageService::new(storage, dialer.clone(), config.exposes_registry),
             stop: stop.clone(),
             shards: Shards::start(&dropped).map_err(StartError::Threads)?,
             timeouts: config.timeouts,
@@ -176,7 +186,7 @@ impl Server {
                     aggregation::monitor(aggregator, background.clone(), dialer.clone(), probes),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
                     Box::pin(registry::built_in::keep(&background, &disabled)),
-                    Box::pin(crate::images::maintain(app)),
+                    Box::pin(images::maintain(&app.images)),
                     dialer.reap()
                 );
             }),

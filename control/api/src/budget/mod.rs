@@ -6,8 +6,8 @@
 //! A [`Reservation`] is granted while its pool is not full, so a pool holds at most its limit plus one request, and no request is too
 //! large to run. The pools are separate, so that a large list on a slow link delays no write and no watch.
 
-pub(crate) mod backlog;
 pub(crate) mod parsed;
+pub(crate) mod relayed;
 
 use std::{
     collections::HashMap,
@@ -287,7 +287,7 @@ impl Reservation {
         self.amount
     }
 
-    fn is_pool_full(&self) -> bool {
+    pub(crate) fn is_pool_full(&self) -> bool {
         self.account.as_ref().is_some_and(|account| account.is_full())
     }
 }
@@ -299,12 +299,12 @@ impl Drop for Reservation {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use futures::{FutureExt as _, future::join_all};
 
     use super::*;
 
-    pub(super) fn budget(budgets: &Arc<Budgets>, name: &str) -> Budget {
+    pub(crate) fn budget(budgets: &Arc<Budgets>, name: &str) -> Budget {
         budgets.of(&Arc::new(User::authenticated(name, &[])))
     }
 

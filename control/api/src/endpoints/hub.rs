@@ -16,9 +16,12 @@ use tokio_util::sync::CancellationToken;
 use super::index::{Inbox, Index, StreamId};
 use crate::storage::Storage;
 
-/// Sends commands to the task that maintains the endpoint index.
-#[derive(Default)]
-pub(crate) struct Hub(Mutex<Option<Commands>>);
+/// The endpoint service. Sends commands to the task that maintains the endpoint index.
+pub(crate) struct Hub {
+    pub(super) storage: Storage,
+    stop: CancellationToken,
+    commands: Mutex<Option<Commands>>,
+}
 
 /// Each open request has one command at most.
 type Commands = mpsc::UnboundedSender<Command>;
@@ -41,23 +44,25 @@ impl Drop for Subscriber {
 }
 
 impl Hub {
+    pub(crate) fn new(storage: Storage, stop: CancellationToken) -> Self {
+        Self {
+            storage,
+            stop,
+            commands: Mutex::default(),
+        }
+    }
+
     /// The first batch reflects everything that the store had applied at the call. Returns `None` if the task ends meanwhile.
-    pub(super) async fn subscribe(
-        &self,
-        storage: &Storage,
-        stop: &CancellationToken,
-        node: &str,
-        subscription: Subscription,
-    ) -> Option<Subscriber> {
+    pub(super) async fn subscribe(&self, node: &str, subscription: Subscription) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();
-            let task = log_end(run(storage.clone(), sender.clone(), commands));
-            tokio::spawn(stop.clone().run_until_cancelled_owned(task));
+            let task = log_end(run(self.storage.clone(), sender.clone(), commands));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(task));
             sender
         };
         let (reply, subscriber) = oneshot::channel();
         {
-            let mut hub = self.0.lock();
+            let mut hub = self.commands.lock();
             hub.take_if(|hub| hub.is_closed());
             hub.get_or_insert_with(start)
                 .send(Command::Join(node.to_owned(), subscription, reply))

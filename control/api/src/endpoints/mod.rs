@@ -19,7 +19,6 @@ use tokio::time::timeout;
 
 pub(crate) use self::hub::Hub;
 use crate::{
-    app::App,
     request::{Call, body},
     response::{self, Body},
     status::Status,
@@ -33,7 +32,7 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// Starts a stream.
-pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
+pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Status> {
     let Some(node) = call.user.node() else {
         return Err(Status::new(
             403,
@@ -46,15 +45,12 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     }
     let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
-    let (store, barrier) = (app.registry.store().clone(), app.registry.fresh(None));
+    let (store, barrier) = (hub.storage.store().clone(), hub.storage.fresh(None));
     match subscription.revision {
         Some(seen) if seen <= store.revision() => _ = timeout(BARRIER_TIMEOUT, barrier).await,
         _ => barrier.await?,
     }
-    let subscriber = app
-        .endpoints
-        .subscribe(&app.registry, &app.stop, node, subscription)
-        .await;
+    let subscriber = hub.subscribe(node, subscription).await;
     let subscriber = subscriber.ok_or_else(|| Status::unavailable("the store cannot be watched"))?;
     let batches = stream::unfold(subscriber, async |mut subscriber| {
         let batch = timeout(HEARTBEAT, subscriber.inbox.next())

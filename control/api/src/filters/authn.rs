@@ -1,91 +1,17 @@
 //! Authentication by client certificate, by bearer token or as anonymous, followed by impersonation.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
-use parking_lot::Mutex;
-use skiff_auth::{Attributes, User, token::Verified};
-use skiff_tasks::shares::Cache;
+use skiff_auth::{Attributes, User};
 
 use crate::{
     app::App,
     request::subprotocols,
     status::Status,
-    storage::authz,
-    storage::{Storage, meta},
+    storage::{Storage, authz},
 };
-
-/// Caches tokens with a verified signature, because verifying costs more than the rest of a small request. The key is the whole token: hashing
-/// it would cost a tenth of such a request.
-pub(crate) struct TokenCache {
-    known: Mutex<Cache<Box<[u8]>, Arc<Verified>>>,
-}
-
-impl Default for TokenCache {
-    fn default() -> Self {
-        Self {
-            known: Mutex::new(Cache::new(MAX_CACHED_TOKENS, TOKEN_IDLE_TIME)),
-        }
-    }
-}
-
-/// The capacity of the token cache.
-const MAX_CACHED_TOKENS: usize = 4096;
-/// A token that is not used for this long may be evicted by any tenant.
-const TOKEN_IDLE_TIME: Duration = Duration::from_secs(600);
-
-impl TokenCache {
-    /// Verifies a token's signature and validity period, and that its bound objects still exist.
-    pub(crate) async fn verify(&self, storage: &Storage, token: &[u8]) -> Result<Arc<Verified>, Status> {
-        let now = meta::now();
-        let known = self.known.lock().get(token).cloned();
-        let still = |v: &Arc<Verified>| v.expires_at > now && storage.tokens().has_key(&v.key_id);
-        let verified = match known.filter(still) {
-            Some(verified) => verified,
-            None => {
-                let text = std::str::from_utf8(token).map_err(|_| Status::unauthorized())?;
-                let verified = storage.tokens().verify(text, now).map_err(|error| {
-                    tracing::debug!(%error, "a token was refused");
-                    Status::unauthorized()
-                })?;
-                let verified = Arc::new(verified);
-                let tenant = crate::budget::tenant(&verified.user);
-                self.known.lock().insert(tenant, token.into(), verified.clone());
-                verified
-            }
-        };
-        if !bound_objects_exist(storage, &verified) {
-            // Another member may have just created the object.
-            storage.fresh(None).await?;
-            if !bound_objects_exist(storage, &verified) {
-                tracing::debug!(user = verified.user.name, "what a token is bound to is gone");
-                return Err(Status::unauthorized());
-            }
-        }
-        Ok(verified)
-    }
-}
-
-/// Whether the service account, and the pod, secret or node that a token is bound to, exist with the same uid. The node in a pod-bound token is
-/// only informational.
-fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
-    let request = &verified.request;
-    let check = |plural: &str, namespace: &str, name: &str, uid: &str| {
-        let found = storage.peek("", plural, namespace, name);
-        found.is_some_and(|object| uid.is_empty() || meta::uid(&object) == uid)
-    };
-    let bound = |plural: &str, namespace: &str, to: &Option<(String, String)>| {
-        to.as_ref()
-            .is_none_or(|(name, uid)| check(plural, namespace, name, uid))
-    };
-    let namespace = &request.namespace;
-    let (account, uid) = (&request.service_account, &request.service_account_uid);
-    check("serviceaccounts", namespace, account, uid)
-        && bound("pods", namespace, &request.pod)
-        && bound("secrets", namespace, &request.secret)
-        && (request.pod.is_some() || bound("nodes", "", &request.node))
-}
 
 /// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
 /// A malformed one becomes an empty token, which fails unless the client has a certificate.
@@ -129,7 +55,7 @@ pub(crate) async fn authenticate(
     let verified = match app.tokens.verify(storage, token).await {
         Ok(verified) => verified,
         Err(status) => {
-            let user = id_token(app, token).await.ok_or(status)?;
+            let user = app.verify_id_token(token).await.ok_or(status)?;
             return user.map(Arc::new).map_err(|error| {
                 tracing::debug!(error, "an ID token was refused");
                 Status::unauthorized()
@@ -140,12 +66,6 @@ pub(crate) async fn authenticate(
         return Err(Status::unauthorized());
     }
     Ok(verified.user.clone())
-}
-
-/// The user of an OpenID Connect token, or the reason for a refusal; `None` for any other token.
-pub(crate) async fn id_token(app: &App, token: &[u8]) -> Option<Result<User, String>> {
-    // Boxed, or every request's future would have room for it.
-    Box::pin(app.oidc.as_ref()?.verify(token)).await
 }
 
 /// Returns the effective user after `Impersonate-*`.

@@ -1,6 +1,6 @@
 //! The filters that every request passes before the router: audit, authentication, impersonation, authorization and flow control.
 
-pub(crate) mod authn;
+mod authn;
 mod authz;
 mod peer;
 
@@ -22,10 +22,10 @@ pub(crate) use peer::Peer;
 use crate::{
     app::App,
     audit::Trail,
-    budget::{Pool, backlog},
+    budget::Pool,
+    connection::{backlog, timeouts::Hold},
     handlers::{join, members, stream::leader},
     images,
-    listener::timeouts::Hold,
     members::{Certificate, Revocation},
     request::{
         Call, RequestInfo, Warnings,
@@ -202,7 +202,7 @@ async fn admit(
         request.extensions_mut().insert(revocation);
     }
     let member = peer.member(app);
-    images::prepare(app, &info.path, peer.address.ip(), request.headers_mut())?;
+    images::prepare(&app.images, &info.path, peer.address.ip(), request.headers_mut())?;
     authn::take_websocket_token(request.headers_mut());
     let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
     record_user(&user.name);
@@ -222,7 +222,7 @@ async fn admit(
     // A joining node has no identity yet: the join token in the body authenticates it.
     let is_open = join::is_open(&info) || members::is_open(&info);
     if images::is_ours(&info.path) {
-        images::authorize(app, &user, &request)?;
+        images::authorize(&app.images, &user, &request)?;
     } else if !is_open {
         authz::authorize(app, &user, &info, member)?;
     }

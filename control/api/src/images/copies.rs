@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -13,10 +12,11 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
+    ImageService,
     catalog::{self, Image, Record as _, Trash},
     holders::{self, MAX_TRIED, ask},
 };
-use crate::{app::App, status::Status};
+use crate::status::Status;
 
 const WANTED: usize = 2;
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,33 +26,36 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the ready nodes with a whole copy.
-pub(super) fn available(app: &App, image: &Image) -> Vec<String> {
+pub(super) fn available(service: &ImageService, image: &Image) -> Vec<String> {
     let copies = image
         .copies
         .iter()
-        .filter(|(node, is_whole)| **is_whole && holders::is_ready(app, node));
+        .filter(|(node, is_whole)| **is_whole && holders::is_ready(service, node));
     copies.map(|(node, _)| node.clone()).collect()
 }
 
 /// Returns the nodes where any of these images is available, best first.
-pub(super) fn holders_of<'a>(app: &App, images: impl IntoIterator<Item = &'a Image>) -> Vec<String> {
+pub(super) fn holders_of<'a>(
+    service: &ImageService,
+    images: impl IntoIterator<Item = &'a Image>,
+) -> Vec<String> {
     let mut nodes: Vec<_> = images
         .into_iter()
-        .flat_map(|image| available(app, image))
+        .flat_map(|image| available(service, image))
         .collect();
-    nodes.sort_by_cached_key(|node| (app.unreachable_holders.contains(node), node.clone()));
+    nodes.sort_by_cached_key(|node| (service.unreachable.contains(node), node.clone()));
     nodes.dedup();
     nodes
 }
 
-pub(super) fn is_at_risk(app: &App, image: &Image) -> bool {
-    !image.is_dangling() && available(app, image).len() < holders::node_count(app).clamp(1, WANTED)
+pub(super) fn is_at_risk(service: &ImageService, image: &Image) -> bool {
+    !image.is_dangling() && available(service, image).len() < holders::node_count(service).clamp(1, WANTED)
 }
 
 /// Pins an image on one more node, and returns that node. It tries even without a source: a renamed node still has the blobs.
-pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
-    let sources = available(app, image);
-    let mut targets = holders::candidates(app).ok()?;
+pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String> {
+    let sources = available(service, image);
+    let mut targets = holders::candidates(service).ok()?;
     targets.retain(|node| !sources.contains(node));
     let pin = Pin {
         blobs: image.blobs.iter().cloned().collect(),
@@ -60,7 +63,7 @@ pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
     };
     let path = format!("/images/pins/{}", image.pin);
     for node in targets.into_iter().take(MAX_TRIED) {
-        match ask(app, &node, (Method::PUT, &path), &pin, COPY_TIMEOUT).await {
+        match ask(service, &node, (Method::PUT, &path), &pin, COPY_TIMEOUT).await {
             Ok(()) => return Some(node),
             Err(error) => warn!(%error, node, digest = image.digest, "cannot copy an image"),
         }
@@ -69,9 +72,9 @@ pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
 }
 
 /// Repairs the copies while this member leads. It has no timer in a cluster without images.
-pub(crate) async fn maintain(app: Arc<App>) {
-    let (store, at_risk) = (app.registry.store(), Gauge::<i64>::default());
-    app.registry.register_metrics(|metrics| {
+pub(crate) async fn maintain(service: &ImageService) {
+    let (store, at_risk) = (service.storage.store(), Gauge::<i64>::default());
+    service.storage.register_metrics(|metrics| {
         let help = "Cluster images with too few copies on ready nodes; 0 on followers";
         metrics.register("skiff_images_at_risk", help, at_risk.clone());
     });
@@ -92,10 +95,10 @@ pub(crate) async fn maintain(app: Arc<App>) {
             if audited.elapsed() >= AUDIT_INTERVAL {
                 audited = Instant::now();
                 failed.clear();
-                audit(&app).await?;
-                empty_trash(&app).await?;
+                audit(service).await?;
+                empty_trash(service).await?;
             }
-            repair(&app, &at_risk, &mut failed).await
+            repair(service, &at_risk, &mut failed).await
         };
         if let Err(error) = pass.await {
             warn!(%error, "cannot check the copies of cluster images");
@@ -104,21 +107,25 @@ pub(crate) async fn maintain(app: Arc<App>) {
 }
 
 /// Copies the images at risk. `failed` has the attempts not to repeat, each with the number of nodes that were ready.
-async fn repair(app: &App, at_risk: &Gauge, failed: &mut BTreeSet<(String, usize)>) -> Result<(), Status> {
-    let mut images = catalog::images(app.registry.store())?;
-    images.retain(|image| is_at_risk(app, image));
+async fn repair(
+    service: &ImageService,
+    at_risk: &Gauge,
+    failed: &mut BTreeSet<(String, usize)>,
+) -> Result<(), Status> {
+    let mut images = catalog::images(service.storage.store())?;
+    images.retain(|image| is_at_risk(service, image));
     at_risk.set(images.len() as i64);
     if images.is_empty() {
         return Ok(());
     }
-    let ready = holders::candidates(app)?.len();
+    let ready = holders::candidates(service)?.len();
     for image in images {
         let attempt = (image.pin.clone(), ready);
         if failed.contains(&attempt) {
             continue;
         }
-        if let Some(node) = add(app, &image).await {
-            note(app, &image, &node, true).await?;
+        if let Some(node) = add(service, &image).await {
+            note(service, &image, &node, true).await?;
             info!(node, digest = image.digest, "copied an image");
         } else {
             failed.insert(attempt);
@@ -128,8 +135,8 @@ async fn repair(app: &App, at_risk: &Gauge, failed: &mut BTreeSet<(String, usize
 }
 
 /// Records the state of a copy, unless the image has changed.
-async fn note(app: &App, seen: &Image, node: &str, is_whole: bool) -> Result<(), Status> {
-    catalog::update(app.registry.store(), |edit| {
+async fn note(service: &ImageService, seen: &Image, node: &str, is_whole: bool) -> Result<(), Status> {
+    catalog::update(service.storage.store(), |edit| {
         let current = edit.get::<Image>(&seen.digest)?;
         let Some(mut image) = current.filter(|image| image.pin == seen.pin && image.blobs == seen.blobs)
         else {
@@ -137,8 +144,8 @@ async fn note(app: &App, seen: &Image, node: &str, is_whole: bool) -> Result<(),
         };
         image.copies.insert(node.into(), is_whole);
         // A deleted Node may come back with the last copy.
-        if available(app, &image).len() >= WANTED {
-            image.copies.retain(|node, _| holders::exists(app, node));
+        if available(service, &image).len() >= WANTED {
+            image.copies.retain(|node, _| holders::exists(service, node));
         }
         edit.put(&image.digest, &image)
     })
@@ -146,15 +153,20 @@ async fn note(app: &App, seen: &Image, node: &str, is_whole: bool) -> Result<(),
 }
 
 /// Compares the records with the holders' pins: a machine may have been replaced under its name.
-async fn audit(app: &App) -> Result<(), Status> {
-    let images = catalog::images(app.registry.store())?;
+async fn audit(service: &ImageService) -> Result<(), Status> {
+    let images = catalog::images(service.storage.store())?;
     let nodes: BTreeSet<_> = images.iter().flat_map(|image| image.copies.keys()).collect();
     for node in nodes {
-        if !holders::is_ready(app, node) {
+        if !holders::is_ready(service, node) {
             continue;
         }
-        let pins =
-            ask::<BTreeMap<String, usize>>(app, node, (Method::GET, "/images/pins"), &(), REQUEST_TIMEOUT);
+        let pins = ask::<BTreeMap<String, usize>>(
+            service,
+            node,
+            (Method::GET, "/images/pins"),
+            &(),
+            REQUEST_TIMEOUT,
+        );
         let Ok(pins) = pins.await else { continue };
         for image in &images {
             let is_whole = pins
@@ -167,7 +179,7 @@ async fn audit(app: &App) -> Result<(), Status> {
                     is_whole,
                     "a node's copy of an image has changed"
                 );
-                note(app, image, node, is_whole).await?;
+                note(service, image, node, is_whole).await?;
             }
         }
     }
@@ -175,8 +187,8 @@ async fn audit(app: &App) -> Result<(), Status> {
 }
 
 /// Unpins deleted images on the nodes that answer, and returns the bytes freed.
-pub(super) async fn empty_trash(app: &App) -> Result<u64, Status> {
-    let (store, mut freed) = (app.registry.store(), 0);
+pub(super) async fn empty_trash(service: &ImageService) -> Result<u64, Status> {
+    let (store, mut freed) = (service.storage.store(), 0);
     let trash = catalog::list::<Trash>(store, "")?;
     let mut pins = BTreeMap::<_, Vec<_>>::new();
     for (pin, Trash(nodes)) in &trash {
@@ -186,9 +198,9 @@ pub(super) async fn empty_trash(app: &App) -> Result<u64, Status> {
     }
     let mut pending = BTreeSet::new();
     for (node, pins) in pins {
-        if holders::is_ready(app, node)
+        if holders::is_ready(service, node)
             && let Ok(bytes) = ask::<u64>(
-                app,
+                service,
                 node,
                 (Method::DELETE, "/images/pins"),
                 &pins,
@@ -197,7 +209,7 @@ pub(super) async fn empty_trash(app: &App) -> Result<u64, Status> {
             .await
         {
             freed = bytes.saturating_add(freed);
-        } else if holders::exists(app, node) {
+        } else if holders::exists(service, node) {
             pending.insert(node.clone());
         }
     }

@@ -8,6 +8,7 @@ use serde_json::json;
 use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER};
 
 use super::{
+    ImageService,
     catalog::{self, Name},
     copies,
     holders::{self, Link, MAX_TRIED},
@@ -15,7 +16,6 @@ use super::{
     route::{self, Operation},
 };
 use crate::{
-    app::App,
     budget,
     request::{Call, body},
     response::{self, Body},
@@ -27,22 +27,22 @@ const BLOB_TYPE: &str = "application/octet-stream";
 const DIGEST_HEADER: &str = "docker-content-digest";
 
 pub(super) async fn answer(
-    app: &App,
+    service: &ImageService,
     call: Call,
     repository: &str,
     operation: Operation,
 ) -> Result<Response<Body>, Status> {
     let user = budget::tenant(&call.user).to_owned();
     match operation {
-        Operation::Tags => tags(app, &call, repository).await,
+        Operation::Tags => tags(service, &call, repository).await,
         Operation::ReadManifest(name) => {
-            app.registry.fresh(None).await?;
-            let image = catalog::lookup(app.registry.store(), &name)?.and_then(|(_, image)| image);
+            service.storage.fresh(None).await?;
+            let image = catalog::lookup(service.storage.store(), &name)?.and_then(|(_, image)| image);
             let image = image.ok_or_else(|| remove::unknown(&name))?;
             read(
-                app,
+                service,
                 &call,
-                copies::holders_of(app, [&image]),
+                copies::holders_of(service, [&image]),
                 &image.digest,
                 &image.media_type,
             )
@@ -51,7 +51,7 @@ pub(super) async fn answer(
         Operation::PutManifest(name) => {
             let (head, manifest) = call.request.into_parts();
             let image = push::put(
-                app,
+                service,
                 &user,
                 &name,
                 body::read(manifest).await?,
@@ -59,27 +59,34 @@ pub(super) async fn answer(
             )
             .await?;
             let created = created(&call.info.path, "/manifests/", &image.digest)
-                .header(OUTDATED_HEADER, holders::count_outdated(app)?);
-            empty(created.header(NODES_HEADER, copies::available(app, &image).join(",")))
+                .header(OUTDATED_HEADER, holders::count_outdated(service)?);
+            empty(created.header(NODES_HEADER, copies::available(service, &image).join(",")))
         }
         Operation::DeleteManifest(name) => {
-            remove::name(app, &name).await?;
+            remove::name(service, &name).await?;
             empty(Response::builder().status(202))
         }
         Operation::ReadBlob(digest) => {
             // The best node also has the uploads that no manifest refers to yet.
-            let best = Link::to_best(app, &user).await?.node;
-            if let Ok(found) = read(app, &call, vec![best], &digest, BLOB_TYPE).await {
+            let best = Link::to_best(service, &user).await?.node;
+            if let Ok(found) = read(service, &call, vec![best], &digest, BLOB_TYPE).await {
                 return Ok(found);
             }
-            let images = catalog::images(app.registry.store())?;
+            let images = catalog::images(service.storage.store())?;
             let having = images
                 .iter()
                 .filter(|image| image.blobs.iter().any(|blob| blob.digest == digest));
-            read(app, &call, copies::holders_of(app, having), &digest, BLOB_TYPE).await
+            read(
+                service,
+                &call,
+                copies::holders_of(service, having),
+                &digest,
+                BLOB_TYPE,
+            )
+            .await
         }
         Operation::StartUpload => {
-            let mut link = Link::to_best(app, &user).await?;
+            let mut link = Link::to_best(service, &user).await?;
             if let Some(digest) = call.query.get("mount").map(route::digest).transpose()?
                 && link
                     .send(Method::HEAD, &format!("/images/pushed/{digest}/0"), Body::empty())
@@ -90,7 +97,7 @@ pub(super) async fn answer(
             }
             upload(call, link, &meta::new_uid()).await
         }
-        Operation::Upload { node, id } => upload(call, Link::open(app, &node, &user).await?, &id).await,
+        Operation::Upload { node, id } => upload(call, Link::open(service, &node, &user).await?, &id).await,
     }
 }
 
@@ -108,10 +115,10 @@ fn created(path: &str, kind: &str, digest: &str) -> Builder {
     response.header(header::LOCATION, location(path, kind, digest))
 }
 
-async fn tags(app: &App, call: &Call, repository: &str) -> Result<Response<Body>, Status> {
-    app.registry.fresh(None).await?;
+async fn tags(service: &ImageService, call: &Call, repository: &str) -> Result<Response<Body>, Status> {
+    service.storage.fresh(None).await?;
     let prefix = format!("{repository}:");
-    let names = catalog::list::<Name>(app.registry.store(), &prefix)?;
+    let names = catalog::list::<Name>(service.storage.store(), &prefix)?;
     let tags = names
         .iter()
         .filter(|(_, record)| record.digest.is_some())
@@ -126,7 +133,7 @@ async fn tags(app: &App, call: &Call, repository: &str) -> Result<Response<Body>
 
 /// Answers GET or HEAD from the first of `nodes` that has the blob.
 async fn read(
-    app: &App,
+    service: &ImageService,
     call: &Call,
     nodes: Vec<String>,
     digest: &str,
@@ -134,7 +141,7 @@ async fn read(
 ) -> Result<Response<Body>, Status> {
     let path = format!("/images/pushed/{digest}/0");
     for node in nodes.iter().take(MAX_TRIED) {
-        let mut link = match Link::open(app, node, budget::tenant(&call.user)).await {
+        let mut link = match Link::open(service, node, budget::tenant(&call.user)).await {
             Err(status) if status.code != 429 => continue,
             link => link?,
         };

@@ -14,9 +14,8 @@ use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_store::key;
 use tokio::time::{Instant, timeout};
 
-use super::{catalog, push::sha256};
+use super::{ImageService, catalog, push::sha256};
 use crate::{
-    app::App,
     dialer::{Holder, unreachable},
     response::Body,
     status::Status,
@@ -37,7 +36,7 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The nodes that did not answer lately. They stay Ready for a while, and each request would wait for them.
 #[derive(Default)]
-pub(crate) struct Unreachable(Mutex<HashMap<String, Instant>>);
+pub(super) struct Unreachable(Mutex<HashMap<String, Instant>>);
 
 impl Unreachable {
     fn note(&self, node: &str, has_failed: bool) {
@@ -59,35 +58,38 @@ fn has_condition(node: &Value, kind: &str, status: &str) -> bool {
     conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
 }
 
-pub(super) fn exists(app: &App, node: &str) -> bool {
-    app.registry
+pub(super) fn exists(service: &ImageService, node: &str) -> bool {
+    service
+        .storage
         .store()
         .get(&key::object("", "nodes", "", node))
         .is_some()
 }
 
-pub(super) fn is_ready(app: &App, node: &str) -> bool {
-    app.registry
+pub(super) fn is_ready(service: &ImageService, node: &str) -> bool {
+    service
+        .storage
         .peek("", "nodes", "", node)
         .is_some_and(|node| has_condition(&node, "Ready", "True"))
 }
 
 /// Whether a node is deleted or silent. One that is not ready yet may already pull.
-pub(super) fn is_lost(app: &App, node: &str) -> bool {
-    app.registry
+pub(super) fn is_lost(service: &ImageService, node: &str) -> bool {
+    service
+        .storage
         .peek("", "nodes", "", node)
         .is_none_or(|node| has_condition(&node, "Ready", "Unknown"))
 }
 
-pub(super) fn node_count(app: &App) -> usize {
-    app.registry.store().count(&key::prefix("", "nodes", None))
+pub(super) fn node_count(service: &ImageService) -> usize {
+    service.storage.store().count(&key::prefix("", "nodes", None))
 }
 
-fn nodes(app: &App) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
-    let entries = catalog::entries(app.registry.store(), key::prefix("", "nodes", None))?;
+fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
+    let entries = catalog::entries(service.storage.store(), key::prefix("", "nodes", None))?;
     Ok(entries
         .into_iter()
-        .filter_map(|entry| app.registry.parse(&entry).ok()))
+        .filter_map(|entry| service.storage.parse(&entry).ok()))
 }
 
 /// Whether a node runs a release without cluster images. The binary of 0.2.0 reports `0.2.0-dev`.
@@ -98,18 +100,18 @@ fn is_outdated(node: &Value) -> bool {
     )
 }
 
-pub(super) fn count_outdated(app: &App) -> Result<usize, Status> {
-    Ok(nodes(app)?.filter(|node| is_outdated(node)).count())
+pub(super) fn count_outdated(service: &ImageService) -> Result<usize, Status> {
+    Ok(nodes(service)?.filter(|node| is_outdated(node)).count())
 }
 
 /// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers are.
-pub(super) fn candidates(app: &App) -> Result<Vec<String>, Status> {
-    let mut nodes: Vec<_> = nodes(app)?
+pub(super) fn candidates(service: &ImageService) -> Result<Vec<String>, Status> {
+    let mut nodes: Vec<_> = nodes(service)?
         .filter(|node| has_condition(node, "Ready", "True") && !is_outdated(node))
         .collect();
     nodes.sort_by_cached_key(|node| {
         (
-            app.unreachable_holders.contains(meta::name(node)),
+            service.unreachable.contains(meta::name(node)),
             has_condition(node, "DiskPressure", "True"),
             node["spec"]["unschedulable"] == true,
             meta::text(node, "metadata.creationTimestamp").to_owned(),
@@ -129,9 +131,12 @@ pub(super) struct Link<'a> {
 
 impl<'a> Link<'a> {
     /// Connects within the share of `user`, which is empty for the server's own work.
-    pub async fn open(app: &'a App, node: &str, user: &str) -> Result<Self, Status> {
+    pub async fn open(service: &'a ImageService, node: &str, user: &str) -> Result<Self, Status> {
         let connect = async {
-            let stream = app.dialer.node_for(node, &Holder::Transfers(user.into())).await?;
+            let stream = service
+                .dialer
+                .node_for(node, &Holder::Transfers(user.into()))
+                .await?;
             upgrade(stream)
                 .await
                 .map_err(|error| failed(node, &error))?
@@ -140,10 +145,11 @@ impl<'a> Link<'a> {
         let sender = timeout(CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or_else(|late| Err(failed(node, &late)));
-        app.unreachable_holders
+        service
+            .unreachable
             .note(node, sender.as_ref().is_err_and(|status| status.code != 429));
         Ok(Self {
-            unreachable: &app.unreachable_holders,
+            unreachable: &service.unreachable,
             node: node.into(),
             tenant: sha256(user.as_bytes()),
             sender: sender?,
@@ -151,12 +157,12 @@ impl<'a> Link<'a> {
     }
 
     /// Connects to the best node that answers.
-    pub async fn to_best(app: &'a App, user: &str) -> Result<Self, Status> {
+    pub async fn to_best(service: &'a ImageService, user: &str) -> Result<Self, Status> {
         let deadline = Instant::now() + TUNNEL_GRACE;
         loop {
             let mut failure = None;
-            for node in candidates(app)?.iter().take(MAX_TRIED) {
-                match Self::open(app, node, user).await {
+            for node in candidates(service)?.iter().take(MAX_TRIED) {
+                match Self::open(service, node, user).await {
                     Err(status) if status.code != 429 => failure = failure.or(Some(status.message)),
                     result => return result,
                 }
@@ -224,14 +230,14 @@ impl<'a> Link<'a> {
 
 /// Makes one request of the server's own, with a JSON body.
 pub(super) async fn ask<T: DeserializeOwned>(
-    app: &App,
+    service: &ImageService,
     node: &str,
     (method, path): (Method, &str),
     body: &impl Serialize,
     limit: Duration,
 ) -> Result<T, Status> {
     let body = Body::full(serde_json::to_vec(body).map_err(Status::internal)?);
-    let mut link = Link::open(app, node, "").await?;
+    let mut link = Link::open(service, node, "").await?;
     timeout(limit, link.call(method, path, body))
         .await
         .map_err(|late| failed(node, &late))?

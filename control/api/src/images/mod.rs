@@ -10,45 +10,70 @@ mod remove;
 mod route;
 mod sources;
 
+use std::sync::Arc;
+
 use http::Response;
 use rand::seq::SliceRandom as _;
 use skiff_protocol::image::{Listed, Resolution};
 
-use self::route::Route;
 pub(crate) use self::{
     copies::maintain,
     distribution::failure,
-    holders::Unreachable,
     route::{authorize, is_distribution, is_ours, prepare},
 };
+use self::{holders::Unreachable, route::Route};
 use crate::{
-    app::App,
+    dialer::Dialer,
     request::Call,
     response::{Body, json},
     status::Status,
+    storage::Storage,
 };
 
-/// Answers an authorized request.
-pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
-    match Route::parse(&call.request)? {
-        Route::Ping => json(&serde_json::json!({})),
-        Route::Repository(repository, operation) => {
-            distribution::answer(app, call, &repository, operation).await
-        }
-        Route::List => json(&list(app).await?),
-        Route::Prune => json(&remove::prune(app, call.query.flag("all")).await?),
-        Route::Resolve(name) => json(&resolve(app, &name).await?),
-        Route::Similar(name) => json(&catalog::with_suffix(app.registry.store(), &format!("/{name}"))?),
-        Route::Enlist(blob) => {
-            let node = call.user.node().ok_or_else(Status::no_such_path)?;
-            json(&sources::enlist(app, &blob, node, call.query.get("failed")).await?)
+/// The state of the image service.
+pub(crate) struct ImageService {
+    storage: Storage,
+    dialer: Arc<Dialer>,
+    unreachable: Unreachable,
+    /// Whether the distribution API answers other machines.
+    is_exposed: bool,
+}
+
+impl ImageService {
+    pub(crate) fn new(storage: Storage, dialer: Arc<Dialer>, is_exposed: bool) -> Self {
+        Self {
+            storage,
+            dialer,
+            unreachable: Unreachable::default(),
+            is_exposed,
         }
     }
 }
 
-async fn resolve(app: &App, name: &str) -> Result<Resolution, Status> {
-    let store = app.registry.store();
-    app.registry.fresh(None).await?;
+/// Answers an authorized request.
+pub(crate) async fn answer(service: &ImageService, call: Call) -> Result<Response<Body>, Status> {
+    match Route::parse(&call.request)? {
+        Route::Ping => json(&serde_json::json!({})),
+        Route::Repository(repository, operation) => {
+            distribution::answer(service, call, &repository, operation).await
+        }
+        Route::List => json(&list(service).await?),
+        Route::Prune => json(&remove::prune(service, call.query.flag("all")).await?),
+        Route::Resolve(name) => json(&resolve(service, &name).await?),
+        Route::Similar(name) => json(&catalog::with_suffix(
+            service.storage.store(),
+            &format!("/{name}"),
+        )?),
+        Route::Enlist(blob) => {
+            let node = call.user.node().ok_or_else(Status::no_such_path)?;
+            json(&sources::enlist(service, &blob, node, call.query.get("failed")).await?)
+        }
+    }
+}
+
+async fn resolve(service: &ImageService, name: &str) -> Result<Resolution, Status> {
+    let store = service.storage.store();
+    service.storage.fresh(None).await?;
     let Some((name, image)) = catalog::lookup(store, name)? else {
         return Ok(Resolution::Unknown);
     };
@@ -58,7 +83,7 @@ async fn resolve(app: &App, name: &str) -> Result<Resolution, Status> {
     };
     let mut nodes: Vec<_> = image.copies.keys().cloned().collect();
     nodes.shuffle(&mut rand::rng());
-    nodes.sort_by_cached_key(|node| !(image.copies[node] && holders::is_ready(app, node)));
+    nodes.sort_by_cached_key(|node| !(image.copies[node] && holders::is_ready(service, node)));
     Ok(Resolution::Found {
         id: image.id,
         digest: image.digest,
@@ -67,9 +92,9 @@ async fn resolve(app: &App, name: &str) -> Result<Resolution, Status> {
     })
 }
 
-async fn list(app: &App) -> Result<Vec<Listed>, Status> {
-    app.registry.fresh(None).await?;
-    let images = catalog::images(app.registry.store())?;
+async fn list(service: &ImageService) -> Result<Vec<Listed>, Status> {
+    service.storage.fresh(None).await?;
+    let images = catalog::images(service.storage.store())?;
     let parts = catalog::parts(images.iter());
     let whole = images
         .iter()
@@ -83,8 +108,8 @@ async fn list(app: &App) -> Result<Vec<Listed>, Status> {
         },
         is_dangling: image.is_dangling(),
         size: image.blobs.iter().map(|blob| blob.size).sum(),
-        nodes: copies::available(app, image),
-        is_at_risk: copies::is_at_risk(app, image),
+        nodes: copies::available(service, image),
+        is_at_risk: copies::is_at_risk(service, image),
     });
     Ok(listed.collect())
 }

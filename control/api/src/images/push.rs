@@ -10,12 +10,13 @@ use skiff_protocol::image::{Blob, INDEX_TYPE, MANIFEST_TYPE, Pin, repository};
 use skiff_store::Store;
 
 use super::{
+    ImageService,
     catalog::{self, Edit, Image, Name},
     copies,
     holders::{self, Link, MAX_TRIED},
     route,
 };
-use crate::{app::App, response::Body, status::Status, storage::meta};
+use crate::{response::Body, status::Status, storage::meta};
 
 const MAX_BLOBS: usize = 4096;
 const MAX_NAMES: usize = 1024;
@@ -49,16 +50,16 @@ pub(super) fn sha256(bytes: &[u8]) -> String {
 
 /// Stores a manifest or an index under `name`.
 pub(super) async fn put(
-    app: &App,
+    service: &ImageService,
     user: &str,
     name: &str,
     bytes: Bytes,
     media_type: &str,
 ) -> Result<Image, Status> {
-    let store = app.registry.store();
-    app.registry.fresh(None).await?;
+    let store = service.storage.store();
+    service.storage.fresh(None).await?;
     let (mut image, parts) = describe(store, name, &bytes, media_type)?;
-    let mut link = Link::to_best(app, user).await?;
+    let mut link = Link::to_best(service, user).await?;
     let upload = format!("/images/uploads/{}", meta::new_uid());
     link.call::<u64>(Method::POST, &upload, Body::empty()).await?;
     link.call::<u64>(Method::PATCH, &upload, Body::full(bytes))
@@ -68,9 +69,9 @@ pub(super) async fn put(
     for _ in 0..ATTEMPTS {
         let known = catalog::get::<Image>(store, &image.digest)?.map(|known| known.pin);
         image.pin = known.clone().unwrap_or_else(meta::new_uid);
-        pin_first(app, &mut link, &image).await?;
+        pin_first(service, &mut link, &image).await?;
         image.copies = [(link.node.clone(), true)].into();
-        if let Ok(Some(node)) = tokio::time::timeout(COPY_TIMEOUT, copies::add(app, &image)).await {
+        if let Ok(Some(node)) = tokio::time::timeout(COPY_TIMEOUT, copies::add(service, &image)).await {
             image.copies.insert(node, true);
         }
         if let Some(image) =
@@ -173,15 +174,15 @@ fn describe(
 }
 
 /// Pins an image on the node that took its uploads. Blobs that the client skipped, or sent while another node was best, are copied.
-async fn pin_first(app: &App, link: &mut Link<'_>, image: &Image) -> Result<(), Status> {
-    let images = catalog::images(app.registry.store())?;
+async fn pin_first(service: &ImageService, link: &mut Link<'_>, image: &Image) -> Result<(), Status> {
+    let images = catalog::images(service.storage.store())?;
     let mut sources = copies::holders_of(
-        app,
+        service,
         images
             .iter()
             .filter(|other| !other.blobs.is_disjoint(&image.blobs)),
     );
-    let others: Vec<_> = holders::candidates(app)?
+    let others: Vec<_> = holders::candidates(service)?
         .into_iter()
         .take(MAX_TRIED)
         .filter(|node| !sources.contains(node))

@@ -9,10 +9,11 @@ use skiff_protocol::image::{Prune, Pruned, repository};
 use skiff_store::{Store, key};
 
 use super::{
+    ImageService,
     catalog::{self, Image, Name, Trash},
     copies, holders,
 };
-use crate::{app::App, status::Status};
+use crate::status::Status;
 
 /// How long a removed tag is remembered, for the nodes that have cached it.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -37,8 +38,8 @@ pub(super) fn unknown(name: &str) -> Status {
 }
 
 /// Removes a tag or, for a name with a digest, the repository's tags of that digest. The image goes too unless something needs it.
-pub(super) async fn name(app: &App, name: &str) -> Result<(), Status> {
-    let store = app.registry.store();
+pub(super) async fn name(service: &ImageService, name: &str) -> Result<(), Status> {
+    let store = service.storage.store();
     let untag = catalog::update(store, |edit| {
         let digest = edit
             .get::<Name>(name)?
@@ -66,16 +67,16 @@ pub(super) async fn name(app: &App, name: &str) -> Result<(), Status> {
         image.blobs.iter().any(|blob| blob.digest == other.digest)
     })
     .await?;
-    copies::empty_trash(app).await.map(drop)
+    copies::empty_trash(service).await.map(drop)
 }
 
 /// Deletes the images that have lost their tags, from the catalog and from all ready nodes.
-pub(super) async fn prune(app: &App, all: bool) -> Result<Pruned, Status> {
-    let store = app.registry.store();
-    app.registry.fresh(None).await?;
+pub(super) async fn prune(service: &ImageService, all: bool) -> Result<Pruned, Status> {
+    let store = service.storage.store();
+    service.storage.fresh(None).await?;
     let mut pruned = Pruned {
         images: delete_unused(store, |_| true).await?,
-        bytes: copies::empty_trash(app).await?,
+        bytes: copies::empty_trash(service).await?,
         failures: Vec::new(),
     };
     let request = &Prune {
@@ -86,9 +87,16 @@ pub(super) async fn prune(app: &App, all: bool) -> Result<Pruned, Status> {
             .collect(),
     };
     let on_node = |node: String| async move {
-        holders::ask::<Pruned>(app, &node, (Method::PUT, "/images/prune"), request, PRUNE_TIMEOUT).await
+        holders::ask::<Pruned>(
+            service,
+            &node,
+            (Method::PUT, "/images/prune"),
+            request,
+            PRUNE_TIMEOUT,
+        )
+        .await
     };
-    let mut results = stream::iter(holders::candidates(app)?)
+    let mut results = stream::iter(holders::candidates(service)?)
         .map(on_node)
         .buffer_unordered(PARALLEL_NODES);
     while let Some(result) = results.next().await {

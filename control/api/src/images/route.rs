@@ -7,7 +7,8 @@ use http::{HeaderMap, HeaderValue, Request, header};
 use skiff_auth::{Attributes, Decision, User};
 use skiff_protocol::image::{GROUP, IMAGES, REGISTRY, RESOURCE, is_digest, is_id};
 
-use crate::{app::App, status::Status, storage::authz};
+use super::ImageService;
+use crate::{status::Status, storage::authz};
 
 /// The root of the distribution API for container engines.
 const PUBLIC: &str = "/v2";
@@ -151,11 +152,16 @@ fn full_name(repository: &str, reference: &str) -> Result<String, Status> {
 }
 
 /// Runs before authentication: refuses an engine on another machine, and turns an engine's password into a bearer token.
-pub(crate) fn prepare(app: &App, path: &str, source: IpAddr, headers: &mut HeaderMap) -> Result<(), Status> {
+pub(crate) fn prepare(
+    service: &ImageService,
+    path: &str,
+    source: IpAddr,
+    headers: &mut HeaderMap,
+) -> Result<(), Status> {
     if below(path, PUBLIC).is_none() {
         return Ok(());
     }
-    if !app.exposes_registry && !source.to_canonical().is_loopback() {
+    if !service.is_exposed && !source.to_canonical().is_loopback() {
         let text = "the registry answers only on loopback; start the server with --expose-registry";
         return Err(Status::new(403, "Forbidden", text));
     }
@@ -173,7 +179,7 @@ pub(crate) fn prepare(app: &App, path: &str, source: IpAddr, headers: &mut Heade
 }
 
 /// Refuses a request that `user` may not make. No role lets an anonymous user in, or a node change a name.
-pub(crate) fn authorize<B>(app: &App, user: &User, request: &Request<B>) -> Result<(), Status> {
+pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Request<B>) -> Result<(), Status> {
     if user.is_in("system:unauthenticated") {
         return Err(Status::unauthorized());
     }
@@ -207,7 +213,7 @@ pub(crate) fn authorize<B>(app: &App, user: &User, request: &Request<B>) -> Resu
         name,
         ..Attributes::default()
     };
-    match app.registry.authorize(user, &what) {
+    match service.storage.authorize(user, &what) {
         Decision::Allow(_) => Ok(()),
         Decision::NoOpinion(why) => Err(authz::refusal_for(user, &what, &why)),
     }

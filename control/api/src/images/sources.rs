@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 use skiff_protocol::image::Turn;
 
 use super::{
+    ImageService,
     catalog::{self, Record},
     holders,
 };
-use crate::{app::App, status::Status};
+use crate::status::Status;
 
 /// The most nodes that are recorded for a blob. Later ones cost no write.
 const MAX_NODES: usize = 31;
@@ -47,11 +48,16 @@ impl Sources {
     }
 }
 
-pub(super) async fn enlist(app: &App, blob: &str, node: &str, failed: Option<&str>) -> Result<Turn, Status> {
-    if holders::node_count(app) <= 1 {
+pub(super) async fn enlist(
+    service: &ImageService,
+    blob: &str,
+    node: &str,
+    failed: Option<&str>,
+) -> Result<Turn, Status> {
+    if holders::node_count(service) <= 1 {
         return Ok(Turn::Alone);
     }
-    let store = app.registry.store();
+    let store = service.storage.store();
     catalog::update(store, |edit| {
         let known = edit.get::<Sources>(blob)?;
         if known.is_none() && store.count(Sources::PREFIX.as_bytes()) >= MAX_BLOBS {
@@ -62,7 +68,7 @@ pub(super) async fn enlist(app: &App, blob: &str, node: &str, failed: Option<&st
             }
         }
         let mut sources = known.clone().unwrap_or_default();
-        sources.0.retain(|source| !holders::is_lost(app, source));
+        sources.0.retain(|source| !holders::is_lost(service, source));
         let turn = sources.enlist(node, failed, rand::random_range(0..MAX_NODES));
         if known.as_ref() != Some(&sources) {
             edit.put(blob, &sources)?;

@@ -1,9 +1,6 @@
 //! The listener: accepts connections, does the TLS handshake, and passes each HTTP request to the filters.
 
-mod anonymous;
 mod node_socket;
-pub(crate) mod shards;
-pub(crate) mod timeouts;
 
 use std::{
     io,
@@ -23,13 +20,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::task::TaskTracker;
 
-use anonymous::{Anonymous, Slot};
 use node_socket::NodeSocket;
-use timeouts::{Activity, Hold};
 
 use crate::{
     app::App,
-    budget::backlog::Backlogs,
+    connection::{
+        anonymous::{Anonymous, Slot},
+        backlog::Backlogs,
+        shards,
+        timeouts::{Activity, Hold},
+    },
     filters::{self, Peer},
     handlers::stream::leader::{Client, Relayed},
     members::BoxStream,

@@ -48,7 +48,11 @@ pub use read::{List, Object};
 pub(crate) use read::{narrowed, reserve_copies};
 pub(crate) use seal::plain;
 
-use crate::{front_proxy::FrontProxy, metrics::Metrics, redact::NodeCache, status::Status};
+use crate::{front_proxy::FrontProxy, metrics::Metrics, status::Status};
+
+/// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of once per agent.
+type NodeCache =
+    parking_lot::Mutex<std::collections::HashMap<bytes::Bytes, (skiff_store::Revision, bytes::Bytes)>>;
 
 /// Read access to everything that is stored. Cheap to clone.
 #[derive(Clone)]

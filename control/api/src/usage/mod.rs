@@ -17,7 +17,6 @@ use skiff_resources::value::list;
 
 use crate::{
     Component, ListOptions, Target,
-    aggregation::Aggregator,
     dialer::Dialer,
     discovery::Extension,
     request::{Call, RequestInfo, query::Query},
@@ -33,7 +32,8 @@ const GROUP_PRIORITY: i64 = 100;
 /// Serves the metrics APIs.
 pub(crate) struct Usage {
     storage: Storage,
-    aggregator: Arc<Aggregator>,
+    /// Tells whether an APIService sends a version of a group to another server.
+    is_aggregated: Box<dyn Fn(&str) -> bool + Send + Sync>,
     /// The served versions; none with `--disable metrics`.
     versions: Vec<Version>,
     summaries: Scraper<resource::Summary>,
@@ -63,7 +63,7 @@ impl Version {
 impl Usage {
     pub(crate) fn new(
         storage: Storage,
-        aggregator: Arc<Aggregator>,
+        is_aggregated: impl Fn(&str) -> bool + Send + Sync + 'static,
         dialer: &Arc<Dialer>,
         disabled: &[Component],
     ) -> Self {
@@ -79,7 +79,7 @@ impl Usage {
         }
         Self {
             storage,
-            aggregator,
+            is_aggregated: Box::new(is_aggregated),
             versions,
             summaries: Scraper::new(dialer.clone()),
             connections: Scraper::new(dialer.clone()),
@@ -90,7 +90,7 @@ impl Usage {
     /// Whether this server answers for a group and version itself.
     pub(crate) fn serves(&self, group: &str, version: &str) -> bool {
         let is_known = |known: &Version| known.group == group && known.name == version;
-        self.versions.iter().any(is_known) && !self.aggregator.has_group(&self.storage, group)
+        self.versions.iter().any(is_known) && !(self.is_aggregated)(group)
     }
 
     /// The served versions, for discovery.

@@ -10,7 +10,8 @@ use skiff_tasks::shares::{Limiter, Limits};
 use super::exchange::{target, view};
 use crate::{
     app::App,
-    budget::{Pool, Reservation, SMALL, backlog, tenant},
+    budget::{Pool, Reservation, SMALL, tenant},
+    connection::backlog,
     handlers::websocket::{Handshake, watch_events},
     redact,
     registry::api_version_of,

@@ -6,7 +6,6 @@ use skiff_resources::{FieldError, value::list};
 
 use crate::{
     app::App,
-    filters::authn,
     registry::{Registry, Target, meta},
     status::Status,
 };
@@ -43,7 +42,7 @@ pub(super) async fn review(app: &App, spec: &Value) -> Result<Value, Status> {
     let own = vec![app.registry.tokens().issuer().to_owned()];
     let (user, audiences) = match app.tokens.verify(&app.registry, token.as_bytes()).await {
         Ok(verified) => (User::clone(&verified.user), verified.audiences.clone()),
-        Err(_) => match authn::id_token(app, token.as_bytes()).await {
+        Err(_) => match app.verify_id_token(token.as_bytes()).await {
             // An ID token is for this API server, whatever its client id.
             Some(Ok(user)) => (user, own.clone()),
             Some(Err(why)) => {

@@ -3,15 +3,12 @@
 //! This member's roles and revocations are as stale as its objects. So it vouches only for the client's TLS handshake, and the
 //! leader authenticates and authorizes the request again.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
-use skiff_auth::User;
-use skiff_tasks::shares::Allowance;
-use tokio::sync::Semaphore;
 
 use super::{forward, require_upgrade};
 use crate::{
@@ -22,39 +19,8 @@ use crate::{
     status::Status,
 };
 
-/// The most reads that a member relays at once. Each takes a connection.
-const MAX_RELAYED: usize = 512;
-/// How many of them only administrators may use.
-const RESERVED: usize = 16;
 /// For the head of the response, which may wait in the leader's queues.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The reads that a member may relay.
-pub(crate) struct RelayedReads {
-    all: Arc<Semaphore>,
-    /// The part that tenants share. Their watches and slow readers must not lock out the administrator.
-    of_tenants: Allowance,
-}
-
-impl RelayedReads {
-    /// Allows at most as many reads as `connections`.
-    pub(crate) fn new(connections: usize) -> Self {
-        let all = MAX_RELAYED.min(connections);
-        Self {
-            all: Arc::new(Semaphore::new(all)),
-            of_tenants: Allowance::new(all.saturating_sub(RESERVED)),
-        }
-    }
-
-    /// Returns a permit for one read, if the user may have another.
-    fn take(&self, user: &User) -> Option<impl Send + use<>> {
-        let mut share = None;
-        if !user.is_in("system:masters") {
-            share = Some(self.of_tenants.take(crate::budget::tenant(user), 1)?);
-        }
-        Some((share, Arc::clone(&self.all).try_acquire_owned().ok()?))
-    }
-}
 
 /// The facts of a client's connection that the leader needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,22 +101,6 @@ pub(crate) async fn read(app: &App, call: &Call, client: &Client) -> Option<Resp
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn one_tenant_leaves_reads_for_others_and_all_tenants_for_the_administrator() {
-        let reads = RelayedReads::new(usize::MAX);
-        let flood = |name: &str, groups: &[&str]| {
-            let user = User::authenticated(name, groups);
-            Vec::from_iter(std::iter::from_fn(|| reads.take(&user)))
-        };
-        let red = flood("system:serviceaccount:red:a", &[]);
-        assert!(
-            red.len() == (MAX_RELAYED - RESERVED) / 2 && flood("system:serviceaccount:red:b", &[]).is_empty()
-        );
-        let others = Vec::from_iter((0..20).map(|number| flood(&format!("user-{number}"), &[])));
-        assert!(!others[5].is_empty());
-        assert_eq!(flood("admin", &["system:masters"]).len(), RESERVED);
-    }
 
     #[test]
     fn a_client_reaches_the_leader_unchanged_or_not_at_all() {

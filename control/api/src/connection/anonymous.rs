@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// The anonymous connections of a listener.
-pub(super) struct Anonymous {
+pub(crate) struct Anonymous {
     limit: usize,
     /// The number of the next connection, and the open ones by number.
     open: Mutex<(u64, BTreeMap<u64, CancellationToken>)>,
@@ -19,7 +19,7 @@ pub(super) struct Anonymous {
 pub(crate) struct Slot(Arc<Anonymous>, u64);
 
 impl Anonymous {
-    pub(super) fn new(limit: usize) -> Arc<Self> {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
             open: Mutex::default(),
@@ -27,7 +27,7 @@ impl Anonymous {
     }
 
     /// Adds a connection. The token is cancelled if it has to make room for another.
-    pub(super) fn add(self: &Arc<Self>) -> (Slot, CancellationToken) {
+    pub(crate) fn add(self: &Arc<Self>) -> (Slot, CancellationToken) {
         let (next, open) = &mut *self.open.lock();
         if open.len() >= self.limit
             && let Some((_, oldest)) = open.pop_first()

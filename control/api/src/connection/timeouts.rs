@@ -15,12 +15,12 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::anonymous::Slot;
+use super::{
+    anonymous::Slot,
+    backlog::{BodyError, CountedBody},
+};
 use crate::{
-    budget::{
-        Budget, Pool, Reservation,
-        backlog::{BodyError, CountedBody},
-    },
+    budget::{Budget, Pool, Reservation},
     status::Status,
 };
 

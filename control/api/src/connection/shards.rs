@@ -63,7 +63,7 @@ impl Shards {
 }
 
 /// Like [`Shards::aside`], on any runtime.
-pub(super) async fn run_on<T: Send + 'static>(
+pub(crate) async fn run_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {

@@ -19,8 +19,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Budget, Pool, Reservation, SMALL};
-use crate::{response::Body, status::Status};
+use crate::{
+    budget::{Budget, Pool, Reservation, SMALL},
+    response::Body,
+    status::Status,
+};
 
 /// A buffered response is sent in frames of this size, each of which counts as progress.
 const FRAME: usize = 128 << 10;
@@ -232,10 +235,8 @@ mod tests {
     use http_body_util::BodyExt as _;
     use tokio::time::{sleep, timeout};
 
-    use super::{
-        super::{Budgets, POOL_BYTES, tests::budget},
-        *,
-    };
+    use super::*;
+    use crate::budget::{Budgets, POOL_BYTES, tests::budget};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
