@@ -20,7 +20,7 @@ use crate::{
     flow::FlowControl,
     images::ImageService,
     members::Certificate,
-    oidc::Oidc,
+    oidc::{Oidc, VerifyError},
     openapi::OpenApi,
     registry::Registry,
     storage::Catalog,
@@ -80,7 +80,7 @@ impl App {
     }
 
     /// Returns the user of an OpenID Connect token, or the reason for a refusal; `None` for any other token.
-    pub(crate) async fn verify_id_token(&self, token: &[u8]) -> Option<Result<User, String>> {
+    pub(crate) async fn verify_id_token(&self, token: &[u8]) -> Option<Result<User, VerifyError>> {
         // The future is boxed, or every request's future would have room for it.
         Box::pin(self.oidc.as_ref()?.verify(token)).await
     }

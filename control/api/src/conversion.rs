@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use skiff_resources::{
+    FieldError,
     custom::Definition,
     validate::{Errors, Path, meta::labels_and_annotations},
     value::{carry, list, text},
 };
 
 use crate::{
-    dialer::{Dialer, Limit, Remote},
+    dialer::{Dialer, Limit, Remote, RequestError},
     status::Status,
     storage::{Converter, Storage, meta},
 };
@@ -19,6 +20,23 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Fits the objects in a more verbose version, beside a copy of the request.
 const MAX_RESPONSE: Limit = Limit::mebibytes(8).plus_request_times(4);
+
+/// Why a webhook did not convert the objects.
+#[derive(Debug, thiserror::Error)]
+enum ConversionError {
+    #[error(transparent)]
+    Request(RequestError),
+    #[error("expected response.uid={expected}, got {got}")]
+    Uid { expected: String, got: String },
+    #[error("response.result.status is not Success: {0}")]
+    Failed(String),
+    #[error("returned {0} objects, expected {1}")]
+    Count(usize, usize),
+    #[error("returned invalid object at index {0}: {1} must be {2:?}")]
+    Changed(usize, &'static str, String),
+    #[error("returned invalid object at index {}: {}: {}", .0, .1.field, .1.message)]
+    Metadata(usize, FieldError),
+}
 
 /// Converts by ConversionReview.
 pub(crate) struct WebhookConverter(pub(crate) Arc<Dialer>);
@@ -56,6 +74,7 @@ impl Converter for WebhookConverter {
             )
             .await;
         answer
+            .map_err(ConversionError::Request)
             .and_then(|answer| converted(&review["request"], answer))
             .map_err(|why| {
                 let first = &review["request"]["objects"][0];
@@ -70,24 +89,21 @@ impl Converter for WebhookConverter {
 }
 
 /// The objects of a response. Of their metadata the webhook may change only labels and annotations.
-fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
+fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, ConversionError> {
     let response = &answer["response"];
     if response["uid"] != request["uid"] {
-        return Err(format!(
-            "expected response.uid={}, got {}",
-            request["uid"], response["uid"]
-        ));
+        let [expected, got] = [request, response].map(|part| part["uid"].to_string());
+        return Err(ConversionError::Uid { expected, got });
     }
     if response["result"]["status"] != "Success" {
-        return Err(format!(
-            "response.result.status is not Success: {}",
-            text(response, "result.message")
+        return Err(ConversionError::Failed(
+            text(response, "result.message").to_owned(),
         ));
     }
     let (originals, count) = (list(request, "objects"), list(response, "convertedObjects").len());
     let mut objects = match answer["response"]["convertedObjects"].take() {
         Value::Array(objects) if count == originals.len() => objects,
-        _ => return Err(format!("returned {count} objects, expected {}", originals.len())),
+        _ => return Err(ConversionError::Count(count, originals.len())),
     };
     for (index, (object, original)) in objects.iter_mut().zip(originals).enumerate() {
         let fixed = ["kind", "metadata.name", "metadata.namespace", "metadata.uid"]
@@ -97,18 +113,13 @@ fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
             .chain([("apiVersion", text(request, "desiredAPIVersion"))])
         {
             if text(object, field) != expected {
-                return Err(format!(
-                    "returned invalid object at index {index}: {field} must be {expected:?}"
-                ));
+                return Err(ConversionError::Changed(index, field, expected.to_owned()));
             }
         }
         let mut errors = Errors::new();
         labels_and_annotations(&mut errors, &Path::root("metadata"), object.get("metadata"));
-        if let Some(error) = errors.into_vec().first() {
-            return Err(format!(
-                "returned invalid object at index {index}: {}: {}",
-                error.field, error.message
-            ));
+        if let Some(error) = errors.into_vec().into_iter().next() {
+            return Err(ConversionError::Metadata(index, error));
         }
         let returned = std::mem::replace(&mut object["metadata"], original["metadata"].clone());
         carry("labels", &returned, &mut object["metadata"]);

@@ -23,7 +23,7 @@ use skiff_auth::{
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    dialer::{Dialer, Trust},
+    dialer::{Dialer, RequestError, Trust},
     storage::{Storage, meta},
 };
 
@@ -64,6 +64,30 @@ pub enum ConfigError {
     /// The CA file is not PEM.
     #[error("--oidc-ca-file {0:?} contains no PEM certificate")]
     NoCertificate(PathBuf),
+}
+
+/// Why an ID token of the issuer was refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VerifyError {
+    #[error("timed out waiting for the issuer's keys")]
+    Timeout,
+    #[error("cannot fetch the issuer's keys: {0}")]
+    NoKeys(String),
+    #[error(transparent)]
+    Invalid(OidcError),
+}
+
+/// Why the issuer's keys could not be fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("no answer within {FETCH_TIMEOUT:?}")]
+    Timeout,
+    #[error("{url} names the issuer {named:?}, which differs from --oidc-issuer-url")]
+    OtherIssuer { url: String, named: String },
+    #[error("{0} lists no RSA or EC signing key")]
+    NoKey(String),
 }
 
 /// The state after the latest fetch.
@@ -113,7 +137,7 @@ impl Oidc {
     }
 
     /// Returns the user or the reason for a refusal; `None` if the token is not of this issuer.
-    pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, String>> {
+    pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, VerifyError>> {
         let token = self.rules.recognize(token)?;
         // A fetch that is under way may have been answered before the key was published.
         let next = self.begun.load(Ordering::SeqCst) + 1;
@@ -132,7 +156,7 @@ impl Oidc {
                 .await
                 .is_err()
             {
-                return Some(Err("timed out waiting for the issuer's keys".into()));
+                return Some(Err(VerifyError::Timeout));
             }
             let is_last = fetched.borrow().count >= next;
             verdict = verify();
@@ -141,8 +165,8 @@ impl Oidc {
             }
         }
         Some(verdict.map_err(|error| match (error, &fetched.borrow().error) {
-            (OidcError::UnknownKey, Some(cause)) => format!("cannot fetch the issuer's keys: {cause}"),
-            (error, _) => error.to_string(),
+            (OidcError::UnknownKey, Some(cause)) => VerifyError::NoKeys(cause.clone()),
+            (error, _) => VerifyError::Invalid(error),
         }))
     }
 
@@ -152,14 +176,17 @@ impl Oidc {
         loop {
             self.begun.fetch_add(1, Ordering::SeqCst);
             let result = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(dialer, storage)).await;
-            let result = result.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
+            let result = result.unwrap_or(Err(FetchError::Timeout));
             let interval = if result.is_ok() {
                 REFRESH_INTERVAL
             } else {
                 RETRY_INTERVAL
             };
             self.fetched.send_modify(|fetched| {
-                let error = result.map(|keys| fetched.keys = Arc::new(keys)).err();
+                let error = result.as_ref().err().map(FetchError::to_string);
+                if let Ok(keys) = result {
+                    fetched.keys = Arc::new(keys);
+                }
                 if fetched.count == 0 || error != fetched.error {
                     match &error {
                         Some(error) => tracing::warn!(issuer, error, "cannot fetch the OIDC issuer's keys"),
@@ -174,7 +201,7 @@ impl Oidc {
     }
 
     /// OpenID Connect Discovery 1.0, section 4.
-    async fn fetch(&self, dialer: &Dialer, storage: &Storage) -> Result<KeySet, String> {
+    async fn fetch(&self, dialer: &Dialer, storage: &Storage) -> Result<KeySet, FetchError> {
         let issuer = &self.rules.issuer_url;
         let url = format!(
             "{}/.well-known/openid-configuration",
@@ -183,14 +210,13 @@ impl Oidc {
         let discovery: Value = dialer.get_json(storage, &url, &self.trust, MAX_DOCUMENT).await?;
         let named = meta::text(&discovery, "issuer");
         if named != issuer {
-            return Err(format!(
-                "{url} names the issuer {named:?}, which differs from --oidc-issuer-url"
-            ));
+            let named = named.to_owned();
+            return Err(FetchError::OtherIssuer { url, named });
         }
         let url = meta::text(&discovery, "jwks_uri");
         let keys = KeySet::parse(&dialer.get_json(storage, url, &self.trust, MAX_DOCUMENT).await?);
         if keys.is_empty() {
-            return Err(format!("{url} lists no RSA or EC signing key"));
+            return Err(FetchError::NoKey(url.to_owned()));
         }
         Ok(keys)
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skiff_auth::User;
-use skiff_cel::{Authorizer, Bindings, Budget, Check, EvalError, Program, Variable};
+use skiff_cel::{Authorizer, Bindings, Budget, Check, CompileError, EvalError, Program, Variable};
 use skiff_resources::{
     expression::{Scope, Usage},
     value::{list, text},
@@ -10,21 +10,31 @@ use skiff_resources::{
 
 use super::Attributes;
 
+/// Why an expression has no usable result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ExpressionError {
+    #[error("compilation error: {0}")]
+    Compile(CompileError),
+    #[error(transparent)]
+    Budget(EvalError),
+    #[error("expression '{0}' resulted in error: {1}")]
+    Evaluate(String, EvalError),
+    #[error("expression '{0}' must evaluate to bool")]
+    NotBool(String),
+}
+
 /// An expression of a stored webhook or policy.
 pub(super) struct Expression {
     pub(super) source: String,
     /// An error only if another release has stored the expression.
-    program: Result<Program, String>,
+    program: Result<Program, CompileError>,
 }
 
 impl Expression {
     pub(super) fn new(source: &str, scope: &Scope<'_>, usage: Usage) -> Self {
-        let program = scope
-            .compile(source, usage)
-            .map_err(|error| format!("compilation error: {error}"));
         Self {
             source: source.to_owned(),
-            program,
+            program: scope.compile(source, usage),
         }
     }
 }
@@ -118,22 +128,23 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Evaluates an expression. The error is a complete message.
-    pub(super) fn evaluate(&mut self, expression: &Expression) -> Result<Value, String> {
-        let program = expression.program.as_ref().map_err(String::clone)?;
+    /// Evaluates an expression.
+    pub(super) fn evaluate(&mut self, expression: &Expression) -> Result<Value, ExpressionError> {
+        let program = expression.program.as_ref();
+        let program = program.map_err(|error| ExpressionError::Compile(error.clone()))?;
         self.bindings.define(self.variables, program, self.budget);
         program
             .evaluate(&self.bindings, self.budget)
             .map_err(|error| match error {
-                EvalError::BudgetSpent => error.to_string(),
-                _ => format!("expression '{}' resulted in error: {error}", expression.source),
+                EvalError::BudgetSpent => ExpressionError::Budget(error),
+                _ => ExpressionError::Evaluate(expression.source.clone(), error),
             })
     }
 
     /// Evaluates an expression that must be a `bool`.
-    pub(super) fn holds(&mut self, expression: &Expression) -> Result<bool, String> {
+    pub(super) fn holds(&mut self, expression: &Expression) -> Result<bool, ExpressionError> {
         let result = self.evaluate(expression)?.as_bool();
-        result.ok_or_else(|| format!("expression '{}' must evaluate to bool", expression.source))
+        result.ok_or_else(|| ExpressionError::NotBool(expression.source.clone()))
     }
 }
 
@@ -147,7 +158,7 @@ impl Conditions {
     }
 
     /// Whether all conditions hold. One that is false outweighs any that fail, whose first error is returned otherwise.
-    pub(super) fn hold(&self, input: Input<'_>) -> Result<bool, String> {
+    pub(super) fn hold(&self, input: Input<'_>) -> Result<bool, ExpressionError> {
         if self.0.is_empty() {
             return Ok(true);
         }

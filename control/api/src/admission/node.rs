@@ -224,7 +224,8 @@ pub(super) fn check_update(
         ));
     }
     if resource.is("", "persistentvolumes") {
-        return super::node_volume::check_update(node, new, old).or_else(refuse);
+        return super::node_volume::check_update(node, new, old)
+            .or_else(|refusal| refuse(refusal.to_string()));
     }
     if resource.is("", "pods") {
         let bound = meta::text(old, "spec.nodeName");

@@ -7,8 +7,23 @@ use skiff_resources::local_volume::{CREATED, FINALIZER, NODE_LABEL};
 
 use crate::storage::meta;
 
-/// Lets a member write its own report, and the owner do more. Returns why a change is refused.
-pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), String> {
+/// Why a node may not make a change to a volume.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the annotation {key} must be a report of at most {MAX_REPORT_BYTES} bytes")]
+    InvalidReport { key: String },
+    #[error("node \"{node}\" can only change the annotation {key}")]
+    BeyondReport { node: String, key: String },
+    #[error("node \"{node}\" can only update volumes with the label {NODE_LABEL}={node}")]
+    NotOwner { node: String },
+    #[error(
+        "node \"{node}\" can only add the annotation {CREATED} and remove the finalizer {FINALIZER} of a deleted volume"
+    )]
+    BeyondOwner { node: String },
+}
+
+/// Lets a member write its own report, and the owner do more.
+pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
     let labels = &old["metadata"]["labels"];
     if labels[format!("{MEMBER_PREFIX}{node}")].is_null() {
         return check_owner(node, new, old);
@@ -21,9 +36,7 @@ pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), S
         && report != before
         && (text.len() > MAX_REPORT_BYTES || serde_json::from_str::<Report>(text).is_err())
     {
-        return Err(format!(
-            "the annotation {key} must be a report of at most {MAX_REPORT_BYTES} bytes"
-        ));
+        return Err(Refusal::InvalidReport { key });
     }
     if labels[NODE_LABEL] == node {
         return check_owner(node, &new, &old);
@@ -32,15 +45,16 @@ pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), S
     if is_kept("annotations") && is_kept("finalizers") && protected(&new) == protected(&old) {
         return Ok(());
     }
-    Err(format!("node \"{node}\" can only change the annotation {key}"))
+    Err(Refusal::BeyondReport {
+        node: node.into(),
+        key,
+    })
 }
 
 /// Allows two changes: adding [`CREATED`], and removing [`FINALIZER`] from a volume that is being deleted.
-fn check_owner(node: &str, new: &Value, old: &Value) -> Result<(), String> {
+fn check_owner(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
     if old["metadata"]["labels"][NODE_LABEL] != node {
-        return Err(format!(
-            "node \"{node}\" can only update volumes with the label {NODE_LABEL}={node}"
-        ));
+        return Err(Refusal::NotOwner { node: node.into() });
     }
     let is_created = |volume: &Value| !volume["metadata"]["annotations"][CREATED].is_null();
     let mut finalizers = meta::finalizers(old);
@@ -53,9 +67,7 @@ fn check_owner(node: &str, new: &Value, old: &Value) -> Result<(), String> {
     if is_allowed {
         return Ok(());
     }
-    Err(format!(
-        "node \"{node}\" can only add the annotation {CREATED} and remove the finalizer {FINALIZER} of a deleted volume"
-    ))
+    Err(Refusal::BeyondOwner { node: node.into() })
 }
 
 /// The volume without the fields that a node or the server itself may change.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use skiff_resources::Resource;
 
 use super::attributes::{Attributes, Operation};
-use crate::{status::Status, storage::meta};
+use crate::{request::body, status::Status, storage::meta};
 
 /// Metadata that the server owns. A mutation of it is undone.
 const SERVER_METADATA: [&str; 6] = [
@@ -15,6 +15,25 @@ const SERVER_METADATA: [&str; 6] = [
     "deletionTimestamp",
     "deletionGracePeriodSeconds",
 ];
+
+/// Why the mutation of a webhook or policy is not acceptable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MutationError {
+    #[error("the object cannot be modified in this operation")]
+    NoObject,
+    #[error(transparent)]
+    Patch(#[from] skiff_schema::PatchError),
+    #[error("the object would be larger than {} bytes", body::LIMIT)]
+    TooLarge,
+    #[error("the kind of the object cannot be changed")]
+    KindChanged,
+    #[error("the apiVersion, namespace and name of the object cannot be changed")]
+    IdentityChanged,
+    #[error(transparent)]
+    Convert(#[from] Status),
+    #[error(transparent)]
+    Defaults(#[from] skiff_resources::DefaultsTooLarge),
+}
 
 /// Builds the `AdmissionRequest`. `object` is the new object, or the stored one for a delete.
 pub(super) async fn request(
@@ -134,18 +153,18 @@ pub(super) fn layout<'a>(
 }
 
 /// Turns the mutated `object` of an `AdmissionRequest` into the next state of `before`: pruned, in the shape of the request, and
-/// defaulted. The error says why the mutation is not acceptable.
+/// defaulted.
 pub(super) async fn accept_mutation(
     attributes: &Attributes<'_>,
     matched: &Resource,
     before: &Value,
     mut mutated: Value,
-) -> Result<Value, String> {
+) -> Result<Value, MutationError> {
     if let Some(layout) = layout(attributes, matched, before) {
-        layout.prune(&mut mutated).map_err(|error| error.to_string())?;
+        layout.prune(&mut mutated)?;
     }
     if !mutated.is_object() || mutated["kind"] != before["kind"] {
-        return Err("the kind of the object cannot be changed".to_owned());
+        return Err(MutationError::KindChanged);
     }
     if attributes.payload.is_some() {
         return Ok(mutated);
@@ -155,7 +174,7 @@ pub(super) async fn accept_mutation(
         || meta::namespace(&mutated) != meta::namespace(before)
         || mutated["apiVersion"] != *crate::storage::api_version_of(matched)
     {
-        return Err("the apiVersion, namespace and name of the object cannot be changed".to_owned());
+        return Err(MutationError::IdentityChanged);
     }
     let metadata = meta::metadata(&mut mutated);
     for field in SERVER_METADATA {
@@ -167,15 +186,10 @@ pub(super) async fn accept_mutation(
     matched.strategy.to_storage(&mut mutated);
     let resource = attributes.resource;
     if resource.custom.is_some() {
-        mutated = attributes
-            .storage
-            .in_version(resource, mutated)
-            .await
-            .map_err(|status| status.message)?;
+        mutated = attributes.storage.in_version(resource, mutated).await?;
     } else if let Some(ty) = skiff_schema::lookup(meta::text(&mutated, "apiVersion"), &resource.kind) {
         skiff_schema::canonicalize(&mut mutated, ty);
     }
-    let defaulted = resource.strategy.default_within_limit(&mut mutated);
-    defaulted.map_err(|error| error.to_string())?;
+    resource.strategy.default_within_limit(&mut mutated)?;
     Ok(mutated)
 }

@@ -161,7 +161,7 @@ impl Monitor {
             Ok(None) => drop(self.aggregator.openapi_hashes.write().remove(service.name())),
             Err(error) => tracing::debug!(
                 name = service.name(),
-                error,
+                error = error.to_string(),
                 "reading the OpenAPI index of an APIService failed"
             ),
         }

@@ -8,8 +8,9 @@ use skiff_resources::value::text;
 
 use super::{ApiService, headers};
 use crate::{
-    dialer::{Dialer, Limit, Remote, resolve},
+    dialer::{AnswerError, Dialer, Limit, Remote, resolve},
     response::Body,
+    status::Status,
     storage::Storage,
 };
 
@@ -21,6 +22,25 @@ const MAX_DOCUMENT: Limit = Limit::mebibytes(4);
 
 /// The reason and message of a false `Available` condition.
 pub(super) type Failure = (&'static str, String);
+
+/// Why a document could not be read from an extension API server.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error(transparent)]
+    Build(#[from] http::Error),
+    #[error(transparent)]
+    Send(#[from] Status),
+    #[error("bad status {0}")]
+    Code(http::StatusCode),
+    #[error(transparent)]
+    Answer(#[from] AnswerError),
+    #[error("the response is not a JSON object")]
+    NotAnObject,
+    #[error("context deadline exceeded")]
+    Deadline,
+    #[error(transparent)]
+    Timeout(#[from] tokio::time::error::Elapsed),
+}
 
 /// Returns the `APIResourceList` of an APIService that is not local.
 pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService) -> Result<Value, Failure> {
@@ -36,15 +56,13 @@ pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService
         fetch(storage, dialer, &remote, &path).await
     };
     let fetched = tokio::time::timeout(TIMEOUT, attempts).await;
-    fetched
-        .unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
-        .map_err(|why| {
-            let message = format!(
-                "failing or missing response from https://{}{path}: {why}",
-                remote.authority()
-            );
-            ("FailedDiscoveryCheck", message)
-        })
+    fetched.unwrap_or(Err(FetchError::Deadline)).map_err(|why| {
+        let message = format!(
+            "failing or missing response from https://{}{path}: {why}",
+            remote.authority()
+        );
+        ("FailedDiscoveryCheck", message)
+    })
 }
 
 /// Returns the hash under which the server's OpenAPI v3 index lists the group and version of an APIService; empty if it gives none.
@@ -52,10 +70,9 @@ pub(super) async fn openapi_hash(
     storage: &Storage,
     dialer: &Dialer,
     service: &ApiService,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, FetchError> {
     let remote = service.remote(storage);
-    let index = tokio::time::timeout(TIMEOUT, fetch(storage, dialer, &remote, "/openapi/v3")).await;
-    let index = index.map_err(|error| error.to_string())??;
+    let index = tokio::time::timeout(TIMEOUT, fetch(storage, dialer, &remote, "/openapi/v3")).await??;
     Ok(index["paths"].get(service.openapi_path()).map(|entry| {
         let (_, hash) = text(entry, "serverRelativeURL")
             .split_once("?hash=")
@@ -94,21 +111,18 @@ fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<()
         })
 }
 
-async fn fetch(storage: &Storage, dialer: &Dialer, remote: &Remote, path: &str) -> Result<Value, String> {
-    let request = Request::get(path)
+async fn fetch(storage: &Storage, dialer: &Dialer, remote: &Remote, path: &str) -> Result<Value, FetchError> {
+    let mut request = Request::get(path)
         .header(header::ACCEPT, "application/json")
-        .body(Body::empty());
-    let mut request = request.map_err(|error| error.to_string())?;
-    headers::identify(request.headers_mut(), &super::user()).map_err(|status| status.message)?;
-    let response = dialer
-        .send(storage, remote, request)
-        .await
-        .map_err(|status| status.message)?;
+        .body(Body::empty())?;
+    headers::identify(request.headers_mut(), &super::user())?;
+    let response = dialer.send(storage, remote, request).await?;
     if !response.status().is_success() {
-        return Err(format!("bad status {}", response.status()));
+        return Err(FetchError::Code(response.status()));
     }
-    let body = MAX_DOCUMENT.read(response.into_body()).await;
-    let document = body.and_then(|body| MAX_DOCUMENT.parse(&body));
-    let document = Some(document.map_err(|error| error.to_string())?).filter(Value::is_object);
-    document.ok_or_else(|| "the response is not a JSON object".to_owned())
+    let document = MAX_DOCUMENT.parse(&MAX_DOCUMENT.read(response.into_body()).await?)?;
+    if !document.is_object() {
+        return Err(FetchError::NotAnObject);
+    }
+    Ok(document)
 }

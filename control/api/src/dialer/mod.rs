@@ -5,7 +5,7 @@
 
 mod answer;
 mod ecdsa;
-mod get;
+mod json;
 mod lenient_eof;
 mod pool;
 mod port_forward;
@@ -26,6 +26,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use answer::{AnswerError, Limit};
+pub(crate) use json::RequestError;
 use pool::Pool;
 pub(crate) use port_forward::Refusal;
 pub(crate) use resolve::Backend;
@@ -260,41 +261,6 @@ impl Dialer {
             .map_err(|error| refusal.or(failed(&error)))?;
         self.pool.keep(key, sender);
         Ok(response)
-    }
-
-    /// Posts a review to a webhook and parses its answer. The error is a sentence that names the URL.
-    pub(crate) async fn post_json(
-        &self,
-        storage: &Storage,
-        remote: &Remote,
-        body: &Value,
-        timeout: Duration,
-        limit: Limit,
-    ) -> Result<Value, String> {
-        let path = format!("{}?timeout={}s", remote.path, timeout.as_secs());
-        let exchange = async {
-            let body = body.to_string();
-            let limit = limit.for_request(body.as_bytes());
-            let request = Request::post(&path)
-                .header(header::CONTENT_TYPE, "application/json")
-                .header(header::ACCEPT, "application/json")
-                .body(Body::full(body));
-            let request = request.map_err(|error| error.to_string())?;
-            let response = self
-                .send(storage, remote, request)
-                .await
-                .map_err(|status| status.message)?;
-            let (head, body) = response.into_parts();
-            let body = limit.read(body).await.map_err(|error| error.to_string())?;
-            if !head.status.is_success() {
-                let text = String::from_utf8_lossy(&body[..body.len().min(512)]);
-                return Err(format!("the server answered {}: {}", head.status, text.trim()));
-            }
-            limit.parse(&body).map_err(|error| error.to_string())
-        };
-        let answer = tokio::time::timeout(timeout, exchange).await;
-        let answer = answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-        answer.map_err(|why| format!("Post \"https://{}{path}\": {why}", remote.authority()))
     }
 }
 

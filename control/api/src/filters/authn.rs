@@ -57,7 +57,7 @@ pub(crate) async fn authenticate(
         Err(status) => {
             let user = app.verify_id_token(token).await.ok_or(status)?;
             return user.map(Arc::new).map_err(|error| {
-                tracing::debug!(error, "an ID token was refused");
+                tracing::debug!(error = error.to_string(), "an ID token was refused");
                 Status::unauthorized()
             });
         }

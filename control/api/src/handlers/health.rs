@@ -15,21 +15,21 @@ pub(crate) fn is_health(path: &str) -> bool {
 }
 
 /// A health check's name and its failure, if any.
-type Check = (&'static str, Result<(), String>);
+type Check = (&'static str, Option<String>);
 
 fn check(name: &'static str, holds: bool, otherwise: &str) -> Check {
-    (name, if holds { Ok(()) } else { Err(otherwise.to_owned()) })
+    (name, (!holds).then(|| otherwise.to_owned()))
 }
 
 fn checks(app: &App, root: &str) -> Vec<Check> {
-    let mut checks = vec![("ping", Ok(()))];
+    let mut checks = vec![("ping", None)];
     // A member without a leader, or whose disk is full, is alive: killing it would not help.
     if root != "livez" {
         let store = app.registry.store();
         let has_leader = store.leadership().borrow().leader.is_some();
         checks.push(check("store", has_leader, "no leader is known"));
         // Other members may still be writable, and this sends clients that need to write to them.
-        checks.push(("disk", store.write_error().map_or(Ok(()), Err)));
+        checks.push(("disk", store.write_error()));
         checks.push(check(
             "poststarthook/bootstrap",
             *app.ready.borrow(),
@@ -54,19 +54,19 @@ pub(crate) fn answer(app: &App, path: &str, query: &Query, headers: &HeaderMap) 
     };
     if !one.is_empty() {
         return match checks.iter().find(|(name, _)| *name == one) {
-            Some((_, Ok(()))) => text(200, "ok".into()),
-            Some((_, Err(reason))) => text(500, format!("internal server error: {reason}")),
+            Some((_, None)) => text(200, "ok".into()),
+            Some((_, Some(reason))) => text(500, format!("internal server error: {reason}")),
             None => text(404, "404 page not found\n".into()),
         };
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let mut out = String::new();
     let mut healthy = true;
-    for (name, result) in &checks {
-        match result {
+    for (name, failure) in &checks {
+        match failure {
             _ if excluded.contains(name) => out.push_str(&format!("[+]{name} excluded: ok\n")),
-            Ok(()) => out.push_str(&format!("[+]{name} ok\n")),
-            Err(reason) => {
+            None => out.push_str(&format!("[+]{name} ok\n")),
+            Some(reason) => {
                 healthy = false;
                 out.push_str(&format!("[-]{name} failed: {reason}\n"));
             }

@@ -25,6 +25,25 @@ use super::{
 };
 use crate::status::Status;
 
+/// Why stored bytes are not a readable object.
+#[derive(Debug, thiserror::Error)]
+enum DecodeError {
+    #[error(
+        "the keys of this server can't decrypt it; restore the key that it was encrypted with to keep it"
+    )]
+    Undecryptable,
+    #[error("its key names no resource")]
+    UnknownResource,
+    #[error(
+        "it is not a {0} in a known format; if a newer version of skiff wrote it, upgrade this server to keep it"
+    )]
+    UnknownFormat(String),
+    #[error("it is not an object of the group {0}")]
+    OtherGroup(String),
+    #[error(transparent)]
+    Schema(serde_json::Error),
+}
+
 /// Encodes, seals, opens and parses.
 pub(crate) struct Codec {
     pub(crate) seal: Seal,
@@ -109,6 +128,7 @@ impl Codec {
             .unseal(entry, revision)
             .and_then(|json| self.verify_or_repair(&entry.key, revision, json));
         read.map_err(|why| {
+            let why = why.to_string();
             let error = unreadable::error(&entry.key, &why);
             if self.verified.should_log(&entry.key, revision) {
                 tracing::error!(%error, "unreadable object in the store");
@@ -125,7 +145,7 @@ impl Codec {
     }
 
     /// An object whose only fault is in its managed fields is served without them: they are bookkeeping, which clients may reset.
-    fn verify_or_repair(&self, key: &[u8], revision: Revision, json: Bytes) -> Result<Bytes, String> {
+    fn verify_or_repair(&self, key: &[u8], revision: Revision, json: Bytes) -> Result<Bytes, DecodeError> {
         if self.verified.contains(key, revision) || self.verified.was_proposed(key, &json) {
             return Ok(json);
         }
@@ -140,19 +160,19 @@ impl Codec {
         verify(key, &repaired)?;
         if self.verified.should_log(key, revision) {
             let key = String::from_utf8_lossy(key);
-            tracing::warn!(%key, why, "serving a stored object without its unreadable managedFields");
+            tracing::warn!(%key, why = why.to_string(), "serving a stored object without its unreadable managedFields");
         }
         splice(&repaired, at as usize, revision).ok_or(why)
     }
 
-    fn unseal(&self, entry: &Entry, revision: Revision) -> Result<Bytes, String> {
+    fn unseal(&self, entry: &Entry, revision: Revision) -> Result<Bytes, DecodeError> {
         if !Seal::is_sealed(&entry.value) {
             return Ok(entry.value.clone());
         }
         let opened = self.seal.open(entry);
-        opened.and_then(|(at, plain)| splice(&plain, at, revision)).ok_or_else(|| {
-            "the keys of this server can't decrypt it; restore the key that it was encrypted with to keep it".into()
-        })
+        opened
+            .and_then(|(at, plain)| splice(&plain, at, revision))
+            .ok_or(DecodeError::Undecryptable)
     }
 
     /// The bytes of an entry as they go on the wire for this resource.
@@ -234,13 +254,13 @@ fn verified_layout(resource: &Resource, key: &[u8], object: &Value) -> Result<(B
 }
 
 /// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
-fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
-    skiff_schema::verify(json, stored_type(key, json)?).map_err(|error| error.to_string())
+fn verify(key: &[u8], json: &[u8]) -> Result<(), DecodeError> {
+    skiff_schema::verify(json, stored_type(key, json)?).map_err(DecodeError::Schema)
 }
 
 /// Returns the type that is stored under `key`, if the JSON starts like it.
-fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, String> {
-    let at = Location::of(key).ok_or("its key names no resource")?;
+fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, DecodeError> {
+    let at = Location::of(key).ok_or(DecodeError::UnknownResource)?;
     let Some(resource) = at.built_in() else {
         return custom_type(at.group, json).map(Some);
     };
@@ -257,20 +277,18 @@ fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, String> {
         .try_fold(json, |rest, part| rest.strip_prefix(part.as_bytes()))
         .is_none()
     {
-        return Err(format!(
-            "it is not a {kind} in a known format; if a newer version of skiff wrote it, upgrade this server to keep it"
-        ));
+        return Err(DecodeError::UnknownFormat(kind.to_string()));
     }
     Ok(resource.schema.ty())
 }
 
 /// A custom object may be in any version of its group, and only its metadata has fixed types.
-fn custom_type(group: &str, json: &[u8]) -> Result<Type, String> {
+fn custom_type(group: &str, json: &[u8]) -> Result<Type, DecodeError> {
     let rest = json
         .strip_prefix(b"{\"apiVersion\":\"")
         .and_then(|rest| rest.strip_prefix(group.as_bytes()));
     if !rest.is_some_and(|rest| rest.starts_with(b"/")) {
-        return Err(format!("it is not an object of the group {group}"));
+        return Err(DecodeError::OtherGroup(group.to_owned()));
     }
     Ok(Type::metadata_only())
 }

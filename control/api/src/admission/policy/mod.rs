@@ -8,7 +8,7 @@ mod validating;
 use std::{borrow::Cow, sync::Arc};
 
 use serde_json::Value;
-use skiff_cel::Variable;
+use skiff_cel::{CompileError, Variable};
 use skiff_resources::{
     Resource,
     expression::{Scope, Usage},
@@ -31,6 +31,30 @@ use crate::{
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
+/// Why a policy cannot be invoked for a request.
+#[derive(Debug, thiserror::Error)]
+enum InvocationError {
+    #[error("failed to configure policy: {0}")]
+    Policy(ConfigError),
+    #[error("failed to configure binding: {0}")]
+    Binding(ConfigError),
+}
+
+/// The fault in a policy or binding.
+#[derive(Debug, thiserror::Error)]
+enum ConfigError {
+    #[error(transparent)]
+    Status(#[from] Status),
+    #[error("compilation error: {0}")]
+    Variable(CompileError),
+    #[error("failed to find resource referenced by paramKind: '{0}, Kind={1}'")]
+    UnknownParamKind(String, String),
+    #[error("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")]
+    UnexpectedNamespace,
+    #[error("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")]
+    NoNamespace,
+}
+
 /// The part of a policy's `spec` that differs between the two kinds.
 trait Rules {
     fn new(spec: &Value, scope: &Scope<'_>) -> Self;
@@ -45,7 +69,7 @@ struct Policy<R> {
     param_kind: Option<Value>,
     conditions: Conditions,
     /// An error only if another release has stored the policy.
-    variables: Result<Vec<Variable>, String>,
+    variables: Result<Vec<Variable>, CompileError>,
     rules: R,
 }
 
@@ -61,8 +85,7 @@ impl<R: Rules> Policy<R> {
             .iter()
             .enumerate()
             .map(|(index, variable)| {
-                let program = scope.compile(text(variable, "expression"), Usage::Variable(index));
-                let program = program.map_err(|error| format!("compilation error: {error}"))?;
+                let program = scope.compile(text(variable, "expression"), Usage::Variable(index))?;
                 Ok(Variable {
                     name: text(variable, "name").to_owned(),
                     program,
@@ -162,32 +185,29 @@ impl<R> Policy<R> {
         binding: &Binding,
         attributes: &Attributes<'a>,
         object: &Value,
-    ) -> Result<Option<Invocation<'a>>, String> {
-        let of_policy = |why: &str| format!("failed to configure policy: {why}");
-        let of_binding = |why: &str| format!("failed to configure binding: {why}");
-        let Some(resource) = self
-            .matcher
-            .matched(attributes, object)
-            .map_err(|status| of_policy(&status.message))?
-        else {
+    ) -> Result<Option<Invocation<'a>>, InvocationError> {
+        let matched = self.matcher.matched(attributes, object);
+        let Some(resource) = matched.map_err(|status| InvocationError::Policy(status.into()))? else {
             return Ok(None);
         };
-        if binding
-            .matcher
-            .matched(attributes, object)
-            .map_err(|status| of_binding(&status.message))?
+        let matched = binding.matcher.matched(attributes, object);
+        if matched
+            .map_err(|status| InvocationError::Binding(status.into()))?
             .is_none()
         {
             return Ok(None);
         }
-        let variables = self.variables.as_deref().map_err(|why| of_policy(why))?;
+        let variables = self
+            .variables
+            .as_deref()
+            .map_err(|error| InvocationError::Policy(ConfigError::Variable(error.clone())))?;
         let mut params = vec![Value::Null];
         if let Some(kind) = &self.param_kind {
-            let kind = params::resource(attributes.storage, kind).map_err(|why| of_policy(&why))?;
+            let kind = params::resource(attributes.storage, kind).map_err(InvocationError::Policy)?;
             if let Some(reference) = get(&binding.spec, "paramRef") {
                 params = params::collect(attributes, &kind, reference)
                     .await
-                    .map_err(|why| of_binding(&why))?;
+                    .map_err(InvocationError::Binding)?;
             }
         }
         let namespace = attributes

@@ -10,15 +10,34 @@ use skiff_resources::{
 };
 use skiff_schema::PatchError;
 
-use super::{Binding, Invocation, Policy, Rules, Snapshot, Stored, forbidden};
+use super::{Binding, Invocation, InvocationError, Policy, Rules, Snapshot, Stored, forbidden};
 use crate::{
     admission::{
         Attributes,
-        expression::{Evaluator, Expression, Input},
-        review,
+        expression::{Evaluator, Expression, ExpressionError, Input},
+        review::{self, MutationError},
     },
     status::Status,
 };
+
+/// Why a mutating policy failed. Its failure policy decides about the request.
+#[derive(Debug, thiserror::Error)]
+enum PolicyError {
+    #[error(transparent)]
+    Invocation(#[from] InvocationError),
+    #[error(transparent)]
+    Review(#[from] Status),
+    #[error(transparent)]
+    Expression(#[from] ExpressionError),
+    #[error("JSON Patch: {0}")]
+    JsonPatch(PatchError),
+    #[error("the object has no schema, which an ApplyConfiguration needs")]
+    NoSchema,
+    #[error("error applying patch: invalid ApplyConfiguration: {0}")]
+    ApplyConfiguration(PatchError),
+    #[error(transparent)]
+    Mutation(MutationError),
+}
 
 enum Mutation {
     ApplyConfiguration(Expression),
@@ -117,7 +136,7 @@ async fn admit(
     let outcome = match policy.invocation(binding, attributes, object).await {
         Ok(Some(invocation)) => mutate(policy, &invocation, attributes, object).await,
         Ok(None) => Ok(None),
-        Err(message) => Err(message),
+        Err(error) => Err(error.into()),
     };
     match outcome {
         Ok(changed) => Ok(changed),
@@ -141,13 +160,11 @@ async fn mutate(
     invocation: &Invocation<'_>,
     attributes: &Attributes<'_>,
     object: &mut Value,
-) -> Result<Option<bool>, String> {
+) -> Result<Option<bool>, PolicyError> {
     let Invocation {
         resource, namespace, ..
     } = invocation;
-    let mut request = review::mutating_request(attributes, resource, object)
-        .await
-        .map_err(|status| status.message)?;
+    let mut request = review::mutating_request(attributes, resource, object).await?;
     let mut changed = None;
     for params in &invocation.params {
         match policy.conditions.hold(Input {
@@ -157,7 +174,7 @@ async fn mutate(
             params,
         }) {
             Ok(true) => changed = changed.or(Some(false)),
-            Err(message) if !policy.fails_open => return Err(message),
+            Err(error) if !policy.fails_open => return Err(error.into()),
             Ok(false) | Err(_) => continue,
         }
         let mut budget = Budget::new(Budget::REQUEST);
@@ -169,17 +186,17 @@ async fn mutate(
                 params,
             };
             let mutated = match patched(mutation, invocation, input, &mut budget) {
-                Ok(patched) => review::accept_mutation(attributes, resource, object, patched).await,
-                Err(message) => Err(message),
+                Ok(patched) => review::accept_mutation(attributes, resource, object, patched)
+                    .await
+                    .map_err(PolicyError::Mutation),
+                Err(error) => Err(error),
             };
             match mutated {
                 Ok(mutated) if mutated != *object => {
                     (*object, changed) = (mutated, Some(true));
-                    request = review::mutating_request(attributes, resource, object)
-                        .await
-                        .map_err(|status| status.message)?;
+                    request = review::mutating_request(attributes, resource, object).await?;
                 }
-                Err(message) if !policy.fails_open => return Err(message),
+                Err(error) if !policy.fails_open => return Err(error),
                 Ok(_) | Err(_) => {}
             }
         }
@@ -193,7 +210,7 @@ fn patched(
     invocation: &Invocation<'_>,
     input: Input<'_>,
     budget: &mut Budget,
-) -> Result<Value, String> {
+) -> Result<Value, PolicyError> {
     let object = &input.request["object"];
     let mut evaluator = Evaluator::new(input, invocation.variables, budget);
     match mutation {
@@ -204,14 +221,14 @@ fn patched(
                 Err(PatchError::Invalid(message)) if message.starts_with("testing value") => {
                     Ok(object.clone())
                 }
-                Err(error) => Err(format!("JSON Patch: {error}")),
+                Err(error) => Err(PolicyError::JsonPatch(error)),
             }
         }
         Mutation::ApplyConfiguration(expression) => {
             let layout = review::layout(input.attributes, &invocation.resource, object);
-            let layout = layout.ok_or("the object has no schema, which an ApplyConfiguration needs")?;
+            let layout = layout.ok_or(PolicyError::NoSchema)?;
             skiff_schema::merge_configuration(object, &evaluator.evaluate(expression)?, layout)
-                .map_err(|error| format!("error applying patch: invalid ApplyConfiguration: {error}"))
+                .map_err(PolicyError::ApplyConfiguration)
         }
     }
 }

@@ -9,7 +9,7 @@ use skiff_resources::{
     value::{get, text},
 };
 
-use super::GROUP;
+use super::{ConfigError, GROUP};
 use crate::{
     admission::Attributes,
     status::Status,
@@ -17,16 +17,16 @@ use crate::{
 };
 
 /// The resource that a `paramKind` names.
-pub(super) fn resource(storage: &Storage, param_kind: &Value) -> Result<Arc<Resource>, String> {
+pub(super) fn resource(storage: &Storage, param_kind: &Value) -> Result<Arc<Resource>, ConfigError> {
     let (api_version, kind) = (text(param_kind, "apiVersion"), text(param_kind, "kind"));
     let catalog = storage.catalog();
     let found = catalog
         .resources()
         .iter()
         .find(|resource| resource.kind == kind && api_version_of(resource) == api_version);
-    found.cloned().ok_or_else(|| {
-        format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")
-    })
+    found
+        .cloned()
+        .ok_or_else(|| ConfigError::UnknownParamKind(api_version.into(), kind.into()))
 }
 
 /// The objects that a `paramRef` selects for a request.
@@ -34,7 +34,7 @@ pub(super) async fn collect(
     attributes: &Attributes<'_>,
     resource: &Resource,
     reference: &Value,
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Value>, ConfigError> {
     let storage = attributes.storage;
     let namespace = match (
         resource.namespaced,
@@ -42,17 +42,8 @@ pub(super) async fn collect(
         attributes.namespace,
     ) {
         (false, "", _) => "",
-        (false, ..) => {
-            return Err(
-                "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".to_owned(),
-            );
-        }
-        (true, "", "") => {
-            return Err(
-                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources"
-                    .to_owned(),
-            );
-        }
+        (false, ..) => return Err(ConfigError::UnexpectedNamespace),
+        (true, "", "") => return Err(ConfigError::NoNamespace),
         (true, "", namespace) | (true, namespace, _) => namespace,
     };
     let find = || {
@@ -65,17 +56,8 @@ pub(super) async fn collect(
         Ok(found)
     };
     let mut params = Vec::new();
-    for object in storage
-        .retry_if_stale(find)
-        .await
-        .map_err(|status| status.message)?
-    {
-        params.push(
-            storage
-                .in_version(resource, Value::clone(&object))
-                .await
-                .map_err(|status| status.message)?,
-        );
+    for object in storage.retry_if_stale(find).await? {
+        params.push(storage.in_version(resource, Value::clone(&object)).await?);
     }
     Ok(params)
 }

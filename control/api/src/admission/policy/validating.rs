@@ -150,7 +150,7 @@ async fn validate(
                     evaluate(policy, binding, &invocation, input, &mut verdict);
                 }
             }
-            Err(message) if !policy.fails_open => verdict.deny(&policy.name, binding, &message, ""),
+            Err(error) if !policy.fails_open => verdict.deny(&policy.name, binding, &error.to_string(), ""),
             Ok(None) | Err(_) => {}
         }
     }
@@ -203,7 +203,7 @@ fn evaluate(
     };
     match policy.conditions.hold(input) {
         Ok(true) => {}
-        Err(message) if !policy.fails_open => return fail(0, message, ""),
+        Err(error) if !policy.fails_open => return fail(0, error.to_string(), ""),
         Ok(false) | Err(_) => return,
     }
     let mut budget = Budget::new(Budget::REQUEST);
@@ -211,7 +211,7 @@ fn evaluate(
     for (index, validation) in policy.rules.validations.iter().enumerate() {
         match evaluator.holds(&validation.expression) {
             Ok(false) => fail(index, validation.message(&mut evaluator), &validation.reason),
-            Err(message) if !policy.fails_open => fail(index, message, ""),
+            Err(error) if !policy.fails_open => fail(index, error.to_string(), ""),
             Ok(true) | Err(_) => {}
         }
     }
@@ -227,7 +227,7 @@ fn evaluate(
                 "valueExpression '{}' must evaluate to a string or null",
                 expression.source
             ),
-            Err(message) => message,
+            Err(error) => error.to_string(),
         };
         if !policy.fails_open {
             verdict.deny(name, binding, &message, "");

@@ -5,7 +5,7 @@ use skiff_resources::value::{int, list, text};
 
 use super::Webhook;
 use crate::{
-    admission::Attributes,
+    admission::{Attributes, review::MutationError},
     dialer::{Dialer, Limit},
     request::body,
     status::{Cause, Status},
@@ -37,6 +37,23 @@ pub(super) enum Failure {
     Unanswered(String),
     /// The webhook has denied the request, or sent a patch that does not apply.
     Refused(Status),
+}
+
+/// Why a webhook's answer is not a response to the review.
+#[derive(Debug, thiserror::Error)]
+enum InvalidResponse {
+    #[error("webhook response was absent")]
+    Absent,
+    #[error("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {0}, Kind={1}")]
+    Kind(String, String),
+    #[error("expected response.uid={0}, got {1:?}")]
+    Uid(String, String),
+    #[error("validating webhook may not return response.patch")]
+    UnexpectedPatch,
+    #[error("webhook returned response.patch but not response.patchType")]
+    NoPatchType,
+    #[error("unsupported patch type {0:?}")]
+    PatchType(String),
 }
 
 /// Sends an `AdmissionRequest`. Returns its object with the webhook's patch, if there is one.
@@ -83,7 +100,7 @@ pub(super) async fn call(
         return Ok(None);
     }
     let patched = match &review["request"]["object"] {
-        Value::Null => Err("the object cannot be modified in this operation".to_owned()),
+        Value::Null => Err(MutationError::NoObject),
         object => apply(object, &patch),
     };
     patched
@@ -92,42 +109,37 @@ pub(super) async fn call(
 }
 
 /// Applies a patch. The result is bounded like a request, or each webhook of a chain could add as much again.
-fn apply(object: &Value, patch: &Value) -> Result<Value, String> {
-    let patched = skiff_schema::json_patch(object, patch).map_err(|error| error.to_string())?;
+fn apply(object: &Value, patch: &Value) -> Result<Value, MutationError> {
+    let patched = skiff_schema::json_patch(object, patch)?;
     if patched.to_string().len() > body::LIMIT {
-        return Err(format!("the object would be larger than {} bytes", body::LIMIT));
+        return Err(MutationError::TooLarge);
     }
     Ok(patched)
 }
 
 /// Checks that `answer` is a response to `review`. Version v1beta1 requires only that there is one.
-fn check(review: &Value, answer: &Value, mutating: bool) -> Result<(), String> {
+fn check(review: &Value, answer: &Value, mutating: bool) -> Result<(), InvalidResponse> {
     let response = &answer["response"];
     if !response.is_object() {
-        return Err("webhook response was absent".to_owned());
+        return Err(InvalidResponse::Absent);
     }
     if review["apiVersion"] != "admission.k8s.io/v1" {
         return Ok(());
     }
     if answer["apiVersion"] != review["apiVersion"] || answer["kind"] != review["kind"] {
         let (version, kind) = (text(answer, "apiVersion"), text(answer, "kind"));
-        return Err(format!(
-            "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {version}, Kind={kind}"
-        ));
+        return Err(InvalidResponse::Kind(version.into(), kind.into()));
     }
     if response["uid"] != review["request"]["uid"] {
-        return Err(format!(
-            "expected response.uid={}, got {:?}",
-            review["request"]["uid"],
-            text(response, "uid")
-        ));
+        let expected = review["request"]["uid"].to_string();
+        return Err(InvalidResponse::Uid(expected, text(response, "uid").into()));
     }
     match (text(response, "patch"), text(response, "patchType")) {
         ("", _) => Ok(()),
-        _ if !mutating => Err("validating webhook may not return response.patch".to_owned()),
+        _ if !mutating => Err(InvalidResponse::UnexpectedPatch),
         (_, "JSONPatch") => Ok(()),
-        (_, "") => Err("webhook returned response.patch but not response.patchType".to_owned()),
-        (_, other) => Err(format!("unsupported patch type {other:?}")),
+        (_, "") => Err(InvalidResponse::NoPatchType),
+        (_, other) => Err(InvalidResponse::PatchType(other.into())),
     }
 }
 
@@ -165,7 +177,7 @@ fn denial(webhook: &str, status: &Value) -> Status {
 }
 
 /// The error for a patch that cannot be used, whatever the failure policy.
-pub(super) fn bad_patch(webhook: &Webhook, why: &str) -> Status {
+pub(super) fn bad_patch(webhook: &Webhook, why: &MutationError) -> Status {
     Status::internal(format!(
         "admission webhook {:?} sent a patch that cannot be applied: {why}",
         webhook.name

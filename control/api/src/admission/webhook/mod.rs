@@ -90,7 +90,7 @@ impl Webhook {
                 return Err(Status::forbidden(
                     attributes.resource,
                     name_or_prefix(object),
-                    &why,
+                    &why.to_string(),
                 ));
             }
             Ok(false) | Err(_) => return Ok(None),
