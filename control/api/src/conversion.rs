@@ -18,7 +18,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Fits the objects in a more verbose version, beside a copy of the request.
+/// The limit on a response. It fits the objects in a more verbose version, beside a copy of the request.
 const MAX_RESPONSE: Limit = Limit::mebibytes(8).plus_request_times(4);
 
 /// Why a webhook did not convert the objects.

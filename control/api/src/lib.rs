@@ -58,9 +58,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 pub use skiff_formats::yaml;
-pub use skiff_protocol::names::pki::AUTHORITIES;
-pub use skiff_protocol::names::pki::AUTHORITY;
-pub use skiff_protocol::names::pki::NODE_KEY;
+pub use skiff_protocol::names::pki::{AUTHORITIES, AUTHORITY, NODE_KEY};
 use skiff_store::Store;
 
 pub use admission::{keys, node::is_restricted as is_restricted_node_label};

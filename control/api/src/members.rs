@@ -64,12 +64,12 @@ impl StreamKind {
 
 /// The path at which a member requests a stream to a node that is connected to another member.
 pub const NODE_PATH: &str = "/skiff/v1/members/nodes/";
-/// The protocol of such a stream: raw bytes, as if the node were connected to the requesting member.
+/// The protocol of a stream at [`NODE_PATH`]: raw bytes, as if the node were connected to the requesting member.
 pub const NODE_PROTOCOL: &str = "skiff-node/1";
 /// The path at which a member with a full disk opens a connection for a client. The query has the client's IP `address` and, if it
 /// has one, its verified `certificate` in hex.
 pub const CLIENT_PATH: &str = "/skiff/v1/raft/client";
-/// The protocol of such a stream: HTTP, as if the client had connected itself.
+/// The protocol of a stream at [`CLIENT_PATH`]: HTTP, as if the client had connected itself.
 pub const CLIENT_PROTOCOL: &str = "skiff-client/1";
 /// The path at which a server joins as a member, with its token in the body.
 pub const JOIN_PATH: &str = "/skiff/v1/members/join";
@@ -95,11 +95,11 @@ pub enum Requester {
 pub struct Certificate {
     /// Hex SHA-256 of its key.
     pub key: String,
-    /// The identifier of the key that signed it; empty if the certificate has none.
+    /// The identifier of the key that signed the certificate; empty if the certificate has none.
     pub issuer: String,
-    /// Set if it is a node's.
+    /// The details of a node's certificate; `None` for any other.
     pub node: Option<Arc<NodeCertificate>>,
-    /// Whether it had expired at the handshake. It then serves only to renew itself.
+    /// Whether the certificate had expired at the handshake. It then serves only to renew itself.
     pub is_expired: bool,
 }
 
@@ -129,7 +129,7 @@ pub(crate) async fn revoked(members: &dyn Members, certificate: &Certificate) {
 pub(crate) struct Revocation(pub(crate) Arc<dyn Members>, pub(crate) Certificate);
 
 impl Revocation {
-    /// Waits as [`revoked`] does; for ever if the request had no such extension.
+    /// Waits as [`revoked`] does, or forever if the request had no `Revocation`.
     pub(crate) async fn wait(revocation: Option<Self>) {
         match revocation {
             Some(Self(members, certificate)) => revoked(&*members, &certificate).await,
@@ -144,14 +144,14 @@ pub trait Members: Send + Sync + 'static {
     /// Returns the member ID of a connection's certificate. Both name and key must match the member's.
     fn member_of(&self, user: &User, key: &str) -> Option<u64>;
 
-    /// Returns why a certificate that was accepted at the handshake is refused since, if it is.
+    /// Returns why a certificate that was accepted at the handshake has since been refused, if it has.
     fn refused(&self, certificate: &Certificate) -> Option<String>;
 
-    /// Checks that a node's key holds its name, and registers it if it is due the name. `is_connected` tells whether the name has a
-    /// tunnel, and is awaited only if two keys claim it. Other certificates pass.
+    /// Checks that a node's key holds its name, and registers the key if it is entitled to the name. `is_connected` tells whether the name
+    /// has a tunnel, and is awaited only if two keys claim it. Certificates that are not a node's pass.
     ///
     /// # Errors
-    /// 401, with the reason [`NODE_DISPLACED`] if that is final; 503 if it takes a quorum to tell.
+    /// 401, with the reason [`NODE_DISPLACED`] if the refusal is final; 503 if the decision needs a quorum.
     async fn admit_node(
         &self,
         certificate: &Certificate,
@@ -161,7 +161,7 @@ pub trait Members: Send + Sync + 'static {
     /// Checks that the key of an expired certificate still holds its node name. Writes nothing.
     ///
     /// # Errors
-    /// As [`Self::admit_node`]; it always takes a quorum.
+    /// The errors of [`Self::admit_node`]. This check always needs a quorum.
     async fn may_renew(&self, certificate: &Certificate) -> Result<(), Status>;
 
     /// Whether the name of a node's certificate has gone to another key since it was admitted.
@@ -170,10 +170,10 @@ pub trait Members: Send + Sync + 'static {
     /// Gives a node name to the key of a machine that has shown a join token.
     ///
     /// # Errors
-    /// If the Node exists with another key, or this key was displaced or revoked.
+    /// Fails if the Node exists with another key, or this key was displaced or revoked.
     async fn register_node(&self, node: &str, key: &str) -> Result<(), Status>;
 
-    /// Changes whenever a certificate may have been revoked.
+    /// Returns a counter that changes whenever a certificate may have been revoked.
     fn revocations(&self) -> tokio::sync::watch::Receiver<u64>;
 
     /// Returns the runtime that serves the connections of members.

@@ -57,73 +57,48 @@ struct Inner {
     requests: Family<RequestLabels, Counter>,
     durations: Family<DurationLabels, Histogram, fn() -> Histogram>,
     watches: Family<WatchLabels, Gauge>,
-    store: StoreGauges,
+    store: [Gauge; STORE_GAUGES.len()],
 }
 
-/// The store of this member.
-#[derive(Default)]
-struct StoreGauges {
-    revision: Gauge,
-    oldest: Gauge,
-    objects: Gauge,
-    object_bytes: Gauge,
-    memory_per_object: Gauge,
-    history_bytes: Gauge,
-    watches: Gauge,
-    election_timeout: Gauge,
-    term: Gauge,
-}
+/// The name of a gauge, its help text, and the function that reads its value.
+type StoreGauge = (&'static str, &'static str, fn(&StoreStats) -> u64);
 
-impl StoreGauges {
-    fn all(&self) -> [(&'static str, &'static str, &Gauge); 9] {
-        [
-            ("revision", "Revision of the store on this member", &self.revision),
-            (
-                "oldest_revision",
-                "Oldest revision that can be read or watched from",
-                &self.oldest,
-            ),
-            (
-                "term",
-                "Raft term of this member, which rises with each election",
-                &self.term,
-            ),
-            ("objects", "Number of keys", &self.objects),
-            ("object_bytes", "Bytes of keys and values", &self.object_bytes),
-            (
-                "memory_per_object_bytes",
-                "Memory that an object takes on average",
-                &self.memory_per_object,
-            ),
-            (
-                "history_bytes",
-                "Bytes that the history holds, at most",
-                &self.history_bytes,
-            ),
-            ("watches", "Watches of the store", &self.watches),
-            (
-                "election_timeout_milliseconds",
-                "Shortest time without the leader before this member asks for an election, as measured",
-                &self.election_timeout,
-            ),
-        ]
-    }
-
-    fn show(&self, stats: &StoreStats) {
-        let set = |gauge: &Gauge, value: u64| {
-            gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-        };
-        set(&self.revision, stats.revision);
-        set(&self.term, stats.term);
-        set(&self.oldest, stats.oldest);
-        set(&self.objects, stats.keys as u64);
-        set(&self.object_bytes, stats.live_bytes as u64);
-        set(&self.memory_per_object, stats.memory_per_object() as u64);
-        set(&self.history_bytes, stats.history_bytes as u64);
-        set(&self.watches, stats.watches as u64);
-        set(&self.election_timeout, stats.election_timeout.as_millis() as u64);
-    }
-}
+/// The gauges of this member's store.
+const STORE_GAUGES: [StoreGauge; 9] = [
+    ("revision", "Revision of the store on this member", |stats| {
+        stats.revision
+    }),
+    (
+        "oldest_revision",
+        "Oldest revision that can be read or watched from",
+        |stats| stats.oldest,
+    ),
+    (
+        "term",
+        "Raft term of this member, which rises with each election",
+        |stats| stats.term,
+    ),
+    ("objects", "Number of keys", |stats| stats.keys as u64),
+    ("object_bytes", "Bytes of keys and values", |stats| {
+        stats.live_bytes as u64
+    }),
+    (
+        "memory_per_object_bytes",
+        "Memory that an object takes on average",
+        |stats| stats.memory_per_object() as u64,
+    ),
+    (
+        "history_bytes",
+        "Bytes that the history holds, at most",
+        |stats| stats.history_bytes as u64,
+    ),
+    ("watches", "Watches of the store", |stats| stats.watches as u64),
+    (
+        "election_timeout_milliseconds",
+        "Shortest time without the leader before this member asks for an election, as measured",
+        |stats| stats.election_timeout.as_millis() as u64,
+    ),
+];
 
 const BUCKETS: [f64; 14] = [
     0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
@@ -161,10 +136,11 @@ impl Default for Metrics {
             watches.clone(),
         );
         prometheus.register_collector(Box::new(skiff_formats::decode::Metric));
-        let store = StoreGauges::default();
-        for (name, help, gauge) in store.all() {
+        let store = STORE_GAUGES.map(|(name, help, _)| {
+            let gauge = Gauge::default();
             prometheus.register(format!("skiff_store_{name}"), help, gauge.clone());
-        }
+            gauge
+        });
         Self {
             inner: Arc::new(Inner {
                 prometheus: RwLock::new(prometheus),
@@ -227,7 +203,9 @@ impl Metrics {
 
     /// Returns the text exposition.
     pub(crate) fn text(&self, stats: &StoreStats) -> String {
-        self.inner.store.show(stats);
+        for (gauge, (.., read)) in self.inner.store.iter().zip(STORE_GAUGES) {
+            gauge.set(i64::try_from(read(stats)).unwrap_or(i64::MAX));
+        }
         let mut out = String::new();
         // Writing into a string does not fail.
         let _ = prometheus_client::encoding::text::encode(&mut out, &self.inner.prometheus.read());

@@ -12,7 +12,7 @@ use skiff_resources::{Resource, value::list};
 use skiff_schema::openapi::{self, CustomRow, Row, Subresource};
 
 use crate::{
-    request::{accept, query::Query},
+    request::{accept, header_text, query::Query},
     response,
     response::Body,
     status::Status,
@@ -218,10 +218,7 @@ fn off_loop<T>(build: impl FnOnce() -> T) -> T {
 
 fn cached(document: &Document, kind: &'static str, headers: &HeaderMap) -> Response<Body> {
     let etag = format!("\"{}\"", document.hash);
-    let same = headers
-        .get(header::IF_NONE_MATCH)
-        .and_then(|v| v.to_str().ok())
-        .is_some_and(|v| v.contains(&etag));
+    let same = header_text(headers, header::IF_NONE_MATCH).is_some_and(|v| v.contains(&etag));
     let mut response = if same {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;

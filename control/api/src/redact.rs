@@ -6,7 +6,7 @@
 //! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
 //! else: otherwise each status report would be sent to every node.
 //!
-//! Its watch of Services leaves out the bookkeeping of their writers, which is about half of each.
+//! A node's watch of Services leaves out the bookkeeping of their writers, which is about half of each Service.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +23,10 @@ use crate::{
 
 /// The name of the node that makes a call, if it may see only its own pods whole.
 pub(crate) fn restricted_node<'a>(storage: &Storage, call: &'a Call, resource: &Resource) -> Option<&'a str> {
-    resource
-        .is("", "pods")
-        .then(|| node_without_role(storage, call))?
+    if !resource.is("", "pods") {
+        return None;
+    }
+    node_without_role(storage, call)
 }
 
 /// The name of the node that makes a call, unless RBAC allows the call too.
@@ -47,7 +48,7 @@ pub(crate) fn applies(
     field_selector: &str,
 ) -> bool {
     if resource.is("", "services") {
-        // A list is cheaper as the stored bytes.
+        // A list of Services is not redacted, because sending the stored bytes is cheaper.
         return call.info.verb == "watch" && node_without_role(storage, call).is_some();
     }
     let own_field = if resource.is("", "pods") {
@@ -66,9 +67,10 @@ pub(crate) fn applies(
 /// Redacts the items of a list.
 pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]) {
     if !resource.is("", "nodes") {
-        return items
-            .iter_mut()
-            .for_each(|item| item.bytes = object(resource, &item.bytes));
+        for item in items {
+            item.bytes = object(resource, &item.bytes);
+        }
+        return;
     }
     let nodes = storage.store().count(&crate::storage::prefix(resource, ""));
     let mut cache = storage.redacted_nodes().lock();

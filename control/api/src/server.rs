@@ -52,7 +52,7 @@ pub enum StartError {
     /// A listener.
     #[error("listen")]
     Listen(#[source] io::Error),
-    /// A thread or its runtime.
+    /// A thread or its runtime could not be created.
     #[error("start the threads that serve connections")]
     Threads(#[source] io::Error),
 }
@@ -65,7 +65,7 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     tasks: Tasks,
     connections: TaskTracker,
-    /// Ends the shards, which outlast the tasks for the requests that are open.
+    /// Ends the shards on drop. The shards outlast the tasks, so that open requests can finish.
     _shards: DropGuard,
 }
 
@@ -75,7 +75,7 @@ impl Server {
     /// reports that.
     ///
     /// # Errors
-    /// When a key is unusable, a listener is broken, or a thread cannot be created.
+    /// Fails when a key is unusable, a listener is broken, or a thread cannot be created.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let oidc = config.oidc.map(Oidc::new).transpose()?.map(Arc::new);
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
@@ -135,7 +135,7 @@ impl Server {
             openapi: PerCatalog::default(),
             join: config.join,
             members: config.members,
-            // The leader counts them among this member's connections, and Raft's must still fit.
+            // The leader counts relayed reads among this member's connections, and Raft's connections must still fit.
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: config
                 .audit

@@ -23,6 +23,15 @@ pub(crate) fn clip(text: &str, most: usize) -> Cow<'_, str> {
     format!("{head}...{tail}").into()
 }
 
+/// Returns the error for a field with an invalid value. `detail` starts with that value, if the message shows it.
+pub(crate) fn invalid_value(field: &str, detail: impl std::fmt::Display) -> FieldError {
+    FieldError {
+        reason: "FieldValueInvalid",
+        field: field.to_owned(),
+        message: format!("Invalid value: {detail}"),
+    }
+}
+
 /// A request that failed. Source of reasons and wordings: apimachinery `metav1.Status`.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
@@ -162,6 +171,26 @@ impl Status {
         Self::forbidden_for(&resource.group, &resource.plural, name, why)
     }
 
+    /// 422 for a field of a request's options, which are of this `kind`.
+    pub(crate) fn invalid_option(kind: &str, reason: &'static str, field: &str, message: String) -> Self {
+        let field = field.to_owned();
+        Self::invalid_kind(
+            "meta.k8s.io",
+            kind,
+            "",
+            &[FieldError {
+                reason,
+                field,
+                message,
+            }],
+        )
+    }
+
+    /// 403 for a request that concerns no object.
+    pub(crate) fn denied(message: impl Into<String>) -> Self {
+        Self::new(403, "Forbidden", message)
+    }
+
     /// 403, with the resource by name.
     pub fn forbidden_for(group: &str, plural: &str, name: &str, why: &str) -> Self {
         let what = qualify(plural, group);
@@ -254,6 +283,12 @@ impl Status {
         Self::new(410, "Expired", message)
     }
 
+    /// 413.
+    pub(crate) fn too_large(detail: impl std::fmt::Display) -> Self {
+        let message = format!("Request entity too large: {detail}");
+        Self::new(413, "RequestEntityTooLarge", message)
+    }
+
     /// 504 for a future revision.
     pub fn too_large_version(requested: u64, current: u64) -> Self {
         let mut status = Self::new(
@@ -298,11 +333,7 @@ impl Status {
         match error {
             PatchError::BadRequest(message) => Self::bad_request(message),
             PatchError::Schema(message) => Self::unclassified(message),
-            PatchError::TooLarge(message) => Self::new(
-                413,
-                "RequestEntityTooLarge",
-                format!("Request entity too large: {message}"),
-            ),
+            PatchError::TooLarge(message) => Self::too_large(message),
             PatchError::Invalid(message) => {
                 // No kind and no name: with them kubectl would not print the message.
                 Self::new(422, "Invalid", message).about("", "", "")
@@ -417,11 +448,7 @@ pub fn success(code: u16, details: Option<(&Resource, &str, &str)>) -> Value {
 
 impl From<skiff_resources::DefaultsTooLarge> for Status {
     fn from(error: skiff_resources::DefaultsTooLarge) -> Self {
-        Self::new(
-            413,
-            "RequestEntityTooLarge",
-            format!("Request entity too large: {error}"),
-        )
+        Self::too_large(error)
     }
 }
 
@@ -439,12 +466,8 @@ impl From<skiff_store::Error> for Status {
                 Self::expired(format!("too old resource version: {requested} ({oldest})"))
             }
             Error::Future { requested, current } => Self::too_large_version(requested, current),
-            Error::TooLarge { size, limit } => Self::new(
-                413,
-                "RequestEntityTooLarge",
-                format!("Request entity too large: {size} bytes, limit is {limit}"),
-            ),
-            // Reported like an exceeded quota: a retry does not help, but a deletion does.
+            Error::TooLarge { size, limit } => Self::too_large(format!("{size} bytes, limit is {limit}")),
+            // A full store is reported like an exceeded quota: a retry does not help, but a deletion does.
             full @ Error::Full { .. } => Self::new(507, "InsufficientStorage", full.to_string()),
             Error::Unavailable(why) => {
                 Self::unavailable(format!("the store is unavailable: {why}")).retry_after(1)

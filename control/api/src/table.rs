@@ -38,6 +38,20 @@ impl Include {
     }
 }
 
+/// Whether a table has the definitions of its columns.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Columns {
+    Defined,
+    Omitted,
+}
+
+/// The meaning of a watch's bookmark.
+#[derive(PartialEq)]
+pub(crate) enum Bookmark {
+    Progress,
+    InitialEventsEnd,
+}
+
 /// The representation of the objects in a response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct View {
@@ -114,7 +128,7 @@ impl View {
         resource: &Resource,
         bytes: &Bytes,
         value: impl FnOnce() -> Value,
-        headers: bool,
+        headers: Columns,
     ) -> Bytes {
         if self.redacted {
             let bytes = redact::object(resource, bytes);
@@ -129,7 +143,7 @@ impl View {
         resource: &Resource,
         bytes: &Bytes,
         value: impl FnOnce() -> Value,
-        headers: bool,
+        headers: Columns,
     ) -> Bytes {
         match self.shape {
             Shape::Object => bytes.clone(),
@@ -137,7 +151,11 @@ impl View {
             Shape::Table { beta } => {
                 let value = value();
                 let metadata = json!({"resourceVersion": meta::text(&value, "metadata.resourceVersion")});
-                let columns = if headers { columns(resource) } else { Vec::new() };
+                let columns = if headers == Columns::Defined {
+                    columns(resource)
+                } else {
+                    Vec::new()
+                };
                 let row = row(resource, bytes, &value, self.include, beta, meta::now());
                 table(beta, &metadata, columns, &[row])
             }
@@ -225,9 +243,9 @@ impl View {
     }
 
     /// A bookmark in this view.
-    pub(crate) fn bookmark(&self, resource: &Resource, revision: u64, initial_end: bool) -> Value {
+    pub(crate) fn bookmark(&self, resource: &Resource, revision: u64, kind: Bookmark) -> Value {
         let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if initial_end {
+        if kind == Bookmark::InitialEventsEnd {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         match self.shape {

@@ -25,7 +25,6 @@ impl Default for TokenCache {
     }
 }
 
-/// The capacity of the token cache.
 const MAX_CACHED_TOKENS: usize = 4096;
 /// A token that is not used for this long may be evicted by any tenant.
 const TOKEN_IDLE_TIME: Duration = Duration::from_secs(600);

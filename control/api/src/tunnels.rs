@@ -31,7 +31,8 @@ use crate::{
 /// The most streams in a tunnel. yamux ends a connection that exceeds its own limit, which is 1,024 in agents.
 const MAX_STREAMS: usize = 896;
 
-/// Returns the settings of the server's end. It counts dropped streams until it is polled again, so its limit is higher.
+/// Returns the yamux settings of the server's end. yamux counts dropped streams until it is polled again, so its limit is above
+/// [`MAX_STREAMS`].
 pub(crate) fn settings() -> yamux::Config {
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(2 * MAX_STREAMS);
@@ -57,11 +58,11 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct Tunnel {
     id: u64,
-    /// The channel for stream requests.
+    /// Sends requests for streams to the task that drives the tunnel.
     requests: mpsc::Sender<Open>,
     /// When its node answered last.
     heard: Arc<Mutex<Instant>>,
-    /// The permits for its streams.
+    /// The permits for the tunnel's streams.
     room: Arc<Semaphore>,
 }
 

@@ -30,7 +30,7 @@ const DISCARD_BYTES: usize = 256 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long to keep polling after everything has arrived.
 const LINGER: Duration = Duration::from_millis(300);
-/// Holds the data of one polling interval at the highest rate.
+/// The size of a socket's receive buffer, which holds the data of one polling interval at the highest rate.
 const RECEIVE_BUFFER: usize = 200 << 10;
 
 /// The form of events.
@@ -44,7 +44,7 @@ pub enum Form {
 #[derive(Clone, Copy)]
 pub struct Accept {
     pub form: Form,
-    /// Accepts gzip, as Go clients do by default.
+    /// Whether the watcher accepts gzip, as Go clients do by default.
     pub gzip: bool,
 }
 
@@ -199,7 +199,7 @@ pub struct Count {
 #[derive(Clone, Copy, Default)]
 pub struct Wanted {
     pub plain: usize,
-    /// Approximate with gzip, because watchers differ in which events are compressed together.
+    /// The compressed size. It is approximate, because watchers differ in which events are compressed together.
     pub packed: usize,
 }
 
@@ -275,7 +275,7 @@ impl Counted {
                 Err(error) => return Err(error.into()),
             }
             if dropped % DISCARD_BYTES != 0 {
-                // A short read: the socket is drained.
+                // A short read means that the socket is drained.
                 return Ok(dropped);
             }
         }

@@ -10,7 +10,7 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// Effectively unlimited: such a token ends with its Secret, its account or its signing key.
+/// The lifetime of a token is effectively unlimited: the token ends with its Secret, its account or its signing key.
 const LIFETIME_SECONDS: i64 = 1 << 32;
 
 /// Puts a token into the Secret, unless it has a valid one signed by the current key.
@@ -38,20 +38,16 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
         ..Request::default()
     };
     let (tokens, now) = (storage.tokens(), meta::now());
-    let is_good = |token: Vec<u8>| {
-        let verified = tokens.verify(std::str::from_utf8(&token).ok()?, now).ok()?;
-        let is_same = verified.request.service_account_uid == request.service_account_uid
-            && verified.request.secret == request.secret;
-        (is_same && tokens.signs_with(&verified.key_id)).then_some(())
-    };
-    let held = secret["data"]["token"].as_str();
-    if held
-        .and_then(|held| STANDARD.decode(held).ok())
-        .and_then(is_good)
-        .is_none()
+    if let Ok(held) = STANDARD.decode(meta::text(secret, "data.token"))
+        && let Ok(held) = std::str::from_utf8(&held)
+        && let Ok(verified) = tokens.verify(held, now)
+        && verified.request.service_account_uid == request.service_account_uid
+        && verified.request.secret == request.secret
+        && tokens.signs_with(&verified.key_id)
     {
-        let (token, _) = tokens.issue(&request, now).map_err(Status::internal)?;
-        meta::child(secret, "data").insert("token".into(), json!(STANDARD.encode(token)));
+        return Ok(());
     }
+    let (token, _) = tokens.issue(&request, now).map_err(Status::internal)?;
+    meta::child(secret, "data").insert("token".into(), json!(STANDARD.encode(token)));
     Ok(())
 }

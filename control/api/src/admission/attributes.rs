@@ -5,6 +5,7 @@ use skiff_resources::{Part, Resource};
 
 use crate::{
     request::RequestContext,
+    status::Status,
     storage::{Storage, meta},
 };
 
@@ -125,9 +126,14 @@ impl<'a> Attributes<'a> {
         !self.ctx.is_nested && !is_configuration
     }
 
-    /// Whether the user who writes also has this permission.
+    /// Whether the requesting user also has this permission.
     pub(super) fn may(&self, permission: &skiff_auth::Attributes<'_>) -> bool {
         self.storage.authorize(&self.ctx.user, permission).is_allowed()
+    }
+
+    /// Returns the 403 that refuses this write of `object`.
+    pub(super) fn forbidden(&self, object: &Value, why: &str) -> Status {
+        Status::forbidden(self.resource, name_or_prefix(object), why)
     }
 
     /// Whether this creates an object of a core resource.

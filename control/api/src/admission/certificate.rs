@@ -28,7 +28,9 @@ pub(crate) fn fill_requester(resource: &Resource, user: &User, object: &mut Valu
         let path = format!("spec.{field}");
         match known.get(field) {
             Some(value) => set(object, &path, value.clone()),
-            None => drop(remove(object, &path)),
+            None => {
+                remove(object, &path);
+            }
         }
     }
 }

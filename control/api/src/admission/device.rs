@@ -8,7 +8,7 @@ use super::Attributes;
 use crate::{status::Status, storage::meta};
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
-/// The lists of a ResourceClaim or its template whose items can ask for it, and the field that does.
+/// The lists in a ResourceClaim or its template whose items can ask for admin access, each with the field that asks.
 const REQUESTS: [(&str, &str); 3] = [
     ("spec.devices.requests", "exactly.adminAccess"),
     ("spec.spec.devices.requests", "exactly.adminAccess"),

@@ -51,7 +51,8 @@ pub(super) fn check(
             let kind = meta::text(new, "roleRef.kind");
             let role = meta::text(new, "roleRef.name");
             let plural = if kind == "Role" { "roles" } else { "clusterroles" };
-            // From the store: the policy is rebuilt in the background, and may lack a role that was just created or widened.
+            // The role is read from the store, because the policy is rebuilt in the background and may lack a role that was just created or
+            // widened.
             let stored = storage.peek(GROUP, plural, if kind == "Role" { namespace } else { "" }, role);
             let rules = stored.and_then(|stored| match stored.get("aggregationRule") {
                 Some(_) => policy.role_rules(kind, namespace, role),

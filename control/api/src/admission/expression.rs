@@ -59,41 +59,23 @@ impl Authorizer for Attributes<'_> {
             ];
             User::authenticated(format!("system:serviceaccount:{namespace}:{name}"), &groups)
         });
-        let Check {
-            verb,
-            path,
-            group,
-            resource,
-            subresource,
-            namespace,
-            name,
-            label_selector,
-            ..
-        } = *check;
         let what = skiff_auth::Attributes {
-            verb,
-            path,
-            group,
-            resource,
-            subresource,
-            namespace,
-            name,
-            label_selector,
+            verb: check.verb,
+            path: check.path,
+            group: check.group,
+            resource: check.resource,
+            subresource: check.subresource,
+            namespace: check.namespace,
+            name: check.name,
+            label_selector: check.label_selector,
             ..Default::default()
         };
-        match self
-            .storage
-            .authorize(account.as_ref().unwrap_or(&self.ctx.user), &what)
-        {
-            skiff_auth::Decision::Allow(reason) => skiff_cel::Decision {
-                allowed: true,
-                reason,
-            },
-            skiff_auth::Decision::NoOpinion(reason) => skiff_cel::Decision {
-                allowed: false,
-                reason,
-            },
-        }
+        let user = account.as_ref().unwrap_or(&self.ctx.user);
+        let (allowed, reason) = match self.storage.authorize(user, &what) {
+            skiff_auth::Decision::Allow(reason) => (true, reason),
+            skiff_auth::Decision::NoOpinion(reason) => (false, reason),
+        };
+        skiff_cel::Decision { allowed, reason }
     }
 }
 
@@ -128,7 +110,6 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Evaluates an expression.
     pub(super) fn evaluate(&mut self, expression: &Expression) -> Result<Value, ExpressionError> {
         let program = expression.program.as_ref();
         let program = program.map_err(|error| ExpressionError::Compile(error.clone()))?;

@@ -17,7 +17,7 @@ use super::{default_class, ingress_claims::route_warnings};
 use crate::{status::Status, storage::Storage};
 
 pub(super) const GROUP: &str = "networking.k8s.io";
-/// With names of usual length, this many fit the limit on the warnings of a response.
+/// The most annotation warnings. With names of usual length, this many fit the limit on the warnings of a response.
 const MAX_WARNINGS: usize = 40;
 
 /// Gives a new Ingress that names no class the default class. A third-party default comes first, whatever its age.
@@ -86,7 +86,7 @@ pub(super) fn warnings(
     Ok(annotation_warnings(object))
 }
 
-/// Names the annotations of other controllers that are not implemented, first those that close routes.
+/// Warns about the unimplemented annotations of other controllers, starting with the annotations that close routes.
 fn annotation_warnings(ingress: &Value) -> Vec<String> {
     let all = ingress["metadata"]["annotations"]
         .as_object()

@@ -26,7 +26,7 @@ pub enum Writer {
     Controller(&'static str, &'static str),
     /// On this resource, only the API server writes the annotation.
     Server(&'static str),
-    /// An admission plugin of its own computes the annotation, or admits it as the request that it stands for.
+    /// A dedicated admission plugin computes the annotation, or admits it as the request that it stands for.
     Plugin,
     /// The key is read only from this resource or subresource, which no tenant may write.
     OutOfReach(&'static str),
@@ -34,12 +34,12 @@ pub enum Writer {
     NotAKey,
 }
 
-/// All names with skiff's prefix. One that ends in a slash is followed by a node's name.
+/// All names with skiff's prefix. A name that ends in a slash is followed by a node's name.
 pub const KEYS: &[(Writer, &[&str])] = &[
     (
         Anyone,
         &[
-            // Settings of Services, workloads and pods.
+            // These keys are settings of Services, workloads and pods.
             "skiff.dev/wake-timeout",
             "skiff.dev/sleep-ignore-sources",
             "skiff.dev/sleep-ignore-namespaces",
@@ -47,7 +47,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/sleep-ignore-user-agents",
             "skiff.dev/keeps-data-at-zero",
             "skiff.dev/cluster-access",
-            // Settings and requests of claims. A repository lists the namespaces that may use it.
+            // These keys are settings and requests of claims. A repository lists the namespaces that may use it.
             "skiff.dev/volume-request",
             "skiff.dev/snapshot",
             "skiff.dev/restore-from",
@@ -61,14 +61,14 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/backup-keep",
             "skiff.dev/backup-verify-schedule",
             "skiff.dev/creation-id",
-            // Settings of Ingresses and Gateways. They count only for the hosts that the namespace owns.
+            // These keys are settings of Ingresses and Gateways. They count only for the hosts that the namespace owns.
             "skiff.dev/shared-with",
             "skiff.dev/acme",
             "skiff.dev/acme-retry",
-            // These let the ACME controller replace a Secret, and must survive its restore. The limits are counted in `kube-system`.
+            // These keys let the ACME controller replace a Secret, and must survive its restore. The limits are counted in `kube-system`.
             "skiff.dev/acme-sha256",
             "skiff.dev/acme-directory",
-            // These only delay the successor or the deletion of the pod that has them.
+            // These keys only delay the successor or the deletion of the pod that has them.
             "skiff.dev/sleep-exclusive",
             "skiff.dev/volume-move",
         ],
@@ -100,10 +100,10 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     (
         Plugin,
         &[
-            // In `sleep.rs`.
+            // `sleep.rs` admits these keys.
             "skiff.dev/sleep-after",
             "skiff.dev/sleeping-replicas",
-            // In `ingress_claims`.
+            // `ingress_claims` computes this key.
             "skiff.dev/late-claims",
         ],
     ),

@@ -95,7 +95,10 @@ impl Matcher {
         if is_named(requested) {
             return Some(Cow::Borrowed(requested));
         }
-        let catalog = self.equivalent.then(|| attributes.storage.catalog())?;
+        if !self.equivalent {
+            return None;
+        }
+        let catalog = attributes.storage.catalog();
         let mut versions = catalog.versions_of(requested).map(Arc::as_ref);
         versions
             .find(|version| is_named(version))

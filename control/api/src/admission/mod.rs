@@ -36,14 +36,13 @@ mod webhook;
 use std::sync::Arc;
 
 use serde_json::Value;
-use skiff_resources::Resource;
 
 pub(crate) use attributes::{Attributes, Operation, Payload};
 use ingress_claims::IngressClaims;
 use policy::{MutatingPolicies, Reinvocations, ValidatingPolicies};
 use webhook::{Passes, Webhooks};
 
-use crate::{dialer::Dialer, request::RequestContext, status::Status};
+use crate::{dialer::Dialer, status::Status};
 
 /// The plugins that have state.
 pub(crate) struct Chain {
@@ -118,18 +117,4 @@ async fn mutate_built_in(attributes: &Attributes<'_>, object: &mut Value) -> Res
         .storage
         .retry_if_stale(|| builtin::mutate(attributes, object))
         .await
-}
-
-/// Refuses an eviction by a user who may not delete the pod.
-pub(crate) fn check_eviction(ctx: &RequestContext, resource: &Resource, pod: &Value) -> Result<(), Status> {
-    node::check_delete(ctx, resource, pod)
-}
-
-/// Refuses the deletion of an unreadable object. Even a built-in namespace may go: it cannot be repaired otherwise.
-pub(crate) fn check_unreadable_delete(
-    ctx: &RequestContext,
-    resource: &Resource,
-    placeholder: &Value,
-) -> Result<(), Status> {
-    node::check_delete(ctx, resource, placeholder)
 }

@@ -58,34 +58,27 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
             return refuse(format!("node \"{node}\" is not allowed to set {field}"));
         }
     }
-    // Refused regardless of RBAC: a node could read every object that a pod it created refers to.
+    // A node may not create pods, whatever RBAC allows: it could read every object that such a pod refers to.
     if resource.is("", "pods") {
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
     check_name(node, resource, object)
 }
 
-/// A node asks for certificates only for its own pods, with their true identity, and from the signers that they name.
+/// Lets a node request certificates only for its own pods, with their true identity, and from the signers that they name.
 pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    let Attributes {
-        storage,
-        ctx,
-        resource,
-        operation,
-        ..
-    } = *attributes;
-    let Some(node) = ctx.user.node().filter(|_| is_pod_certificate(resource)) else {
+    let node = attributes.ctx.user.node();
+    let Some(node) = node.filter(|_| is_pod_certificate(attributes.resource)) else {
         return Ok(());
     };
-    let refuse = |why: &str| Err(Status::forbidden(resource, name_or_prefix(object), why));
-    if !matches!(operation, Operation::Create) {
+    let refuse = |why: &str| Err(attributes.forbidden(object, why));
+    if attributes.operation != Operation::Create {
         return refuse("unexpected operation UPDATE");
     }
     let (namespace, spec) = (meta::namespace(object), &object["spec"]);
     let find = |plural, namespace, field| {
-        storage
-            .peek("", plural, namespace, text(spec, field))
-            .unwrap_or_default()
+        let found = attributes.storage.peek("", plural, namespace, text(spec, field));
+        found.unwrap_or_default()
     };
     let pod = find("pods", namespace, "podName");
     if text(&pod, "spec.nodeName") != node {
@@ -123,7 +116,7 @@ fn is_pod_certificate(resource: &Resource) -> bool {
     resource.is("certificates.k8s.io", "podcertificaterequests")
 }
 
-/// A node writes its own CSINode, its own lease and the leases of load balancers.
+/// Lets a node write only its own CSINode, its own Lease and the Leases of load balancers.
 fn check_name(node: &str, resource: &Resource, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
     if resource.is("storage.k8s.io", "csinodes") && name != node {
@@ -247,26 +240,20 @@ pub(super) fn check_update(
     check_name(node, resource, old)
 }
 
-pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Value) -> Result<(), Status> {
+pub(crate) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Value) -> Result<(), Status> {
     let Some(node) = ctx.user.node() else {
         return Ok(());
     };
-    if resource.is("", "pods") && meta::text(old, "spec.nodeName") != node {
-        let why = format!("node \"{node}\" can only delete pods with spec.nodeName set to itself");
-        return Err(Status::forbidden(resource, meta::name(old), &why));
-    }
-    if is_pod_certificate(resource) {
-        return Err(Status::forbidden(
-            resource,
-            meta::name(old),
-            "unexpected operation DELETE",
-        ));
-    }
-    if resource.is("", "nodes") && meta::name(old) != node {
-        let why = format!("node \"{node}\" is not allowed to delete another node");
-        return Err(Status::forbidden(resource, meta::name(old), &why));
-    }
-    check_name(node, resource, old)
+    let why = if resource.is("", "pods") && meta::text(old, "spec.nodeName") != node {
+        format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
+    } else if is_pod_certificate(resource) {
+        "unexpected operation DELETE".to_owned()
+    } else if resource.is("", "nodes") && meta::name(old) != node {
+        format!("node \"{node}\" is not allowed to delete another node")
+    } else {
+        return check_name(node, resource, old);
+    };
+    Err(Status::forbidden(resource, meta::name(old), &why))
 }
 
 /// Returns the changed labels that a node may not set on itself.

@@ -22,7 +22,7 @@ pub(super) enum Refusal {
     BeyondOwner { node: String },
 }
 
-/// Lets a member write its own report, and the owner do more.
+/// Lets a node that is a member of a volume write its own report. The volume's owner may also do what [`check_owner`] allows.
 pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
     let labels = &old["metadata"]["labels"];
     if labels[format!("{MEMBER_PREFIX}{node}")].is_null() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::attributes::{Attributes, name_or_prefix};
+use super::attributes::Attributes;
 use crate::{status::Status, storage::meta};
 
 const CRITICAL: [(&str, i64); 2] = [
@@ -10,7 +10,7 @@ const CRITICAL: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
 ];
 
-/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and time go by these.
+/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and time grow with these counts.
 const MAX_PARTS: usize = 256;
 
 /// Refuses a pod that gets more containers or volumes than [`MAX_PARTS`]. A stored pod with more can still be updated.
@@ -35,11 +35,7 @@ pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<
                 "a pod may have at most {MAX_PARTS} {what}, but this one has {}",
                 count(object)
             );
-            return Err(Status::forbidden(
-                attributes.resource,
-                name_or_prefix(object),
-                &why,
-            ));
+            return Err(attributes.forbidden(object, &why));
         }
     }
     Ok(())
@@ -71,14 +67,15 @@ pub(super) fn add_default_tolerations(pod: &mut Value) {
 
 /// Fills in `spec.priority` from the class.
 pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> Result<(), Status> {
-    let Attributes {
-        storage,
-        ctx,
-        resource,
-        ..
-    } = *attributes;
+    let Attributes { storage, ctx, .. } = *attributes;
     let class = meta::text(pod, "spec.priorityClassName").to_owned();
     let row = storage.resource("scheduling.k8s.io", "v1", "priorityclasses");
+    let settings = |class: &Value| {
+        (
+            class["value"].as_i64().unwrap_or(0),
+            class["preemptionPolicy"].clone(),
+        )
+    };
     let (value, policy) = if class.is_empty() {
         let default = match row {
             Some(row) => storage
@@ -92,10 +89,7 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
             Some(class) => {
                 meta::child(pod, "spec")
                     .insert("priorityClassName".into(), class["metadata"]["name"].clone());
-                (
-                    class["value"].as_i64().unwrap_or(0),
-                    class["preemptionPolicy"].clone(),
-                )
+                settings(&class)
             }
             None => (0, Value::Null),
         }
@@ -103,14 +97,11 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
         (*value, Value::Null)
     } else {
         let found = storage.peek("scheduling.k8s.io", "priorityclasses", "", &class);
-        let found = found.ok_or_else(|| {
+        let Some(found) = found else {
             let why = format!("no PriorityClass with name {class} was found");
-            Status::forbidden(resource, name_or_prefix(pod), &why)
-        })?;
-        (
-            found["value"].as_i64().unwrap_or(0),
-            found["preemptionPolicy"].clone(),
-        )
+            return Err(attributes.forbidden(pod, &why));
+        };
+        settings(&found)
     };
     let spec = meta::child(pod, "spec");
     if let Some(given) = spec.get("priority").and_then(Value::as_i64)
@@ -120,12 +111,14 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
              computed {value} from the given PriorityClass name"
         );
-        return Err(Status::forbidden(resource, name_or_prefix(pod), &why));
+        return Err(attributes.forbidden(pod, &why));
     }
     spec.insert("priority".into(), json!(value));
     let policy = policy.as_str().unwrap_or("PreemptLowerPriority");
     match spec.get("preemptionPolicy").and_then(Value::as_str) {
-        None => drop(spec.insert("preemptionPolicy".into(), policy.into())),
+        None => {
+            spec.insert("preemptionPolicy".into(), policy.into());
+        }
         // Earlier releases ran workloads whose template gives up preemption.
         Some(given) if given == policy || (given == "Never" && ctx.is_controller()) => {}
         Some(given) => {
@@ -133,7 +126,7 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
                 "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority \
                  admission controller computed {policy} from the given PriorityClass name"
             );
-            return Err(Status::forbidden(resource, name_or_prefix(pod), &why));
+            return Err(attributes.forbidden(pod, &why));
         }
     }
     Ok(())
@@ -159,7 +152,7 @@ pub(super) fn correct_agent_status(new: &mut Value, old: &Value) {
                 .retain(|address| families.insert(skiff_formats::json::text(address, "ip").contains(':')));
         }
     }
-    // A patch of a single address leaves the other family's behind it, or ahead of it.
+    // A patch of a single address can leave the other family's address first, so the primary address is moved to the front.
     let primary = new["status"]["hostIP"].clone();
     skiff_formats::json::list_mut(new, "status.hostIPs").sort_by_key(|address| address["ip"] != primary);
 }

@@ -18,7 +18,7 @@ use skiff_resources::{
     kinds::pod::resources::to_value,
     quota::{self, Evaluator},
 };
-use skiff_store::{Committed, Compare, Entry, Error, Op, Range, Txn};
+use skiff_store::{Committed, Compare, Entry, Error, Op, Txn};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Attributes, Chain};
@@ -76,7 +76,7 @@ impl Write<'_> {
     /// Commits the write's transaction together with its charges. The transaction of a create must be conditional on the Namespace.
     ///
     /// # Errors
-    /// The outer one is the refusal of a quota, or of a webhook or policy on its status. The inner one is the store's, and never a
+    /// The outer error is the refusal of a quota, or of a webhook or policy on its status. The inner error is the store's, and never a
     /// conflict on a charged quota.
     pub(crate) async fn commit(&self, mut txn: Txn) -> Result<Result<Committed, Error>, Status> {
         self.fence(&mut txn)?;
@@ -236,10 +236,6 @@ impl Write<'_> {
 
     /// The stored objects of a resource in the write's namespace.
     fn entries(&self, resource: &Resource) -> Result<Vec<Entry>, Status> {
-        let range = Range {
-            prefix: prefix(resource, self.namespace()),
-            ..Range::default()
-        };
-        Ok(self.storage.store().range(&range)?.entries)
+        Ok(self.storage.scan(prefix(resource, self.namespace()))?.entries)
     }
 }

@@ -6,16 +6,6 @@ use skiff_resources::Resource;
 use super::attributes::{Attributes, Operation};
 use crate::{request::body, status::Status, storage::meta};
 
-/// Metadata that the server owns. A mutation of it is undone.
-const SERVER_METADATA: [&str; 6] = [
-    "generation",
-    "uid",
-    "resourceVersion",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-];
-
 /// Why the mutation of a webhook or policy is not acceptable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MutationError {
@@ -176,13 +166,7 @@ pub(super) async fn accept_mutation(
     {
         return Err(MutationError::IdentityChanged);
     }
-    let metadata = meta::metadata(&mut mutated);
-    for field in SERVER_METADATA {
-        match before["metadata"].get(field) {
-            Some(value) => metadata.insert(field.to_owned(), value.clone()),
-            None => metadata.remove(field),
-        };
-    }
+    meta::restore_server_fields(before, &mut mutated);
     matched.strategy.to_storage(&mut mutated);
     let resource = attributes.resource;
     if resource.custom.is_some() {

@@ -27,17 +27,17 @@ const DRIVERS: [(&str, &str, &str); 14] = [
     ("linstor.csi.linbit.com", "/piraeus-csi", DISKS),
     ("local.csi.openebs.io", "openebs/lvm-driver", DISKS),
     ("zfs.csi.openebs.io", "openebs/zfs-driver", DISKS),
-    // Their image also has a driver for directories.
+    // The image of democratic-csi is not listed, because it also has a driver for directories.
     ("democratic-csi.nfs", "", NFS),
     ("democratic-csi.smb", "", "mounting SMB"),
     ("democratic-csi.iscsi", "", DISKS),
     ("topolvm.io", "/topolvm-with-sidecar", DISKS),
 ];
 
-/// More than a response shows.
+/// The most fields that are collected, which is more than a response shows.
 const MAX_NEEDS: usize = 100;
 
-/// Returns the warnings for a write. An update repeats none.
+/// Returns the warnings for a write. An update does not repeat the warnings of the stored object.
 pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
     let resource = attributes.resource;
     // Controllers read no warnings, and each pod of a DaemonSet would cost a list of all nodes.
@@ -88,9 +88,11 @@ impl Needs {
     }
 
     fn add(&mut self, prefix: &str, field: &str, reason: Option<&'static str>) {
-        let reason = reason.filter(|_| self.0.len() < MAX_NEEDS);
-        self.0
-            .extend(reason.map(|reason| (format!("{prefix}{field}"), reason)));
+        if let Some(reason) = reason
+            && self.0.len() < MAX_NEEDS
+        {
+            self.0.push((format!("{prefix}{field}"), reason));
+        }
     }
 
     fn driver(&mut self, prefix: &str, owner: &Value, field: &str) {

@@ -88,7 +88,9 @@ fn set_overhead(class: &Value, pod: &mut Value) -> Result<(), Rejection> {
     match (wanted.is_empty(), own.is_empty()) {
         (true, true) => {}
         (true, false) => return Err(Rejection::OverheadWithoutClass),
-        (false, true) => drop(meta::child(pod, "spec").insert("overhead".into(), wanted.into())),
+        (false, true) => {
+            meta::child(pod, "spec").insert("overhead".into(), wanted.into());
+        }
         (false, false) if own.len() == wanted.len() && wanted.iter().all(has_amount) => {}
         (false, false) => return Err(Rejection::OverheadDiffers),
     }

@@ -28,7 +28,7 @@ pub(super) fn check(
         ("batch", "cronjobs") => &new["spec"]["jobTemplate"]["spec"]["template"],
         _ => &new["spec"]["template"],
     };
-    // Few changes to an existing pod are relevant here.
+    // An update of a pod is checked only if it changes the containers or their images.
     let is_known = is_pod && old.is_some_and(|old| images(old) == images(new));
     if !pod["spec"].is_object() || is_known {
         return Ok(Vec::new());
@@ -37,7 +37,7 @@ pub(super) fn check(
         return Ok(Vec::new());
     };
     let (policy, _) = Policy::of(&namespace);
-    if let Some(broken) = policy.enforce.violations(pod).filter(|_| is_pod) {
+    if is_pod && let Some(broken) = policy.enforce.violations(pod) {
         let why = format!("violates {broken}");
         return Err(Status::forbidden(resource, meta::name(new), &why));
     }

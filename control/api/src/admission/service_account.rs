@@ -11,7 +11,7 @@ use crate::{
 };
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Kubernetes requests an hour and seven seconds, which distinguishes these tokens from others.
+/// The lifetime of a projected token. Kubernetes requests an hour and seven seconds, which distinguishes these tokens from others.
 const TOKEN_SECONDS: i64 = 3607;
 
 pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> Result<(), Status> {

@@ -39,7 +39,7 @@ const KEYS: [&str; 9] = [
 /// that its rollout runs now.
 pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
-    // Transitions and writes to `scale` are nested.
+    // Nested writes, which are sleep transitions and writes to `scale`, are left as they are.
     if attributes.ctx.is_nested {
         return;
     }
@@ -59,7 +59,8 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
         return set_annotation(object, SAVED_REPLICAS, saved);
     }
     if annotation(object, SAVED_REPLICAS).is_some_and(|written| Some(written) != saved) {
-        // A client's own number, as in an exported manifest, becomes `replicas` at once, so that policies and webhooks judge it.
+        // Saved replicas that a client supplies, as in an exported manifest, become `replicas` at once, so that policies and webhooks judge
+        // them.
         if saved_replicas(object).is_some() && !attributes.storage.has_scalable_owner(object) {
             return restore(resource, object);
         }
@@ -80,7 +81,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     }
 }
 
-/// Refuses changed settings that are invalid or not permitted, and returns warnings about those without effect.
+/// Refuses changed settings that are invalid or not permitted, and returns warnings about settings without effect.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
     let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
     let changed = |key: &str| annotation(object, key).filter(|new| Some(*new) != annotation(old, key));

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use serde_json::Value;
 use skiff_formats::json::{list, text};
 
-use super::attributes::{Attributes, name_or_prefix};
+use super::attributes::Attributes;
 use crate::{members::VIRTUAL_IP_PREFIX, status::Status};
 
 /// Refuses a Service that newly names a virtual IP. One that named it before can still be changed and finalized.
@@ -18,11 +18,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
         let key = format!("{VIRTUAL_IP_PREFIX}{address}");
         if attributes.storage.store().get(key.as_bytes()).is_some() {
             let why = format!("{address} is the virtual IP of the API servers");
-            return Err(Status::forbidden(
-                attributes.resource,
-                name_or_prefix(object),
-                &why,
-            ));
+            return Err(attributes.forbidden(object, &why));
         }
     }
     Ok(())

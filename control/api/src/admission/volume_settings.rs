@@ -30,7 +30,7 @@ const NEEDS: [(&str, &str); 5] = [
     (STANDBY_NODE, STANDBY),
 ];
 
-/// Refuses invalid values, and returns warnings about those without effect.
+/// Refuses invalid values, and returns warnings about values without effect.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
     let Attributes {
         storage,

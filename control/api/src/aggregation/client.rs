@@ -27,7 +27,7 @@ use crate::{
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// After a timeout, requests to that APIService fail at once for this long, which leaves the workers to other kinds.
 const BREAKER_OPEN: Duration = Duration::from_secs(30);
-/// The largest list.
+/// The limit on a response, which may be a whole list.
 const MAX_RESPONSE: Limit = Limit::mebibytes(32);
 /// The bytes that are percent-encoded in a path segment or query value.
 pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');

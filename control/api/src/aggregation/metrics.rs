@@ -16,7 +16,7 @@ use crate::{
     status::Status,
 };
 
-/// Adapters query other systems, which may be slow. kube-apiserver allows a request this long.
+/// The timeout of a query. Adapters query other systems, which may be slow, and kube-apiserver allows a request this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Best first. The fields that the autoscaler reads are the same in all.

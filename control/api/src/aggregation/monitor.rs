@@ -67,16 +67,10 @@ pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer:
             tasks.insert(service.name().to_owned(), (service.clone(), task));
         }
         drop(previous);
-        monitor
-            .aggregator
-            .discovered
-            .write()
-            .retain(|name, _| tasks.contains_key(name));
-        monitor
-            .aggregator
-            .openapi_hashes
-            .write()
-            .retain(|name, _| tasks.contains_key(name));
+        let aggregator = &monitor.aggregator;
+        let exists = |name: &String| tasks.contains_key(name);
+        aggregator.discovered.write().retain(|name, _| exists(name));
+        aggregator.openapi_hashes.write().retain(|name, _| exists(name));
         monitor.publish_collectable();
     }
 }
@@ -151,14 +145,14 @@ impl Monitor {
 
     /// Notes the hash of the OpenAPI document. A failure keeps the last one, and has no effect on availability.
     async fn check_openapi(&self, service: &ApiService) {
+        let hashes = &self.aggregator.openapi_hashes;
         match probe::openapi_hash(&self.registry, &self.dialer, service).await {
-            Ok(Some(hash)) => drop(
-                self.aggregator
-                    .openapi_hashes
-                    .write()
-                    .insert(service.name().to_owned(), hash),
-            ),
-            Ok(None) => drop(self.aggregator.openapi_hashes.write().remove(service.name())),
+            Ok(Some(hash)) => {
+                hashes.write().insert(service.name().to_owned(), hash);
+            }
+            Ok(None) => {
+                hashes.write().remove(service.name());
+            }
             Err(error) => tracing::debug!(
                 name = service.name(),
                 error = error.to_string(),

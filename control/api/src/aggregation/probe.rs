@@ -102,7 +102,7 @@ fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<()
             format!("{subject} is not listening on port {port}"),
         )
     })?;
-    resolve::endpoint(storage, &service, port_name, true)
+    resolve::endpoint(storage, &service, port_name, resolve::Reach::PodsAndHosts)
         .map(drop)
         .map_err(|_| {
             let message =

@@ -16,7 +16,7 @@ use serde_json::Value;
 use skiff_tasks::Tasks;
 use skiff_tasks::shares::{Allowance, Charge};
 
-/// The bytes of the events that wait. Those beyond a tenant's share are dropped and counted, so that requests never wait for the disk.
+/// The most bytes of queued events. Events beyond a tenant's share are dropped and counted, so that requests never wait for the disk.
 const QUEUE_BYTES: usize = 64 << 20;
 
 /// An event as a line of JSON, and its part of the queue.
@@ -62,9 +62,11 @@ impl Log {
         let mut line = event.to_string();
         line.push('\n');
         line.shrink_to_fit();
-        let charge = self.room.take(tenant, line.len());
-        if charge.is_some_and(|charge| self.queue.send((line, charge)).is_ok()) {
-            return;
+        if let Some(charge) = self.room.take(tenant, line.len()) {
+            let queued = self.queue.send((line, charge));
+            if queued.is_ok() {
+                return;
+            }
         }
         let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
         if lost.is_power_of_two() {
@@ -81,7 +83,7 @@ impl Log {
 fn write_all(events: &Receiver<Line>, out: &mut impl Write) {
     let mut failing = false;
     while let Ok((mut line, _)) = events.recv() {
-        // Batch the queued events into one write.
+        // The queued events are batched into one write.
         while line.len() < 64 << 10
             && let Ok((next, _)) = events.try_recv()
         {
@@ -130,7 +132,7 @@ impl RotatingFile {
     fn rotate(&mut self) -> io::Result<()> {
         let now = SystemTime::now();
         match fs::rename(&self.path, self.rotated_path(now)) {
-            // The previous rotation stopped after this step.
+            // The file is missing if the previous rotation stopped after the rename.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -175,7 +177,7 @@ impl RotatingFile {
                 old.push((entry.path(), entry.metadata()?.modified()?));
             }
         }
-        // Newest first; the timestamps sort chronologically.
+        // The timestamps sort chronologically, so this puts the newest file first.
         old.sort_by(|a, b| b.0.cmp(&a.0));
         // Files dated in the future are from before the clock was set back.
         let latest = self.rotated_path(now);
@@ -291,10 +293,10 @@ mod tests {
                 .map(|e| e.unwrap().file_name().to_string_lossy().into_owned())
                 .collect()
         };
-        // The current file, two rotated ones, and one with a similar name.
+        // The files are the current one, two rotated ones, and one with a similar name.
         assert_eq!(names().len(), 4, "{:?}", names());
         assert_eq!(fs::metadata(&path).unwrap().len(), line.len() as u64);
-        // An interrupted or external rotation.
+        // Removing the file imitates an interrupted or external rotation.
         fs::remove_file(&path).unwrap();
         log.write_all(&line).unwrap();
         log.flush().unwrap();

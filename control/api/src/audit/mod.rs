@@ -19,7 +19,7 @@ pub use log::Rotation;
 pub use policy::PolicyError;
 
 use crate::{
-    request::{AuditAnnotations, RequestInfo},
+    request::{AuditAnnotations, RequestInfo, header_text},
     response::Body,
 };
 use log::Log;
@@ -87,7 +87,7 @@ impl Audit {
         headers: &HeaderMap,
         peer: SocketAddr,
     ) -> Trail {
-        let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok());
+        let agent = header_text(headers, header::USER_AGENT);
         Trail {
             audit: self.clone(),
             info: info.clone(),
@@ -107,7 +107,7 @@ impl Audit {
     }
 }
 
-/// No valid name is longer. A refused request must not fill the log at the level `Metadata`.
+/// The limit on a field of `objectRef`. No valid name is longer, and a refused request must not fill the log at the level `Metadata`.
 const MAX_REFERENCE_BYTES: usize = 512;
 /// The largest protobuf body that is logged in canonical form, which can take a thousand times its size in memory.
 const MAX_CANONICAL_BYTES: usize = 32 << 10;
@@ -284,7 +284,7 @@ impl Trail {
     fn event(&self, known: &UserAudit, stage: &str) -> Value {
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1",
-            "level": known.verdict.level.name(), "auditID": self.id, "stage": stage,
+            "level": known.verdict.level, "auditID": self.id, "stage": stage,
             "requestURI": self.uri, "verb": self.info.verb, "user": known.user,
             "sourceIPs": [self.peer.ip().to_canonical().to_string()], "userAgent": self.agent,
             "requestReceivedTimestamp": self.received, "stageTimestamp": now(),

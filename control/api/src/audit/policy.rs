@@ -6,24 +6,13 @@ use skiff_auth::User;
 
 use crate::request::RequestInfo;
 
-/// The audit level of a request. Each includes the previous one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+/// The audit level of a request. Each level includes the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, serde::Serialize)]
 pub(super) enum Level {
     None,
     Metadata,
     Request,
     RequestResponse,
-}
-
-impl Level {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::None => "None",
-            Self::Metadata => "Metadata",
-            Self::Request => "Request",
-            Self::RequestResponse => "RequestResponse",
-        }
-    }
 }
 
 /// Why a policy is invalid.
@@ -46,7 +35,7 @@ pub enum PolicyError {
     Rule {
         /// Counted from 1.
         number: usize,
-        /// The reason.
+        /// The fault in the rule.
         reason: String,
     },
 }
@@ -61,7 +50,7 @@ pub(super) struct Policy {
     api_version: String,
     #[serde(default, deserialize_with = "or_default")]
     kind: String,
-    /// Accepted as in every object, and ignored.
+    /// `metadata` is accepted, as in every object, and ignored.
     #[serde(default, rename = "metadata")]
     _metadata: IgnoredAny,
     #[serde(default, deserialize_with = "or_default")]
@@ -131,13 +120,8 @@ impl Verdict {
                 }
             };
             trim(&mut object);
-            for item in object
-                .get_mut("items")
-                .and_then(Value::as_array_mut)
-                .into_iter()
-                .flatten()
-            {
-                trim(item);
+            if let Some(Value::Array(items)) = object.get_mut("items") {
+                items.iter_mut().for_each(trim);
             }
         }
         object
@@ -370,7 +354,7 @@ rules:
             policy.judge(&User::anonymous(), &info).level
         };
         assert_eq!(level("/api/v1/namespaces/a/pods"), Level::RequestResponse);
-        // Its response contains all private keys.
+        // The response to a member's join contains all private keys.
         assert_eq!(level(crate::members::JOIN_PATH), Level::Metadata);
     }
 

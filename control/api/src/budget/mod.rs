@@ -26,13 +26,13 @@ use crate::status::Status;
 
 /// Bytes in each memory pool of a tenant.
 pub(crate) const POOL_BYTES: usize = 64 << 20;
-/// Smaller responses are not counted: the limits on seats, streams and connections bound them.
+/// The size below which a response is not counted. The limits on seats, streams and connections bound such responses.
 pub(crate) const SMALL: usize = 16 << 10;
 /// The parsed size of YAML or protobuf is taken to be this multiple of its length.
 const PARSED_PER_BYTE: usize = 32;
 /// How long a request waits for a full pool: as long as for a seat.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Most requests that wait for one pool. They may hold seats, which other tenants need.
+/// The most requests that wait for one pool. Waiting requests may hold seats, which other tenants need.
 const MAX_WAITING: usize = 32;
 
 /// A resource with a limit per tenant.
@@ -66,7 +66,7 @@ impl Pool {
     }
 }
 
-/// Returns the name of a user's tenant. That of a ServiceAccount is its user name up to the namespace.
+/// Returns the name of a user's tenant. For a ServiceAccount, that is its user name up to the namespace.
 pub(crate) fn tenant(user: &User) -> &str {
     let account = user.service_account();
     let shared = account.and_then(|(_, name)| user.name.strip_suffix(name));
@@ -109,21 +109,30 @@ struct Account {
     waiting: Semaphore,
 }
 
+/// The effect of a change on a pool that is full.
+#[derive(PartialEq)]
+enum IfFull {
+    Refuse,
+    Apply,
+}
+
 impl Account {
     fn is_full(&self) -> bool {
         *self.used.lock() >= self.limit
     }
 
-    /// Replaces `old` by `new` in the total. Without `force`, a full pool refuses.
-    fn change(&self, old: usize, new: usize, force: bool) -> bool {
+    /// Replaces `old` by `new` in the total. Returns whether it did.
+    fn change(&self, old: usize, new: usize, if_full: IfFull) -> bool {
         let mut used = self.used.lock();
         let was_full = *used >= self.limit;
-        if was_full && !force {
+        if was_full && if_full == IfFull::Refuse {
             return false;
         }
         *used = *used - old + new;
         match (was_full, *used >= self.limit) {
-            (false, true) => drop(self.budgets.full.fetch_add(1, Ordering::Relaxed)),
+            (false, true) => {
+                self.budgets.full.fetch_add(1, Ordering::Relaxed);
+            }
             (true, false) => {
                 self.budgets.full.fetch_sub(1, Ordering::Relaxed);
                 self.has_room.notify_waiters();
@@ -134,7 +143,7 @@ impl Account {
     }
 
     async fn acquire(&self, amount: usize) -> Result<(), Status> {
-        if self.change(0, amount, false) {
+        if self.change(0, amount, IfFull::Refuse) {
             return Ok(());
         }
         let refusal = || self.key.0.refusal();
@@ -142,7 +151,7 @@ impl Account {
         let granted = async {
             loop {
                 let notified = self.has_room.notified();
-                if self.change(0, amount, false) {
+                if self.change(0, amount, IfFull::Refuse) {
                     return;
                 }
                 notified.await;
@@ -156,7 +165,7 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         let mut accounts = self.budgets.accounts.lock();
-        // A successor may have taken the entry already.
+        // A newer account of this tenant and pool may have taken the entry already.
         if accounts
             .get(&self.key)
             .is_some_and(|entry| entry.strong_count() == 0)
@@ -237,7 +246,7 @@ impl Budget {
     }
 }
 
-/// A part of a pool. Dropping it gives that back. The default belongs to no pool.
+/// A part of a pool, which is given back on drop. The default reservation belongs to no pool.
 #[derive(Default)]
 pub(crate) struct Reservation {
     account: Option<Arc<Account>>,
@@ -264,10 +273,10 @@ impl Reservation {
     /// Sets the amount unless the pool is full.
     ///
     /// # Errors
-    /// 429 if it is.
+    /// 429 if the pool is full.
     pub(crate) fn try_reserve(&mut self, amount: usize) -> Result<(), Status> {
         if let Some(account) = &self.account
-            && !account.change(self.amount, amount, false)
+            && !account.change(self.amount, amount, IfFull::Refuse)
         {
             return Err(account.key.0.refusal());
         }
@@ -278,7 +287,7 @@ impl Reservation {
     /// Sets the amount, even if the pool is full.
     pub(crate) fn set(&mut self, amount: usize) {
         if let Some(account) = &self.account {
-            account.change(self.amount, amount, true);
+            account.change(self.amount, amount, IfFull::Apply);
         }
         self.amount = amount;
     }

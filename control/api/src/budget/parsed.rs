@@ -23,7 +23,7 @@ pub(crate) fn parsed_size(json: &[u8]) -> usize {
 }
 
 /// Skips the rest of a string and its closing quote.
-fn after_string(mut rest: &[u8]) -> &[u8] {
+pub(crate) fn after_string(mut rest: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         if rest[at] == b'"' {
             return &rest[at + 1..];

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 
 /// The most reads that a member relays at once. Each takes a connection.
 const MAX_RELAYED: usize = 512;
-/// How many of them only administrators may use.
+/// The number of relayed reads that only administrators may use.
 const RESERVED: usize = 16;
 
 /// The reads that a member may relay.

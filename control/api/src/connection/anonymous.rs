@@ -1,7 +1,7 @@
 //! Limits the connections that have not made an authenticated request yet.
 //!
-//! The oldest one is closed for a new one. Refusing the new one instead would let an unauthenticated client lock all others out,
-//! whereas a real client authenticates long before it is the oldest.
+//! At the limit, the oldest connection is closed for a new one. Refusing the new one instead would let an unauthenticated client lock all
+//! others out, whereas a real client authenticates long before it is the oldest.
 
 use std::{collections::BTreeMap, sync::Arc};
 

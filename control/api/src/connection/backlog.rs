@@ -19,13 +19,14 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::timeouts::Hold;
 use crate::{
     budget::{Budget, Pool, Reservation, SMALL},
     response::Body,
     status::Status,
 };
 
-/// A buffered response is sent in frames of this size, each of which counts as progress.
+/// The size of the frames in which a buffered response is sent. Each sent frame counts as progress.
 const FRAME: usize = 128 << 10;
 /// The unsent bytes that a stream may have although its tenant's pool is full.
 pub(crate) const STREAM_ALLOWANCE: usize = 64 << 10;
@@ -42,12 +43,12 @@ struct State {
     is_stream: bool,
     /// The cost of an open stream.
     _idle: Reservation,
-    /// When a frame was last sent, or a stream began to have unsent ones.
+    /// The time at which a frame was last sent, or at which a stream began to have unsent frames.
     progress: Instant,
 }
 
 impl State {
-    /// Returns since when its client has read nothing. A stream may pause, as a log in a pager does, until the pool is full.
+    /// Returns the time since which the client has read nothing. A stream may pause, as a log in a pager does, until the pool is full.
     fn stalled_since(&self) -> Option<Instant> {
         let may_pause =
             self.is_stream && (self.reservation.amount() == 0 || !self.reservation.is_pool_full());
@@ -147,8 +148,8 @@ pub(crate) struct Backlogs {
 }
 
 impl Backlogs {
-    /// Prepares a response for sending on this connection.
-    pub(crate) fn send(&self, mut response: Response<Body>) -> Response<CountedBody> {
+    /// Prepares a response for sending on this connection. The response keeps `hold` until its body ends.
+    pub(crate) fn send(&self, mut response: Response<Body>, hold: Hold) -> Response<CountedBody> {
         let backlog = response.extensions_mut().remove::<Backlog>();
         if let Some(Backlog(state)) = &backlog {
             let mut open = self.open.lock();
@@ -158,7 +159,11 @@ impl Backlogs {
             open.retain(|state| state.strong_count() > 0);
             open.push(Arc::downgrade(state));
         }
-        response.map(|body| CountedBody { body, backlog })
+        response.map(|body| CountedBody {
+            body,
+            backlog,
+            _hold: hold,
+        })
     }
 
     /// Returns once the client has read nothing of one response for `timeout`.
@@ -189,10 +194,11 @@ pub(crate) enum BodyError {
     OverBudget,
 }
 
-/// A response body whose frames are counted.
+/// A response body whose frames are counted, with its request's [`Hold`].
 pub(crate) struct CountedBody {
     body: Body,
     backlog: Option<Backlog>,
+    _hold: Hold,
 }
 
 impl http_body::Body for CountedBody {
@@ -203,7 +209,7 @@ impl http_body::Body for CountedBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { body, backlog } = self.get_mut();
+        let Self { body, backlog, .. } = self.get_mut();
         let frame = match body {
             Body::Full(Some(bytes)) if backlog.is_some() && bytes.len() > FRAME => {
                 Frame::data(bytes.split_to(FRAME))
@@ -243,7 +249,9 @@ mod tests {
     async fn sent(connection: &Backlogs, budget: &Budget, body: Body) -> CountedBody {
         let mut response = Response::new(body);
         charge(&mut response, budget, false).await.unwrap();
-        connection.send(response).into_body()
+        connection
+            .send(response, Hold::new(super::super::timeouts::Activity::new(None)))
+            .into_body()
     }
 
     #[tokio::test(start_paused = true)]

@@ -62,7 +62,7 @@ impl Shards {
     }
 }
 
-/// Like [`Shards::aside`], on any runtime.
+/// Runs `work` as [`Shards::aside`] does, but on any runtime.
 pub(crate) async fn run_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
@@ -74,14 +74,16 @@ pub(crate) async fn run_on<T: Send + 'static>(
 }
 
 fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
-    // Built on its own thread: if the spawn failed, the runtime would be dropped here, inside another one, which is not allowed.
+    // The runtime is built on its own thread. Otherwise a failed spawn would drop it here, inside another runtime, which is not allowed.
     let (sender, receiver) = std::sync::mpsc::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
-            drop(sender.send(Ok(runtime.handle().clone())));
+            let _ = sender.send(Ok(runtime.handle().clone()));
             runtime.block_on(end.cancelled());
         }
-        Err(error) => drop(sender.send(Err(error))),
+        Err(error) => {
+            let _ = sender.send(Err(error));
+        }
     };
     thread::Builder::new().name(format!("api-{number}")).spawn(run)?;
     receiver.recv().map_err(io::Error::other)?

@@ -3,22 +3,12 @@
 //! A connection has one deadline. It is suspended while an authorized request of a known user is open, and starts again
 //! when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused requests.
 
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::{
-    anonymous::Slot,
-    backlog::{BodyError, CountedBody},
-};
+use super::anonymous::Slot;
 use crate::{
     budget::{Budget, Pool, Reservation},
     status::Status,
@@ -60,9 +50,9 @@ pub(crate) struct Activity(Mutex<State>);
 struct State {
     open: usize,
     idle_since: Instant,
-    /// Until the first authenticated request.
+    /// The connection's place among the anonymous ones, until the first authenticated request.
     anonymous: Option<Slot>,
-    /// From then on, the connection's place in the budget of that request's user.
+    /// The connection's place in the budget of the user who made the first authenticated request.
     reservation: Reservation,
 }
 
@@ -105,7 +95,7 @@ impl Hold {
         }
     }
 
-    /// Counts the request, and with the first one the connection.
+    /// Counts the request as open. The first such request also counts the connection against its user's budget.
     ///
     /// # Errors
     /// 429 if the user has too many connections.
@@ -116,15 +106,11 @@ impl Hold {
             reservation.try_reserve(1)?;
             (state.anonymous, state.reservation) = (None, reservation);
         }
-        if !std::mem::replace(&mut self.engaged, true) {
+        if !self.engaged {
+            self.engaged = true;
             state.open += 1;
         }
         Ok(())
-    }
-
-    /// Keeps the claim until the response body ends.
-    pub(crate) fn until_end_of(self, body: CountedBody) -> HeldBody {
-        HeldBody { body, _hold: self }
     }
 }
 
@@ -135,32 +121,6 @@ impl Drop for Hold {
             state.open -= 1;
             state.idle_since = Instant::now();
         }
-    }
-}
-
-/// A response body with its request's [`Hold`].
-pub(crate) struct HeldBody {
-    body: CountedBody,
-    _hold: Hold,
-}
-
-impl http_body::Body for HeldBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Pin::new(&mut self.get_mut().body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

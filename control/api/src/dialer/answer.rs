@@ -29,9 +29,9 @@ pub(crate) enum AnswerError {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     bytes: usize,
-    /// Estimated bytes once it is parsed.
+    /// The limit on the estimated bytes of the parsed answer.
     memory: usize,
-    /// How many times the size of the request is allowed in addition.
+    /// The multiple of the request's size that is allowed in addition.
     request_multiple: usize,
 }
 
@@ -44,7 +44,7 @@ impl Limit {
         }
     }
 
-    /// Also allows this multiple of a review, which many webhooks send back with their response.
+    /// Raises the limit by a multiple of the review's size, because many webhooks send the review back with their response.
     pub(crate) const fn plus_request_times(self, request_multiple: usize) -> Self {
         Self {
             request_multiple,
@@ -74,7 +74,7 @@ impl Limit {
     where
         B: Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
     {
-        // Copied, because a list of tiny frames would take many times their length.
+        // The frames are copied, because a list of tiny frames would take many times their length.
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| AnswerError::Read(error.to_string()))?;

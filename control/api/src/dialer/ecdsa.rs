@@ -10,30 +10,16 @@ use rustls::{
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-/// ring's algorithms, and then those of this module.
+/// The signature algorithms of ring, followed by those of this module.
 pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    use SignatureScheme::{ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ECDSA_NISTP521_SHA512};
     // TLS 1.3 tries only the first algorithm of a scheme. In TLS 1.2 a scheme names no curve.
     let added: [(SignatureScheme, &'static dyn SignatureVerificationAlgorithm); 5] = [
-        (
-            SignatureScheme::ECDSA_NISTP521_SHA512,
-            &Ecdsa(Curve::P521, Hash::Sha512),
-        ),
-        (
-            SignatureScheme::ECDSA_NISTP521_SHA512,
-            &Ecdsa(Curve::P384, Hash::Sha512),
-        ),
-        (
-            SignatureScheme::ECDSA_NISTP521_SHA512,
-            &Ecdsa(Curve::P256, Hash::Sha512),
-        ),
-        (
-            SignatureScheme::ECDSA_NISTP384_SHA384,
-            &Ecdsa(Curve::P521, Hash::Sha384),
-        ),
-        (
-            SignatureScheme::ECDSA_NISTP256_SHA256,
-            &Ecdsa(Curve::P521, Hash::Sha256),
-        ),
+        (ECDSA_NISTP521_SHA512, &Ecdsa(Curve::P521, Hash::Sha512)),
+        (ECDSA_NISTP521_SHA512, &Ecdsa(Curve::P384, Hash::Sha512)),
+        (ECDSA_NISTP521_SHA512, &Ecdsa(Curve::P256, Hash::Sha512)),
+        (ECDSA_NISTP384_SHA384, &Ecdsa(Curve::P521, Hash::Sha384)),
+        (ECDSA_NISTP256_SHA256, &Ecdsa(Curve::P521, Hash::Sha256)),
     ];
     let base = ring::default_provider().signature_verification_algorithms;
     let (mut all, mut mapping) = (base.all.to_vec(), base.mapping.to_vec());
@@ -74,7 +60,7 @@ impl Curve {
                 .verify_prehash(digest, &p256::ecdsa::Signature::from_der(signature)?),
             Self::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                 .verify_prehash(digest, &p384::ecdsa::Signature::from_der(signature)?),
-            // The crate refuses a digest of under 33 bytes. A leading zero does not change its value.
+            // The `p521` crate refuses a digest of under 33 bytes. A leading zero does not change the digest's value.
             Self::P521 => p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(
                 &[&[0], digest].concat(),
                 &p521::ecdsa::Signature::from_der(signature)?,

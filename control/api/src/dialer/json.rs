@@ -7,7 +7,7 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::Value;
 
 use super::{AnswerError, Dialer, Limit, Remote, Trust};
-use crate::{response::Body, status::Status, storage::Storage};
+use crate::{request::header_text, response::Body, status::Status, storage::Storage};
 
 const MAX_REDIRECTS: usize = 5;
 
@@ -70,10 +70,7 @@ impl Dialer {
                     let body = body.map_err(|error| AnswerError::Read(error.to_string()))?;
                     return skiff_schema::parse_json(&body.to_bytes()).map_err(|_| Failure::NotJson);
                 }
-                let location = head
-                    .headers
-                    .get(header::LOCATION)
-                    .and_then(|value| value.to_str().ok());
+                let location = header_text(&head.headers, header::LOCATION);
                 url = match location.filter(|_| head.status.is_redirection()) {
                     Some(path) if path.starts_with('/') => format!("https://{}{path}", remote.authority()),
                     Some(absolute) => absolute.to_owned(),

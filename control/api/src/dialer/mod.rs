@@ -13,10 +13,7 @@ pub(crate) mod resolve;
 mod shares;
 mod tls;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, Weak};
 
 use http::{HeaderValue, Request, Response, Uri, header};
 use hyper::body::Incoming;
@@ -128,20 +125,17 @@ impl Dialer {
     /// # Errors
     /// 503 when the node is connected to none.
     pub(crate) async fn node(&self, node: &str) -> Result<BoxStream, Status> {
-        match (
-            self.tunnels.open(node).await,
-            self.members.as_ref().and_then(Weak::upgrade),
-        ) {
-            (Ok(stream), _) => Ok(stream),
+        let local = self.tunnels.open(node).await;
+        match (local, self.members.as_ref().and_then(Weak::upgrade)) {
             (Err(status), Some(members)) => members.open(node).await.ok_or(status),
-            (Err(status), None) => Err(status),
+            (local, _) => local,
         }
     }
 
-    /// As [`Self::node`], within `holder`'s share.
+    /// Opens a stream as [`Self::node`] does, within `holder`'s share.
     ///
     /// # Errors
-    /// Also 429 when the holder has used up its share of the node's tunnel.
+    /// The errors of [`Self::node`], and 429 when the holder has used up its share of the node's tunnel.
     pub(crate) async fn node_for(&self, node: &str, holder: &Holder) -> Result<BoxStream, Status> {
         let permit = self.shares.take(node, holder)?;
         Ok(Box::new(holding(self.node(node).await?, permit)))
@@ -164,12 +158,16 @@ impl Dialer {
         remote: &Remote,
     ) -> Result<(BoxStream, Refusal), Status> {
         let backend = resolve::remote(storage, remote)?;
-        self.connect_as(
-            &backend,
-            Some((&remote.host, &remote.trust)),
-            remote.identity.as_ref(),
-        )
-        .await
+        self.connect_remote(&backend, remote).await
+    }
+
+    async fn connect_remote(
+        &self,
+        backend: &Backend,
+        remote: &Remote,
+    ) -> Result<(BoxStream, Refusal), Status> {
+        let tls = Some((remote.host.as_str(), &remote.trust));
+        self.connect_as(backend, tls, remote.identity.as_ref()).await
     }
 
     async fn connect_as(
@@ -184,10 +182,10 @@ impl Dialer {
                 name,
                 node,
                 port,
-                prefers_ipv6,
+                address,
             } => {
                 let (stream, refusal) =
-                    port_forward::dial(self, node, (namespace, name), *port, *prefers_ipv6).await?;
+                    port_forward::dial(self, node, (namespace, name), *port, *address).await?;
                 (Box::new(stream), refusal)
             }
             Backend::Host { host, port } => {
@@ -245,13 +243,7 @@ impl Dialer {
                 }
             }
         }
-        let (stream, refusal) = self
-            .connect_as(
-                &backend,
-                Some((&remote.host, &remote.trust)),
-                remote.identity.as_ref(),
-            )
-            .await?;
+        let (stream, refusal) = self.connect_remote(&backend, remote).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(connection));

@@ -14,7 +14,7 @@ use tokio_tungstenite::{
     tungstenite::{Message, client::IntoClientRequest},
 };
 
-use super::Dialer;
+use super::{Dialer, resolve::PodAddress};
 use crate::{members::BoxStream, status::Status};
 
 /// Binary messages, whose first byte is the channel.
@@ -43,13 +43,16 @@ pub(super) async fn dial(
     node: &str,
     (namespace, pod): (&str, &str),
     port: u16,
-    prefers_ipv6: bool,
+    address: PodAddress,
 ) -> Result<(DuplexStream, Refusal), Status> {
     let failed = |why: &dyn std::fmt::Display| super::unreachable(&format!("node \"{node}\""), why);
     let stream = dialer
         .node_for(node, &super::Holder::Namespace(namespace.to_owned()))
         .await?;
-    let address = if prefers_ipv6 { "IPv6" } else { "primary" };
+    let address = match address {
+        PodAddress::Ipv6 => "IPv6",
+        PodAddress::Primary => "primary",
+    };
     let url = format!("ws://node/portForward/{namespace}/{pod}?ports={port}&podIP={address}");
     let mut request = url.into_client_request().map_err(|e| failed(&e))?;
     request
@@ -91,7 +94,8 @@ async fn pump(socket: WebSocketStream<BoxStream>, far: DuplexStream, refusal: Re
             let Some(is_open) = is_open.get_mut(usize::from(*channel)) else {
                 continue;
             };
-            if !std::mem::replace(is_open, true) {
+            if !*is_open {
+                *is_open = true;
                 continue;
             }
             if *channel != DATA {

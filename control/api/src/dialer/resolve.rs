@@ -8,7 +8,10 @@ use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::value::{list, text};
 
 use super::Remote;
-use crate::{status::Status, storage::Storage};
+use crate::{
+    status::Status,
+    storage::{Storage, meta},
+};
 
 /// The far end of one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,11 +22,17 @@ pub(crate) enum Backend {
         name: String,
         node: String,
         port: u16,
-        /// Whether to use the IPv6 address of a pod that has both.
-        prefers_ipv6: bool,
+        address: PodAddress,
     },
     /// A name or address that this host can reach.
     Host { host: String, port: u16 },
+}
+
+/// The address to use of a pod that has two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum PodAddress {
+    Primary,
+    Ipv6,
 }
 
 impl fmt::Display for Backend {
@@ -46,7 +55,7 @@ impl Backend {
     ///
     /// # Errors
     /// 400 if the pod has no address yet.
-    pub(crate) fn of_pod(pod: &Value, port: u16, prefers_ipv6: bool) -> Result<Self, Status> {
+    pub(crate) fn of_pod(pod: &Value, port: u16, address: PodAddress) -> Result<Self, Status> {
         let (name, node) = (text(pod, "metadata.name"), text(pod, "spec.nodeName"));
         if node.is_empty() || text(pod, "status.podIP").is_empty() {
             return Err(Status::bad_request(format!(
@@ -58,7 +67,7 @@ impl Backend {
             name: name.to_owned(),
             node: node.to_owned(),
             port,
-            prefers_ipv6,
+            address,
         })
     }
 }
@@ -77,12 +86,20 @@ pub(crate) fn remote(storage: &Storage, remote: &Remote) -> Result<Backend, Stat
     if service["spec"]["type"] == "ExternalName" {
         return Ok(host(text(&service, "spec.externalName")));
     }
+    let port = remote.port.to_string();
     endpoint(
         storage,
         &service,
-        port_name(&service, &remote.port.to_string())?,
-        true,
+        port_name(&service, &port)?,
+        Reach::PodsAndHosts,
     )
+}
+
+/// The endpoints of a Service that may be dialed.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Reach {
+    Pods,
+    PodsAndHosts,
 }
 
 /// The name of a Service's port that is given by number or name, or not at all.
@@ -102,18 +119,15 @@ pub(crate) fn port_name<'a>(service: &'a Value, asked: &'a str) -> Result<&'a st
     }
 }
 
-/// A random ready endpoint of a Service. Addresses that are not pods count only with `allow_hosts`: anyone who can write
+/// A random ready endpoint of a Service. Addresses that are not pods count only with [`Reach::PodsAndHosts`]: anyone who can write
 /// Endpoints could otherwise reach this server's network.
 pub(crate) fn endpoint(
     storage: &Storage,
     service: &Value,
     port_name: &str,
-    allow_hosts: bool,
+    reach: Reach,
 ) -> Result<Backend, Status> {
-    let (namespace, name) = (
-        text(service, "metadata.namespace"),
-        text(service, "metadata.name"),
-    );
+    let (namespace, name) = (meta::namespace(service), meta::name(service));
     let slices = match storage.resource("discovery.k8s.io", "v1", "endpointslices") {
         Some(resource) => storage.all(resource, namespace)?.1,
         None => Vec::new(),
@@ -121,14 +135,20 @@ pub(crate) fn endpoint(
     let slices = slices
         .iter()
         .filter(|slice| slice["metadata"]["labels"][SERVICE_NAME] == *name);
+    let is_ipv6 = service["spec"]["ipFamilies"][0] == "IPv6";
+    let address = if is_ipv6 {
+        PodAddress::Ipv6
+    } else {
+        PodAddress::Primary
+    };
     let backend = |(endpoint, port): (&Value, u16)| match text(endpoint, "targetRef.kind") {
         "Pod" => Backend::of_pod(
             &*storage.peek("", "pods", namespace, text(endpoint, "targetRef.name"))?,
             port,
-            service["spec"]["ipFamilies"][0] == "IPv6",
+            address,
         )
         .ok(),
-        _ if allow_hosts => Some(Backend::Host {
+        _ if reach == Reach::PodsAndHosts => Some(Backend::Host {
             host: endpoint["addresses"][0].as_str()?.to_owned(),
             port,
         }),

@@ -11,14 +11,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::status::Status;
 
 const STREAMS_PER_NAMESPACE: usize = 256;
-/// A peer needs one. The rest is for those that it has lost, and that are not closed yet.
+/// The streams per peer. A peer needs one; the rest leaves room for streams that it has lost and that are not closed yet.
 const STREAMS_PER_PEER: usize = 8;
 const TRANSFERS_PER_USER: usize = 64;
 
 /// The owner of a share.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Holder {
-    /// For streams to its pods.
+    /// A namespace, for the streams to its pods.
     Namespace(String),
     /// Another node, for its packets.
     Peer(String),
@@ -26,12 +26,12 @@ pub(crate) enum Holder {
     Transfers(String),
 }
 
-/// The shares in use, by node and holder. Only its permits keep a share alive.
+/// The shares in use, by node and holder. A share lives as long as its permits.
 #[derive(Default)]
 pub(super) struct Shares(Mutex<HashMap<(String, Holder), Weak<Semaphore>>>);
 
 impl Shares {
-    /// Takes the place of one stream, or fails with 429.
+    /// Takes a permit for one stream, or fails with 429.
     pub(super) fn take(&self, node: &str, holder: &Holder) -> Result<OwnedSemaphorePermit, Status> {
         let mut shares = self.0.lock();
         let key = (node.to_owned(), holder.clone());

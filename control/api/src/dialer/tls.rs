@@ -116,7 +116,7 @@ impl Verifier {
                 && certificate.validity().is_valid_at(now)
                 && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth))
         };
-        // Not x509-parser's own check, which accepts SHA-1.
+        // The check of x509-parser is not used, because it accepts SHA-1.
         let has_signed = |root: &X509Certificate<'_>| {
             let key = &root.public_key().subject_public_key.data;
             let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);

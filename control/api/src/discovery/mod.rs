@@ -16,6 +16,7 @@ pub(crate) use extension::Extension;
 use crate::{
     request::{
         accept::{self, Accepted},
+        header_text,
         query::Query,
     },
     response::Body,
@@ -66,7 +67,7 @@ impl Document {
     }
 }
 
-/// The discovery documents.
+/// The discovery documents of one catalog and one state of the APIServices.
 pub(crate) struct Discovery {
     catalog: Arc<Catalog>,
     pub(crate) extensions: Arc<Vec<Extension>>,
@@ -236,10 +237,8 @@ fn aggregated(document: &Document, form: usize, headers: &HeaderMap) -> Response
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList",
     ];
-    let same = headers
-        .get(header::IF_NONE_MATCH)
-        .and_then(|v| v.to_str().ok())
-        .is_some_and(|v| v == "*" || v.contains(&document.etag));
+    let same =
+        header_text(headers, header::IF_NONE_MATCH).is_some_and(|v| v == "*" || v.contains(&document.etag));
     let mut response = if same {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -1,12 +1,12 @@
-//! The task that owns the index. It starts with the first subscription. If it falls behind the store's history or panics,
-//! it logs that and ends, and so do all streams. Their nodes open them again, which starts a new task.
+//! The task that owns the endpoint index. The task starts with the first subscription. If it falls behind the store's history or panics, it
+//! logs that and ends, and so do all streams. The nodes then open their streams again, which starts a new task.
 
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use skiff_protocol::endpoints::Subscription;
-use skiff_store::{Entry, Range, key::prefix};
+use skiff_store::{Entry, key::prefix};
 use tokio::{
     sync::{mpsc, oneshot},
     task::coop::consume_budget,
@@ -23,7 +23,7 @@ pub(crate) struct Hub {
     commands: Mutex<Option<Commands>>,
 }
 
-/// Each open request has one command at most.
+/// The channel to the task. It can be unbounded, because each open request has one command at most.
 type Commands = mpsc::UnboundedSender<Command>;
 
 enum Command {
@@ -52,7 +52,8 @@ impl Hub {
         }
     }
 
-    /// The first batch reflects everything that the store had applied at the call. Returns `None` if the task ends meanwhile.
+    /// Adds a stream, whose first batch reflects everything that the store had applied at the call. Returns `None` if the task ends
+    /// meanwhile.
     pub(super) async fn subscribe(&self, node: &str, subscription: Subscription) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();
@@ -89,10 +90,7 @@ async fn run(
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) -> Result<(), skiff_store::Error> {
     let prefix = prefix("discovery.k8s.io", "endpointslices", None);
-    let page = storage.store().range(&Range {
-        prefix: prefix.clone(),
-        ..Range::default()
-    })?;
+    let page = storage.scan(prefix.clone())?;
     let mut watch = storage.store().watch(&prefix, page.revision)?;
     let json = |entry: &Entry| storage.codec().plain(entry, entry.mod_revision).ok();
     let mut index = Index::default();
@@ -108,10 +106,8 @@ async fn run(
         let now = storage.store().revision();
         while watch.progress() < now {
             for event in watch.read(usize::MAX)? {
-                index.set(
-                    &event.entry.key,
-                    Some(&event.entry).filter(|_| !event.deleted).and_then(json),
-                );
+                let slice = if event.deleted { None } else { json(&event.entry) };
+                index.set(&event.entry.key, slice);
                 consume_budget().await;
             }
         }

@@ -13,10 +13,11 @@ use serde::Deserialize;
 use skiff_protocol::endpoints::{SliceId, Subscription, address_key, node_key};
 use tokio::sync::watch;
 
-/// An agent has one stream. A further one ends the oldest, which bounds the memory that a node can take.
+/// The most streams of one node. An agent needs one. A stream beyond the limit ends the oldest, which bounds the memory that a node can
+/// take.
 const MAX_STREAMS_PER_NODE: usize = 2;
 
-/// The hash of a key. A collision only sends a node more than it needs.
+/// The hash of a subscription key. A collision only sends a node more than it needs.
 type Term = u64;
 
 /// The hash of the node's name, and a serial number.
@@ -27,7 +28,7 @@ pub(super) type Batch = HashMap<SliceId, Option<Bytes>>;
 
 #[derive(Default)]
 pub(super) struct Index {
-    /// By store key.
+    /// The ID of the slice under each store key.
     ids: HashMap<Bytes, SliceId>,
     slices: HashMap<SliceId, Slice>,
     slices_by_term: BTreeSet<(Term, SliceId)>,
@@ -37,7 +38,7 @@ pub(super) struct Index {
 }
 
 struct Slice {
-    /// Shared with the store.
+    /// The slice's JSON, which shares its memory with the store.
     json: Bytes,
     terms: Box<[Term]>,
 }
@@ -82,7 +83,7 @@ impl Index {
         if let Some(json) = json
             && let Some(terms) = terms(&json)
         {
-            // Of the content, so that it also tells slices apart after a restore has reused revisions.
+            // The ID is a hash of the content, so that it also tells slices apart after a restore has reused revisions.
             let id = hash(&json);
             for &term in &terms {
                 self.slices_by_term.insert((term, id));
@@ -134,12 +135,10 @@ impl Index {
     }
 
     pub fn leave(&mut self, id: StreamId) {
-        for term in self
-            .streams
-            .remove(&id)
-            .into_iter()
-            .flat_map(|outbox| outbox.terms)
-        {
+        let Some(outbox) = self.streams.remove(&id) else {
+            return;
+        };
+        for term in outbox.terms {
             self.streams_by_term.remove(&(term, id));
         }
     }
@@ -160,7 +159,8 @@ impl Outbox {
     }
 }
 
-/// Servers of the same build agree on it. If others do not, a node that moves between them gets its slices again.
+/// Hashes a key or a slice. Servers of the same build agree on the hash. If others do not, a node that moves between them gets its slices
+/// again.
 fn hash(bytes: impl AsRef<[u8]>) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes.as_ref());

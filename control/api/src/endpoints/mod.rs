@@ -24,21 +24,15 @@ use crate::{
     status::Status,
 };
 
-/// A stream ends after one to two of these, as a watch does, and its client is authorized again.
-const LIFETIME: Duration = Duration::from_secs(1800);
-/// The wait for a quorum, after which old endpoints are better than none.
+/// The longest wait for a quorum. After it, old endpoints are better than none.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate chunk size, so that a slow client pins little memory.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Starts a stream.
+/// Answers a node's subscription with a stream of changes.
 pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Status> {
     let Some(node) = call.user.node() else {
-        return Err(Status::new(
-            403,
-            "Forbidden",
-            "only nodes may subscribe to endpoints",
-        ));
+        return Err(Status::denied("only nodes may subscribe to endpoints"));
     };
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
@@ -59,8 +53,8 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
         Some((batch, subscriber))
     });
     let lines = batches.flat_map(move |batch| stream::iter(chunks(batch.into_iter(), store.revision())));
-    let end = tokio::time::sleep(LIFETIME.mul_f64(1.0 + rand::random::<f64>()));
-    Ok(response::stream(lines.take_until(end), "application/json", false))
+    let end = tokio::time::sleep(response::stream_lifetime());
+    Ok(response::json_lines(lines.take_until(end)))
 }
 
 /// Encodes a batch and its commit, without parsing the slices.

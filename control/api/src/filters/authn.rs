@@ -8,9 +8,9 @@ use skiff_auth::{Attributes, User};
 
 use crate::{
     app::App,
-    request::subprotocols,
+    request::{header_text, subprotocols},
     status::Status,
-    storage::{Storage, authz},
+    storage::Storage,
 };
 
 /// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
@@ -80,12 +80,7 @@ pub(crate) fn impersonate(
     if !headers.keys().any(|key| key.as_str().starts_with("impersonate-")) {
         return Ok(user);
     }
-    let text = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|v| v.to_str().ok())
-            .unwrap_or_default()
-    };
+    let text = |name: &str| header_text(headers, name).unwrap_or_default();
     let name = text("impersonate-user");
     let groups: Vec<&str> = headers
         .get_all("impersonate-group")
@@ -97,10 +92,7 @@ pub(crate) fn impersonate(
         .iter()
         .filter_map(|(key, value)| {
             let key = key.as_str().strip_prefix("impersonate-extra-")?;
-            Some((
-                crate::request::query::percent_decode(key, false),
-                value.to_str().ok()?,
-            ))
+            Some((crate::request::query::percent_decode(key), value.to_str().ok()?))
         })
         .collect();
     if name.is_empty() {
@@ -113,10 +105,7 @@ pub(crate) fn impersonate(
             verb: "impersonate",
             ..what
         };
-        match storage.authorize(&user, &what) {
-            skiff_auth::Decision::Allow(_) => Ok(()),
-            skiff_auth::Decision::NoOpinion(why) => Err(authz::refusal_for(&user, &what, &why)),
-        }
+        storage.require(&user, &what)
     };
     let account = name
         .strip_prefix("system:serviceaccount:")

@@ -1,6 +1,6 @@
 //! The authorization filter.
 
-use skiff_auth::{Decision, User};
+use skiff_auth::User;
 
 use crate::{
     app::App,
@@ -17,7 +17,7 @@ pub(super) async fn learn_roles(app: &App, info: &RequestInfo, query: &Query) ->
     let at_least = match info.is_resource {
         true if is_read => query.number("resourceVersion")?,
         true => None,
-        // Health checks, and the traffic between members that restores the quorum.
+        // Non-resource paths must not wait: they include health checks, and the traffic between members that restores the quorum.
         false => Some(0),
     };
     app.registry.fresh(at_least).await?;
@@ -31,39 +31,28 @@ pub(super) fn authorize(
     info: &RequestInfo,
     member: Option<u64>,
 ) -> Result<(), Status> {
+    let refuse = |why: &str| Err(authz::refusal(user, info, why));
     if members::is_ours(info) {
         if member.is_some() {
             return Ok(());
         }
         if members::is_for_members(info) {
-            return Err(authz::refusal(
-                user,
-                info,
-                "only cluster members may use this endpoint",
-            ));
+            return refuse("only cluster members may use this endpoint");
         }
     }
     if let Some(node) = stream::tunnel_node(info) {
         return match user.node() {
             Some(name) if name == node => Ok(()),
-            _ => Err(authz::refusal(
-                user,
-                info,
-                "only the node itself may open its tunnel",
-            )),
+            _ => refuse("only the node itself may open its tunnel"),
         };
     }
     if stream::peer_stream(info).is_some() {
         return match user.node() {
             Some(_) => Ok(()),
-            None => Err(authz::refusal(
-                user,
-                info,
-                "only nodes may relay packets and transfers",
-            )),
+            None => refuse("only nodes may relay packets and transfers"),
         };
     }
-    // The handler authorizes by the volume or the namespace.
+    // The handler of volume backups does its own authorization, by the volume or the namespace.
     if volume_backups::is_ours(info) {
         return Ok(());
     }
@@ -71,8 +60,5 @@ pub(super) fn authorize(
     if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && user.node().is_some() {
         return Ok(());
     }
-    match app.registry.authorize(user, &info.attributes()) {
-        Decision::Allow(_) => Ok(()),
-        Decision::NoOpinion(why) => Err(authz::refusal(user, info, &why)),
-    }
+    app.registry.require(user, &info.attributes())
 }

@@ -37,7 +37,7 @@ use crate::{
     status::Status,
 };
 
-/// Every log line of a request repeats the fields of its span.
+/// The limit on a field of a request's span, which every log line of the request repeats.
 const MAX_SPAN_FIELD_BYTES: usize = 512;
 
 /// Answers one request, within its span.

@@ -23,17 +23,17 @@ use crate::{
 
 /// The client of a connection.
 pub(crate) struct Peer {
-    /// The remote address.
     pub(crate) address: SocketAddr,
-    /// Set if its reads may be relayed to the leader. Those that another member has relayed are not, so none can circle.
+    /// The client's identity for the leader, if its reads may be relayed there. It is `None` for a client that another member has relayed,
+    /// so that no read can circle.
     pub(crate) relay_as: Option<super::leader::Client>,
-    /// The user of its certificate, if it has one. A verified certificate without a name is an error, and does not fall
-    /// back to anonymous.
+    /// The user of the client's certificate, if there is one. A verified certificate without a name is an error, and does not fall back to
+    /// anonymous.
     user: Result<Option<Arc<User>>, Status>,
     /// The key and issuer of its certificate.
     pub(super) certificate: Certificate,
-    /// The start of the certificate's validity, if that was still to come at the handshake. Until then it serves only to renew
-    /// itself. Each request checks it, because the wrong clock may be ours.
+    /// The start of the certificate's validity, if that was still to come at the handshake. Until then the certificate serves only to renew
+    /// itself. Each request compares the time again, because the wrong clock may be ours.
     postdated_to: Option<i64>,
     /// The count of revocations at which a node's key was last found to hold its name.
     admitted_at: AtomicU64,
@@ -43,7 +43,7 @@ pub(crate) struct Peer {
     pub(crate) is_upgraded: AtomicBool,
 }
 
-/// No count of revocations is this high.
+/// The initial value of `admitted_at`. No count of revocations is this high.
 const NEVER: u64 = u64::MAX;
 
 impl Peer {
@@ -60,7 +60,7 @@ impl Peer {
         if health::is_health(&info.path) && !is_postdated {
             return Ok(None);
         }
-        // For every path, so that a displaced machine learns to stop its pods.
+        // The right to renew is checked for every path, so that a displaced machine learns to stop its pods.
         let members = app.members.as_ref().ok_or_else(Status::unauthorized)?;
         members.may_renew(&self.certificate).await?;
         if !join::is_renewal(info) {
@@ -83,7 +83,7 @@ impl Peer {
         let refusal = members.refused(&self.certificate);
         if let Some(node) = &self.certificate.node {
             let count = *members.revocations().borrow();
-            // A revoked node too must learn that it has a successor.
+            // The registration of a revoked node is read too, because that node must learn that it has a successor.
             if refusal.is_some() || self.admitted_at.load(Ordering::Relaxed) != count {
                 let is_connected = Box::pin(async { app.dialer.node(&node.name).await.is_ok() });
                 members.admit_node(&self.certificate, is_connected).await?;
@@ -99,44 +99,41 @@ impl Peer {
         Ok(())
     }
 
-    /// Resolves when the connection must be closed. One that was never admitted stays, so that its client is told why.
+    /// Resolves when the connection must be closed. A connection that was never admitted stays open, so that its client is told why.
     pub(crate) async fn revoked(&self, app: &App) {
         self.is_admitted.wait().await;
         app.revoked(&self.certificate).await;
     }
 
-    /// Whether its certificate is a node's.
+    /// Whether the client has a node's certificate.
     pub(crate) fn is_node(&self) -> bool {
         self.certificate.node.is_some()
     }
 
-    /// Returns its member ID, if it is a member.
+    /// Returns the client's member ID, if it is a member.
     pub(crate) fn member(&self, app: &App) -> Option<u64> {
         let user = self.user.as_ref().ok()?.as_ref()?;
         app.members.as_ref()?.member_of(user, &self.certificate.key)
     }
 
     pub(crate) fn of(certificate: Option<&CertificateDer<'_>>, address: SocketAddr) -> Self {
-        let Some(leaf) = certificate else {
-            return Self {
-                address,
-                relay_as: None,
-                user: Ok(None),
-                certificate: Certificate::default(),
-                postdated_to: None,
-                admitted_at: AtomicU64::new(NEVER),
-                is_admitted: SetOnce::new(),
-                is_upgraded: AtomicBool::new(false),
-            };
+        let anonymous = Self {
+            address,
+            relay_as: None,
+            user: Ok(None),
+            certificate: Certificate::default(),
+            postdated_to: None,
+            admitted_at: AtomicU64::new(NEVER),
+            is_admitted: SetOnce::new(),
+            is_upgraded: AtomicBool::new(false),
         };
+        let Some(leaf) = certificate else { return anonymous };
         let user = skiff_auth::authn::from_certificate(leaf);
         let node = user
             .as_ref()
             .ok()
             .and_then(|user| NodeCertificate::parse(user, leaf));
         Self {
-            address,
-            relay_as: None,
             user: user.map(|user| Some(Arc::new(user))).map_err(|error| {
                 tracing::debug!(%address, %error, "client certificate without a user");
                 Status::unauthorized()
@@ -148,9 +145,7 @@ impl Peer {
                 is_expired: skiff_auth::authn::not_after(leaf).is_none_or(|end| end < meta::now()),
             },
             postdated_to: skiff_auth::authn::not_before(leaf).filter(|start| *start > meta::now()),
-            admitted_at: AtomicU64::new(NEVER),
-            is_admitted: SetOnce::new(),
-            is_upgraded: AtomicBool::new(false),
+            ..anonymous
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Seats of each node's own, for its heartbeat. Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue
+//! Gives each node its own seats for its heartbeat. Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue
 //! heartbeats behind those lists.
 
 use std::{collections::HashSet, sync::Arc};
@@ -11,7 +11,7 @@ use crate::request::Call;
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Seat {
     Lease(String),
-    /// An agent reads its Node before its first renewal, and after a failed one.
+    /// The seat for reading the Node, which an agent does before its first renewal and after a failed one.
     Node(String),
 }
 
@@ -30,7 +30,8 @@ impl Seats {
             "get" if resource.is("", "nodes") => Seat::Node(node.to_owned()),
             _ => return None,
         };
-        self.0.lock().insert(seat.clone()).then_some(seat)
+        let was_free = self.0.lock().insert(seat.clone());
+        was_free.then_some(seat)
     }
 
     pub fn leave(&self, seat: &Seat) {

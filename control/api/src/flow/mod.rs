@@ -153,10 +153,9 @@ impl FlowControl {
                 let (permit, queued) = (permit(ticket), Instant::now());
                 let waited = tokio::time::timeout(QUEUE_TIMEOUT, seated).await;
                 metrics.waited(schema, queued.elapsed());
-                waited
-                    .ok()
-                    .and_then(Result::ok)
-                    .ok_or_else(|| refuse("time-out"))?;
+                if !matches!(waited, Ok(Ok(()))) {
+                    return Err(refuse("time-out"));
+                }
                 permit
             }
         };
@@ -167,10 +166,9 @@ impl FlowControl {
 
 /// Returns the hash of the tenant that a request is made for. A node works for the namespaces of its pods.
 fn tenant(call: &Call) -> u64 {
-    let namespace = call.user.node().map(|_| &call.info.namespace);
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    match namespace {
-        Some(namespace) => hasher.hash_one(("nodes", namespace)),
+    match call.user.node() {
+        Some(_) => hasher.hash_one(("nodes", &call.info.namespace)),
         None => hasher.hash_one(crate::budget::tenant(&call.user)),
     }
 }
@@ -179,7 +177,7 @@ fn tenant(call: &Call) -> u64 {
 fn is_always_exempt(call: &Call) -> bool {
     // The administrator must be able to repair the configuration.
     call.user.is_in("system:masters")
-        // Raft, joins, wakes and node tunnels.
+        // These paths carry Raft, joins, wakes and node tunnels.
         || call.info.path.starts_with("/skiff/")
         // These last as long as their client wants.
         || crate::images::is_distribution(&call.info.path)

@@ -6,7 +6,7 @@
 //! A flow joins the shortest of a few queues that its hash selects (shuffle sharding), so a flood fills only those. The next request
 //! comes from the queue that has been given the fewest seats.
 //!
-//! That is not enough against a tenant whose requests hang in a webhook, or who has a flow for each of many ServiceAccounts. So a
+//! Fair queuing is not enough against a tenant whose requests hang in a webhook, or who has a flow for each of many ServiceAccounts. So a
 //! level that queues has a reserve of a quarter of its seats, on which tenants with few requests run while the level is full.
 
 use std::{
@@ -189,13 +189,13 @@ impl Seats {
                 requests.remove();
             }
         }
+        let waiter = match ticket.place {
+            Some((queue, number)) => level.take(queue, number),
+            None => None,
+        };
         if ticket.is_on_reserve {
             level.reserve_used -= ticket.width;
-        } else if ticket
-            .place
-            .and_then(|(queue, number)| level.take(queue, number))
-            .is_none()
-        {
+        } else if waiter.is_none() {
             level.used -= ticket.width;
         }
         self.dispatch();

@@ -3,15 +3,16 @@
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 
-use crate::{app::App, request::query::Query, response, response::Body};
+use crate::{
+    app::App,
+    request::{below, query::Query},
+    response::{self, Body},
+};
 
 const ROOTS: [&str; 3] = ["/livez", "/readyz", "/healthz"];
 
 pub(crate) fn is_health(path: &str) -> bool {
-    ROOTS.iter().any(|root| {
-        path.strip_prefix(root)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    })
+    ROOTS.iter().any(|root| below(path, root).is_some())
 }
 
 /// A health check's name and its failure, if any.
@@ -28,7 +29,7 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
         let store = app.registry.store();
         let has_leader = store.leadership().borrow().leader.is_some();
         checks.push(check("store", has_leader, "no leader is known"));
-        // Other members may still be writable, and this sends clients that need to write to them.
+        // The failed `disk` check sends clients that need to write to other members, which may still be writable.
         checks.push(("disk", store.write_error()));
         checks.push(check(
             "poststarthook/bootstrap",

@@ -19,6 +19,7 @@ use crate::{
     response::Answer,
     response::Body,
     status::Status,
+    storage::meta,
 };
 
 /// The longest name of a Node.
@@ -32,7 +33,7 @@ struct JoinRequest {
     /// The address that the node would register.
     #[serde(default)]
     address: String,
-    /// The local address of the node's connection. 0.1.0 and 0.2.0 send none.
+    /// The local address of the node's connection. Agents of 0.1.0 and 0.2.0 send none.
     source: Option<IpAddr>,
 }
 
@@ -68,11 +69,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     let bytes = body::read(incoming).await?;
     let broken = |e: serde_json::Error| Status::bad_request(format!("invalid request: {e}"));
     let refused = |error: JoinError| match error {
-        JoinError::Token => {
-            let mut status = Status::unauthorized();
-            status.message = error.to_string();
-            status
-        }
+        JoinError::Token => Status::new(401, "Unauthorized", error.to_string()),
         JoinError::Refused(why) => Status::bad_request(why),
     };
     let signed = if renewal {
@@ -118,13 +115,12 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
 
 /// Returns the conflict between a joining node and the existing ones.
 fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr) -> Option<String> {
-    let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    let own = nodes.iter().find(|node| name(node) == request.node);
+    let own = nodes.iter().find(|node| meta::name(node) == request.node);
     let known_key = own.and_then(|node| node["metadata"]["annotations"][NODE_KEY].as_str());
     if known_key.is_some_and(|known| known != key) {
         return Some(name_is_taken(&request.node).message);
     }
-    // Private addresses repeat from site to site, and peers identify a node by its key.
+    // A node behind NAT may share its address: private addresses repeat from site to site, and peers identify a node by its key.
     if request.is_behind_nat(seen_as) {
         return None;
     }
@@ -135,18 +131,13 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr
             .any(|address| address["address"] == request.address.as_str())
     };
     // A node without a recent heartbeat may have lost its address to this one.
-    let is_ready = |node: &&Arc<Value>| {
-        let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-        conditions
-            .filter(|condition| condition["type"] == "Ready")
-            .any(|condition| condition["status"] == "True")
-    };
-    let mut others = nodes.iter().filter(|node| name(node) != request.node);
+    let is_ready = |node: &Value| meta::has_condition(node, "Ready", "True");
+    let mut others = nodes.iter().filter(|node| meta::name(node) != request.node);
     let other = others.find(|node| has_address(node) && is_ready(node))?;
     Some(format!(
         "the address {} is already used by node {}: each node needs a unique address that the other nodes can reach; set it with --node-ip",
         request.address,
-        name(other)
+        meta::name(other)
     ))
 }
 

@@ -12,19 +12,15 @@ use crate::{
         ADDRESS_HEADER, Announcement, CLIENT_PATH, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL,
         Requester, StreamKind, VERSION_HEADER,
     },
-    request::{Call, RequestInfo, accept::Accepted, body},
+    request::{Call, RequestInfo, accept::Accepted, below, body},
     response::{Answer, Body, switching},
     status::Status,
 };
 
 /// Whether a path is served here.
 pub(crate) fn is_ours(info: &RequestInfo) -> bool {
-    let below = |root: &str| {
-        info.path
-            .strip_prefix(root)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    below(StreamKind::Raft.path()) || below(MEMBERS_PATH)
+    let is_below = |root| below(&info.path, root).is_some();
+    is_below(StreamKind::Raft.path()) || is_below(MEMBERS_PATH)
 }
 
 /// Whether a request authenticates with a token in its body.
@@ -49,7 +45,7 @@ pub(crate) async fn answer(
         let stream = app.dialer.tunnels.open(node).await?;
         let upgraded = hyper::upgrade::on(&mut call.request);
         let stop = app.stop.clone();
-        // Not on this connection's thread, which carries Raft's heartbeats.
+        // The relay runs on a shard, because this connection's thread carries Raft's heartbeats.
         app.shards.serve(async move {
             let Ok(io) = upgraded.await else { return };
             // Either side may disconnect at any time, which the other sees as the end of its stream.

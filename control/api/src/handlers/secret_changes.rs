@@ -12,32 +12,28 @@ use skiff_store::{Revision, Watch};
 use crate::{
     app::App,
     request::{Call, RequestInfo},
-    response::Body,
+    response::{self, Body},
     status::Status,
 };
 
 /// The longest silence. A line without changes moves the client's revision on, so that it can resume after a compaction.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// Bounds the lines that a busy cluster sends to each node.
+/// The least time between two lines, which bounds what a busy cluster sends to each node.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
-/// A stream ends after one to two of these, as a watch does, and its client is authorized again.
-const LIFETIME: Duration = Duration::from_secs(1800);
 
-/// Whether a request asks for the stream.
+/// Whether a request asks for the stream of Secret changes.
 pub(crate) fn is_ours(info: &RequestInfo) -> bool {
     (&*info.group, &*info.version, &*info.resource, info.verb) == (GROUP, VERSION, RESOURCE, "watch")
         && info.namespace.is_empty()
         && info.name.is_empty()
 }
 
-/// Starts the stream.
+/// Streams the changes of Secrets to a node.
 pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
     let after = call.query.number("resourceVersion")?;
     app.registry.fresh(None).await?;
-    let (store, prefix) = (
-        app.registry.store(),
-        skiff_store::key::prefix("", "secrets", None),
-    );
+    let store = app.registry.store();
+    let prefix = skiff_store::key::prefix("", "secrets", None);
     let now = store.revision();
     // A revision from the future is that of a store which has since been restored.
     let resumed = after
@@ -51,8 +47,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         let line = next_line(&mut watch, skip).await?;
         Some((line, (watch, skip)))
     });
-    let (stop, lifetime) = (app.stop.clone(), LIFETIME.mul_f64(1.0 + rand::random::<f64>()));
-    let end = tokio::time::timeout(lifetime, stop.cancelled_owned());
+    let end = tokio::time::timeout(response::stream_lifetime(), app.stop.clone().cancelled_owned());
     let lines = stream::iter([first]).chain(changes).take_until(end);
     let mut response = Response::new(Body::stream(lines));
     let json = HeaderValue::from_static("application/json");

@@ -11,7 +11,7 @@ use crate::{app::App, response, response::Body, status::Status};
 
 pub(crate) const PATH: &str = "/skiff/v1/snapshot";
 
-/// The chunk size. Only a few chunks are in memory at once, however large the store is.
+/// The size of a snapshot's chunks. Only a few chunks are in memory at once, however large the store is.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Streams one revision that includes every write acknowledged before the request. Writes continue meanwhile.
@@ -22,7 +22,7 @@ pub(crate) async fn answer(app: &App, headers: &http::HeaderMap) -> Result<Respo
     let (pieces, body) = mpsc::channel::<Bytes>(4);
     tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, Pieces(pieces));
-        // Fails when the client disconnects. A truncated file is detectable, because it lacks its end marker.
+        // The write fails when the client disconnects. A truncated file is detectable, because it lacks its end marker.
         if let Err(error) = snapshot.write(&mut out).and_then(|()| out.flush()) {
             tracing::debug!(%error, "a snapshot was not taken to its end");
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use http::Response;
 use parking_lot::Mutex;
 use serde_json::Value;
-use skiff_auth::{Attributes, Decision};
+use skiff_auth::Attributes;
 use skiff_backup_repository::{
     ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, SECRET_NAMESPACE, SECRET_PREFIX,
     catalog::{Listing, Shape},
@@ -27,7 +27,7 @@ use crate::{
     storage::authz,
 };
 
-/// Bounds the memory of listings, and the threads that a hung filesystem can hold.
+/// The most concurrent listings of one repository. This bounds their memory, and the threads that a hung filesystem can hold.
 const LISTINGS_PER_REPOSITORY: usize = 3;
 const LIST_TIMEOUT: Duration = Duration::from_secs(55);
 
@@ -48,12 +48,8 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         .node()
         .ok_or_else(|| authz::refusal(&call.user, &call.info, "only nodes may use backup repositories"))?;
     let request = serde_json::from_slice(&body::read(call.request.into_body()).await?);
-    access(
-        app,
-        node,
-        request.map_err(|error| Status::bad_request(error.to_string()))?,
-    )
-    .await
+    let request = request.map_err(|error| Status::bad_request(error.to_string()))?;
+    access(app, node, request).await
 }
 
 async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Response<Body>, Status> {
@@ -72,7 +68,7 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
         .try_peek("", "persistentvolumeclaims", namespace, own_name)?
         .unwrap_or_default();
     let (placement, claim) = assignment(&volume, &own_claim, node, request.is_backup).ok_or_else(|| {
-        forbidden(format!(
+        Status::denied(format!(
             "node {node} has no order to back up or restore this volume"
         ))
     })?;
@@ -94,15 +90,12 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
             ));
         }
         if !operation.is_within(&dir, request.is_backup) {
-            return Err(forbidden(format!(
+            return Err(Status::denied(format!(
                 "the operation is outside the node's access to {dir}"
             )));
         }
-        return response::json(
-            &definition
-                .permit(&operation, request.checksum.as_deref())
-                .map_err(Status::internal)?,
-        );
+        let permit = definition.permit(&operation, request.checksum.as_deref());
+        return response::json(&permit.map_err(Status::internal)?);
     }
     let location = definition.location.clone();
     let root = spawn_blocking(move || definition.root_key())
@@ -149,26 +142,21 @@ fn assignment(volume: &Value, claim: &Value, node: &str, is_backup: bool) -> Opt
         .then_some((placement, name))
 }
 
-/// Returns a repository that admits `namespace`, unless that is empty.
+/// Returns a repository's definition. Fails unless it admits `namespace`, or `namespace` is empty.
 fn definition(app: &App, name: &str, namespace: &str) -> Result<Definition, Status> {
     let secret = app
         .registry
         .try_peek("", "secrets", SECRET_NAMESPACE, &format!("{SECRET_PREFIX}{name}"))?;
-    let absent = || {
-        Status::new(
-            422,
-            "Invalid",
-            format!("there is no backup repository {name:?}; see `skiff volume repository`"),
-        )
+    let Some(secret) = secret else {
+        let message = format!("there is no backup repository {name:?}; see `skiff volume repository`");
+        return Err(Status::new(422, "Invalid", message));
     };
-    let definition =
-        Definition::of_secret(&*secret.ok_or_else(absent)?).map_err(|error| unusable(name, &error))?;
-    match namespace.is_empty() || definition.admits(namespace) {
-        true => Ok(definition),
-        false => Err(forbidden(format!(
-            "namespace {namespace} may not use backup repository {name}"
-        ))),
+    let definition = Definition::of_secret(&secret).map_err(|error| unusable(name, &error))?;
+    if !namespace.is_empty() && !definition.admits(namespace) {
+        let message = format!("namespace {namespace} may not use backup repository {name}");
+        return Err(Status::denied(message));
     }
+    Ok(definition)
 }
 
 async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
@@ -180,7 +168,7 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
         namespace: &namespace,
         ..Default::default()
     };
-    if !matches!(app.registry.authorize(&call.user, &wanted), Decision::Allow(_)) {
+    if !app.registry.authorize(&call.user, &wanted).is_allowed() {
         return Err(authz::refusal(
             &call.user,
             &call.info,
@@ -216,18 +204,15 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
             list_one(name.clone(), definition.clone(), namespace.clone(), claim.clone()),
         )
     });
-    for (part, (name, _)) in futures::future::join_all(parts)
-        .await
-        .into_iter()
-        .zip(definitions)
-    {
-        match part.ok().transpose()? {
-            Some(part) => {
-                listing.backups.extend(part.backups);
-                listing.problems.extend(part.problems);
-            }
-            None => listing.problems.push((name, "it did not answer in time".into())),
-        }
+    let parts = futures::future::join_all(parts).await;
+    for (part, (name, _)) in parts.into_iter().zip(definitions) {
+        let Ok(part) = part else {
+            listing.problems.push((name, "it did not answer in time".into()));
+            continue;
+        };
+        let part = part?;
+        listing.backups.extend(part.backups);
+        listing.problems.extend(part.problems);
     }
     response::json(&listing)
 }
@@ -261,10 +246,6 @@ async fn turn(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Stat
             .or_insert_with(|| Semaphore::new(places).into()),
     );
     queue.acquire_owned().await.map_err(Status::internal)
-}
-
-fn forbidden(message: String) -> Status {
-    Status::new(403, "Forbidden", message)
 }
 
 fn unusable(name: &str, error: &Error) -> Status {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_protocol::image::Blob;
-use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn, Value};
+use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn};
 
 use crate::status::Status;
 
@@ -18,14 +18,14 @@ const MAX_CONFLICTS: usize = 64;
 
 /// A kind of record.
 pub(super) trait Record: Serialize + DeserializeOwned {
-    /// The start of its keys.
+    /// The prefix of this kind's store keys.
     const PREFIX: &'static str;
 }
 
-/// A tag or a name with a digest, by that name.
+/// The record of a tag or of a name with a digest, stored under that name.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Name {
-    /// `None` for a removed tag. Nodes forget only those, because a name is also unknown after a restore.
+    /// The image's digest; `None` for a removed tag. Nodes forget only removed tags, because a name is also unknown after a restore.
     pub digest: Option<String>,
     pub set: Timestamp,
 }
@@ -50,23 +50,23 @@ impl Name {
     }
 }
 
-/// A manifest or an index, by its digest.
+/// The record of a manifest or an index, stored under its digest.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Image {
     pub digest: String,
     pub media_type: String,
-    /// The digest of its config; for an index, that of the first platform.
+    /// The digest of the image's config; for an index, that of the first platform.
     pub id: String,
-    /// Everything that it refers to, at any depth, and itself.
+    /// The manifest itself, and every blob that it refers to at any depth.
     pub blobs: BTreeSet<Blob>,
-    /// The [`Name`]s that lead here.
+    /// The [`Name`]s that lead to this image.
     pub names: BTreeSet<String>,
-    /// The repositories that keep it without a tag: it was pushed there by digest, and not for an index.
+    /// The repositories that keep the image without a tag: it was pushed there by digest, and not for an index.
     pub kept_in: BTreeSet<String>,
-    /// Its pin on the nodes. Each record has a new one, so a late unpin cannot hit an image that was pushed again.
+    /// The ID of the image's pin on the nodes. Each record has a new one, so a late unpin cannot hit an image that was pushed again.
     pub pin: String,
-    /// The nodes that have pinned it, and whether each still had all blobs when last asked.
+    /// The nodes that have pinned the image, and whether each still had all blobs when last asked.
     pub copies: BTreeMap<String, bool>,
 }
 
@@ -84,7 +84,7 @@ impl Image {
     }
 }
 
-/// The nodes that have yet to unpin a deleted image, by its pin.
+/// The nodes that have yet to unpin a deleted image, stored under the image's pin.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Trash(pub BTreeSet<String>);
 
@@ -134,12 +134,11 @@ pub(super) fn lookup(store: &Store, name: &str) -> Result<Option<(Name, Option<I
     let Some(name) = get::<Name>(store, name)? else {
         return Ok(None);
     };
-    let image = name
-        .digest
-        .as_ref()
-        .map(|digest| get(store, digest))
-        .transpose()?;
-    Ok(Some((name, image.flatten())))
+    let image = match &name.digest {
+        Some(digest) => get(store, digest)?,
+        None => None,
+    };
+    Ok(Some((name, image)))
 }
 
 /// Returns a name that ends with `suffix`.
@@ -172,14 +171,8 @@ impl Edit<'_> {
     }
 
     pub fn put<R: Record>(&mut self, name: &str, record: &R) -> Result<(), Status> {
-        let bytes = serde_json::to_vec(record).map_err(Status::internal)?.into();
-        self.txn.ops.push(Op::Put(
-            key::<R>(name),
-            Value {
-                bytes,
-                revision_at: None,
-            },
-        ));
+        let value = crate::storage::plain(serde_json::to_vec(record).map_err(Status::internal)?);
+        self.txn.ops.push(Op::Put(key::<R>(name), value));
         Ok(())
     }
 
@@ -188,7 +181,7 @@ impl Edit<'_> {
     }
 }
 
-/// Runs `change` on the current records and commits its writes. It runs again after a conflict.
+/// Runs `change` on the current records and commits its writes. After a conflict, `change` runs again.
 pub(super) async fn update<T>(
     store: &Store,
     mut change: impl FnMut(&mut Edit) -> Result<T, Status>,

@@ -1,4 +1,4 @@
-//! Keeps each cluster image on two nodes. Copies are only ever added here: the surplus one of a node that returns stays.
+//! Keeps each cluster image on two nodes. This module only adds copies: the surplus copy of a node that returns stays.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,7 @@ use super::{
 };
 use crate::status::Status;
 
+const PINS: &str = "/images/pins";
 const WANTED: usize = 2;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How often holders are asked whether they still have their blobs, and a failed copy is tried again.
@@ -52,7 +53,7 @@ pub(super) fn is_at_risk(service: &ImageService, image: &Image) -> bool {
     !image.is_dangling() && available(service, image).len() < holders::node_count(service).clamp(1, WANTED)
 }
 
-/// Pins an image on one more node, and returns that node. It tries even without a source: a renamed node still has the blobs.
+/// Pins an image on one more node, and returns that node. Tries even without a source, because a renamed node still has the blobs.
 pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String> {
     let sources = available(service, image);
     let mut targets = holders::candidates(service).ok()?;
@@ -61,7 +62,7 @@ pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String>
         blobs: image.blobs.iter().cloned().collect(),
         sources,
     };
-    let path = format!("/images/pins/{}", image.pin);
+    let path = format!("{PINS}/{}", image.pin);
     for node in targets.into_iter().take(MAX_TRIED) {
         match ask(service, &node, (Method::PUT, &path), &pin, COPY_TIMEOUT).await {
             Ok(()) => return Some(node),
@@ -71,7 +72,7 @@ pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String>
     None
 }
 
-/// Repairs the copies while this member leads. It has no timer in a cluster without images.
+/// Repairs the copies while this member leads. Runs no timer in a cluster without images.
 pub(crate) async fn maintain(service: &ImageService) {
     let (store, at_risk) = (service.storage.store(), Gauge::<i64>::default());
     service.storage.register_metrics(|metrics| {
@@ -143,7 +144,7 @@ async fn note(service: &ImageService, seen: &Image, node: &str, is_whole: bool) 
             return Ok(());
         };
         image.copies.insert(node.into(), is_whole);
-        // A deleted Node may come back with the last copy.
+        // The copies of deleted Nodes are forgotten only when enough others exist, because a deleted Node may come back with the last copy.
         if available(service, &image).len() >= WANTED {
             image.copies.retain(|node, _| holders::exists(service, node));
         }
@@ -160,13 +161,7 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
         if !holders::is_ready(service, node) {
             continue;
         }
-        let pins = ask::<BTreeMap<String, usize>>(
-            service,
-            node,
-            (Method::GET, "/images/pins"),
-            &(),
-            REQUEST_TIMEOUT,
-        );
+        let pins = ask::<BTreeMap<String, usize>>(service, node, (Method::GET, PINS), &(), REQUEST_TIMEOUT);
         let Ok(pins) = pins.await else { continue };
         for image in &images {
             let is_whole = pins
@@ -192,24 +187,20 @@ pub(super) async fn empty_trash(service: &ImageService) -> Result<u64, Status> {
     let trash = catalog::list::<Trash>(store, "")?;
     let mut pins = BTreeMap::<_, Vec<_>>::new();
     for (pin, Trash(nodes)) in &trash {
-        nodes
-            .iter()
-            .for_each(|node| pins.entry(node).or_default().push(pin));
+        for node in nodes {
+            pins.entry(node).or_default().push(pin);
+        }
     }
     let mut pending = BTreeSet::new();
     for (node, pins) in pins {
-        if holders::is_ready(service, node)
-            && let Ok(bytes) = ask::<u64>(
-                service,
-                node,
-                (Method::DELETE, "/images/pins"),
-                &pins,
-                REQUEST_TIMEOUT,
-            )
-            .await
-        {
-            freed = bytes.saturating_add(freed);
-        } else if holders::exists(service, node) {
+        if holders::is_ready(service, node) {
+            let unpinned = ask::<u64>(service, node, (Method::DELETE, PINS), &pins, REQUEST_TIMEOUT).await;
+            if let Ok(bytes) = unpinned {
+                freed = bytes.saturating_add(freed);
+                continue;
+            }
+        }
+        if holders::exists(service, node) {
             pending.insert(node.clone());
         }
     }

@@ -39,25 +39,13 @@ pub(super) async fn answer(
             service.storage.fresh(None).await?;
             let image = catalog::lookup(service.storage.store(), &name)?.and_then(|(_, image)| image);
             let image = image.ok_or_else(|| remove::unknown(&name))?;
-            read(
-                service,
-                &call,
-                copies::holders_of(service, [&image]),
-                &image.digest,
-                &image.media_type,
-            )
-            .await
+            let holders = copies::holders_of(service, [&image]);
+            read(service, &call, holders, &image.digest, &image.media_type).await
         }
         Operation::PutManifest(name) => {
             let (head, manifest) = call.request.into_parts();
-            let image = push::put(
-                service,
-                &user,
-                &name,
-                body::read(manifest).await?,
-                body::media_type(&head.headers),
-            )
-            .await?;
+            let manifest = body::read(manifest).await?;
+            let image = push::put(service, &user, &name, manifest, body::media_type(&head.headers)).await?;
             let created = created(&call.info.path, "/manifests/", &image.digest)
                 .header(OUTDATED_HEADER, holders::count_outdated(service)?);
             empty(created.header(NODES_HEADER, copies::available(service, &image).join(",")))
@@ -76,24 +64,17 @@ pub(super) async fn answer(
             let having = images
                 .iter()
                 .filter(|image| image.blobs.iter().any(|blob| blob.digest == digest));
-            read(
-                service,
-                &call,
-                copies::holders_of(service, having),
-                &digest,
-                BLOB_TYPE,
-            )
-            .await
+            let holders = copies::holders_of(service, having);
+            read(service, &call, holders, &digest, BLOB_TYPE).await
         }
         Operation::StartUpload => {
             let mut link = Link::to_best(service, &user).await?;
-            if let Some(digest) = call.query.get("mount").map(route::digest).transpose()?
-                && link
-                    .send(Method::HEAD, &format!("/images/pushed/{digest}/0"), Body::empty())
-                    .await
-                    .is_ok()
-            {
-                return empty(created(&call.info.path, "/blobs/", digest));
+            if let Some(mount) = call.query.get("mount") {
+                let digest = route::digest(mount)?;
+                let path = format!("/images/pushed/{digest}/0");
+                if link.send(Method::HEAD, &path, Body::empty()).await.is_ok() {
+                    return empty(created(&call.info.path, "/blobs/", digest));
+                }
             }
             upload(call, link, &meta::new_uid()).await
         }
@@ -105,7 +86,7 @@ fn empty(response: Builder) -> Result<Response<Body>, Status> {
     response.body(Body::empty()).map_err(Status::internal)
 }
 
-/// Replaces what follows the last `kind` in a request's path.
+/// Returns a request's path with `name` in place of everything after the last `kind`.
 fn location(path: &str, kind: &str, name: &str) -> String {
     format!("{}{kind}{name}", path.rsplit_once(kind).unwrap_or_default().0)
 }
@@ -123,10 +104,8 @@ async fn tags(service: &ImageService, call: &Call, repository: &str) -> Result<R
         .iter()
         .filter(|(_, record)| record.digest.is_some())
         .map(|(name, _)| &name[prefix.len()..]);
-    let (last, count) = (
-        call.query.get("last"),
-        call.query.number("n")?.unwrap_or(usize::MAX),
-    );
+    let last = call.query.get("last");
+    let count = call.query.number("n")?.unwrap_or(usize::MAX);
     let tags: Vec<_> = tags.filter(|tag| Some(*tag) > last).take(count).collect();
     response::json(&json!({"name": repository.split_once('/').unwrap_or_default().1, "tags": tags}))
 }
@@ -162,12 +141,11 @@ async fn read(
                 .body(Body::Incoming(found.into_body()))
                 .map_err(Status::internal);
         }
-        // A client that asks by tag has no digest to verify.
-        let manifest = Limited::new(found.into_body(), body::LIMIT)
-            .collect()
-            .await
-            .map(|body| body.to_bytes());
-        if let Some(manifest) = manifest.ok().filter(|bytes| push::sha256(bytes) == digest) {
+        // The server verifies a manifest, because a client that asks by tag has no digest to verify.
+        let manifest = Limited::new(found.into_body(), body::LIMIT).collect().await;
+        if let Ok(manifest) = manifest.map(|body| body.to_bytes())
+            && push::sha256(&manifest) == digest
+        {
             return response.body(Body::full(manifest)).map_err(Status::internal);
         }
     }

@@ -1,4 +1,4 @@
-//! The nodes that hold blobs: which to use, and requests to them over transfer streams.
+//! Chooses among the nodes that hold blobs, and sends requests to them over transfer streams.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -19,17 +19,17 @@ use crate::{
     dialer::{Holder, unreachable},
     response::Body,
     status::Status,
-    storage::meta,
+    storage::meta::{self, has_condition},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For the requests that move no blob. A node whose disk hangs still accepts streams.
+/// The timeout of the requests that move no blob. A node whose disk hangs still accepts streams.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node that did not answer is tried last.
 const PENALTY: Duration = Duration::from_secs(30);
 /// The most nodes that one request tries.
 pub(super) const MAX_TRIED: usize = 8;
-/// An agent's tunnel opens a moment after its start.
+/// How long to retry when no node answers. An agent's tunnel opens a moment after its start.
 const TUNNEL_GRACE: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
@@ -39,10 +39,12 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 pub(super) struct Unreachable(Mutex<HashMap<String, Instant>>);
 
 impl Unreachable {
-    fn note(&self, node: &str, has_failed: bool) {
+    fn set_failed(&self, node: &str, has_failed: bool) {
         let mut nodes = self.0.lock();
         nodes.retain(|name, since| name != node && since.elapsed() < PENALTY);
-        nodes.extend(has_failed.then(|| (node.to_owned(), Instant::now())));
+        if has_failed {
+            nodes.insert(node.to_owned(), Instant::now());
+        }
     }
 
     pub(super) fn contains(&self, node: &str) -> bool {
@@ -53,17 +55,9 @@ impl Unreachable {
     }
 }
 
-fn has_condition(node: &Value, kind: &str, status: &str) -> bool {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
-}
-
 pub(super) fn exists(service: &ImageService, node: &str) -> bool {
-    service
-        .storage
-        .store()
-        .get(&key::object("", "nodes", "", node))
-        .is_some()
+    let key = key::object("", "nodes", "", node);
+    service.storage.store().get(&key).is_some()
 }
 
 pub(super) fn is_ready(service: &ImageService, node: &str) -> bool {
@@ -73,7 +67,7 @@ pub(super) fn is_ready(service: &ImageService, node: &str) -> bool {
         .is_some_and(|node| has_condition(&node, "Ready", "True"))
 }
 
-/// Whether a node is deleted or silent. One that is not ready yet may already pull.
+/// Whether a node is deleted or silent. A node that is not ready yet is not lost, because it may already pull.
 pub(super) fn is_lost(service: &ImageService, node: &str) -> bool {
     service
         .storage
@@ -145,9 +139,8 @@ impl<'a> Link<'a> {
         let sender = timeout(CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or_else(|late| Err(failed(node, &late)));
-        service
-            .unreachable
-            .note(node, sender.as_ref().is_err_and(|status| status.code != 429));
+        let has_failed = sender.as_ref().is_err_and(|status| status.code != 429);
+        service.unreachable.set_failed(node, has_failed);
         Ok(Self {
             unreachable: &service.unreachable,
             node: node.into(),
@@ -195,13 +188,13 @@ impl<'a> Link<'a> {
         } else {
             RESPONSE_TIMEOUT
         };
-        let response = timeout(limit, self.sender.send_request(request))
-            .await
-            .map_err(|late| {
-                self.unreachable.note(&self.node, true);
-                failed(&self.node, &late)
-            })?;
-        let response = response.map_err(broken)?;
+        let response = match timeout(limit, self.sender.send_request(request)).await {
+            Ok(response) => response.map_err(broken)?,
+            Err(late) => {
+                self.unreachable.set_failed(&self.node, true);
+                return Err(failed(&self.node, &late));
+            }
+        };
         let code = response.status();
         if code.is_success() {
             return Ok(response);

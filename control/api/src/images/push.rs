@@ -20,7 +20,7 @@ use crate::{response::Body, status::Status, storage::meta};
 
 const MAX_BLOBS: usize = 4096;
 const MAX_NAMES: usize = 1024;
-/// How long a push waits for the second copy. The leader completes it otherwise.
+/// How long a push waits for the second copy. After that, the leader completes the copy.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 3;
 const MEDIA_TYPES: [&str; 4] = [
@@ -88,8 +88,8 @@ pub(super) async fn put(
     ))
 }
 
-/// Parses a manifest. For an index it also returns the digests of the manifests that the repository has: `docker save` leaves out
-/// the platforms that it has not pulled.
+/// Parses a manifest. For an index, also returns the digests of the manifests that the repository has: `docker save` leaves out the
+/// platforms that it has not pulled.
 fn describe(
     store: &Store,
     name: &str,
@@ -158,18 +158,15 @@ fn describe(
         }
     }
     // An earlier push of this index may have had other platforms.
-    image.blobs.extend(
-        catalog::get::<Image>(store, &image.digest)?
-            .into_iter()
-            .flat_map(|known| known.blobs),
-    );
+    if let Some(known) = catalog::get::<Image>(store, &image.digest)? {
+        image.blobs.extend(known.blobs);
+    }
     if image.blobs.len() > MAX_BLOBS {
         return Err(invalid(format!("an image may have at most {MAX_BLOBS} blobs")));
     }
-    image
-        .blobs
-        .iter()
-        .try_for_each(|blob| route::digest(&blob.digest).map(drop))?;
+    for blob in &image.blobs {
+        route::digest(&blob.digest)?;
+    }
     Ok((image, parts))
 }
 

@@ -1,4 +1,4 @@
-//! Removing names and images. Both happen only at a user's request.
+//! Removes names and images, which happens only at a user's request.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -59,7 +59,8 @@ pub(super) async fn name(service: &ImageService, name: &str) -> Result<(), Statu
             image.names.remove(&tag);
             edit.put(&tag, &Name::new(None))?;
         }
-        edit.put(&digest, &image).map(|()| image)
+        edit.put(&digest, &image)?;
+        Ok(image)
     });
     let image = untag.await?;
     tracing::info!(name, digest = image.digest, "an image name was removed");
@@ -87,14 +88,8 @@ pub(super) async fn prune(service: &ImageService, all: bool) -> Result<Pruned, S
             .collect(),
     };
     let on_node = |node: String| async move {
-        holders::ask::<Pruned>(
-            service,
-            &node,
-            (Method::PUT, "/images/prune"),
-            request,
-            PRUNE_TIMEOUT,
-        )
-        .await
+        let route = (Method::PUT, "/images/prune");
+        holders::ask::<Pruned>(service, &node, route, request, PRUNE_TIMEOUT).await
     };
     let mut results = stream::iter(holders::candidates(service)?)
         .map(on_node)
@@ -108,7 +103,8 @@ pub(super) async fn prune(service: &ImageService, all: bool) -> Result<Pruned, S
             Err(status) => pruned.failures.push(status.message),
         }
     }
-    expire_tombstones(store).await.map(|()| pruned)
+    expire_tombstones(store).await?;
+    Ok(pruned)
 }
 
 async fn expire_tombstones(store: &Store) -> Result<(), Status> {
@@ -176,7 +172,9 @@ async fn delete_unused(
             let Some(image) = edit.get::<Image>(digest)?.filter(Image::is_dangling) else {
                 return Ok(None);
             };
-            image.names.iter().for_each(|name| edit.delete::<Name>(name));
+            for name in &image.names {
+                edit.delete::<Name>(name);
+            }
             edit.delete::<Image>(digest);
             edit.put(&image.pin, &Trash(image.copies.into_keys().collect()))?;
             Ok(Some(image.id))

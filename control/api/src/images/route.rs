@@ -1,14 +1,14 @@
-//! The paths of the image APIs, and who may use each.
+//! Parses the paths of the image APIs, and authorizes their requests.
 
 use std::net::IpAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderValue, Request, header};
-use skiff_auth::{Attributes, Decision, User};
+use skiff_auth::{Attributes, User};
 use skiff_protocol::image::{GROUP, IMAGES, REGISTRY, RESOURCE, is_digest, is_id};
 
 use super::ImageService;
-use crate::{status::Status, storage::authz};
+use crate::{request::below, status::Status};
 
 /// The root of the distribution API for container engines.
 const PUBLIC: &str = "/v2";
@@ -18,7 +18,7 @@ const MAX_TAG_BYTES: usize = 128;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Ping,
-    /// The repository starts with its registry.
+    /// An operation on a repository, whose name starts with its registry.
     Repository(String, Operation),
     List,
     Prune,
@@ -37,11 +37,6 @@ pub(super) enum Operation {
     ReadBlob(String),
     StartUpload,
     Upload { node: String, id: String },
-}
-
-fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
-    let rest = path.strip_prefix(root)?;
-    rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
 }
 
 /// Whether a path belongs to an image API.
@@ -131,14 +126,11 @@ fn is_word(text: &str) -> bool {
 
 /// Checks a client's digest.
 pub(super) fn digest(text: &str) -> Result<&str, Status> {
-    let invalid = || {
-        Status::new(
-            400,
-            "DIGEST_INVALID",
-            "a digest must be sha256: and 64 hex digits",
-        )
-    };
-    is_digest(text).then_some(text).ok_or_else(invalid)
+    if !is_digest(text) {
+        let message = "a digest must be sha256: and 64 hex digits";
+        return Err(Status::new(400, "DIGEST_INVALID", message));
+    }
+    Ok(text)
 }
 
 fn full_name(repository: &str, reference: &str) -> Result<String, Status> {
@@ -163,7 +155,7 @@ pub(crate) fn prepare(
     }
     if !service.is_exposed && !source.to_canonical().is_loopback() {
         let text = "the registry answers only on loopback; start the server with --expose-registry";
-        return Err(Status::new(403, "Forbidden", text));
+        return Err(Status::denied(text));
     }
     let bearer = headers.get(header::AUTHORIZATION).and_then(|value| {
         let login = STANDARD
@@ -187,13 +179,9 @@ pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Reques
     let (verb, name) = match &route {
         Route::Resolve(_) | Route::Similar(_) | Route::Enlist(_) | Route::List if is_node => return Ok(()),
         _ if is_node => {
-            return Err(Status::new(
-                403,
-                "Forbidden",
-                "a node's credentials cannot use the registry",
-            ));
+            return Err(Status::denied("a node's credentials cannot use the registry"));
         }
-        Route::Enlist(_) => return Err(Status::new(403, "Forbidden", "only nodes share layers")),
+        Route::Enlist(_) => return Err(Status::denied("only nodes share layers")),
         Route::Ping => return Ok(()),
         Route::Resolve(_) | Route::Similar(_) | Route::List => ("list", ""),
         Route::Prune => ("deletecollection", ""),
@@ -213,10 +201,7 @@ pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Reques
         name,
         ..Attributes::default()
     };
-    match service.storage.authorize(user, &what) {
-        Decision::Allow(_) => Ok(()),
-        Decision::NoOpinion(why) => Err(authz::refusal_for(user, &what, &why)),
-    }
+    service.storage.require(user, &what)
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use super::{
 };
 use crate::status::Status;
 
-/// The most nodes that are recorded for a blob. Later ones cost no write.
+/// The most nodes that are recorded for a blob. Later nodes cost no write.
 const MAX_NODES: usize = 31;
-/// The most blobs that are recorded. The oldest record makes room, and its blob is downloaded once more.
+/// The most blobs that are recorded. At the limit the oldest records are deleted, and their blobs are downloaded once more.
 const MAX_BLOBS: usize = 4096;
 
 /// The nodes that have a blob or are receiving it, in the order of their requests, as a binary tree below the first.
@@ -25,7 +25,8 @@ impl Record for Sources {
 }
 
 impl Sources {
-    /// Gives `node` its place. After the failure of its source it keeps that place; on a first request it has lost its copy.
+    /// Gives `node` its place in the tree. A node whose source has failed keeps its place; a known node that makes a first request has lost
+    /// its copy, and gets a new place.
     fn enlist(&mut self, node: &str, failed: Option<&str>, random: usize) -> Turn {
         self.0.retain(|known| known != failed.unwrap_or(node));
         let place = self

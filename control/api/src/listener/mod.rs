@@ -36,8 +36,8 @@ use crate::{
     tunnels::holding,
 };
 
-/// Detects clients and members that lose power or network within a minute. A connection that is only read would otherwise stay open
-/// forever.
+/// The TCP keepalive settings, which detect within a minute that a client or member has lost power or network. A connection that is only
+/// read would otherwise stay open forever.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -133,7 +133,7 @@ async fn connection(
         };
         return serve(stream, remote, Some(slot), app).await;
     };
-    // Raft's messages must not wait behind clients.
+    // A member's connection moves to its own runtime, because Raft's messages must not wait behind clients.
     let same = app.clone();
     let moved = async move {
         if let Err(error) = register_here(tls.get_mut().0) {
@@ -162,7 +162,7 @@ fn register_here(stream: &mut TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Serves a client of another member, for as long as that is a member.
+/// Serves a client that another member relays, for as long as the relaying server is a member.
 fn serve_relayed(Relayed(client, upgraded): Relayed, member: Arc<Peer>, app: &Arc<App>) {
     let remote = Arc::new(Peer::of(
         client.certificate.as_ref(),
@@ -191,7 +191,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
         let (app, remote, responses) = (app.clone(), remote.clone(), responses.clone());
         let mut hold = Hold::new(requests.clone());
         async move {
-            // Boxed, or its memory would stay with the connection, which a watch keeps open for hours.
+            // The future is boxed, or its memory would stay with the connection, which a watch keeps open for hours.
             let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut hold)).await;
             if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
                 remote.is_upgraded.store(true, Ordering::Relaxed);
@@ -199,7 +199,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             if let Some(relayed) = answer.extensions_mut().remove::<Relayed>() {
                 serve_relayed(relayed, remote, &app);
             }
-            Ok::<_, std::convert::Infallible>(responses.send(answer).map(|body| hold.until_end_of(body)))
+            Ok::<_, std::convert::Infallible>(responses.send(answer, hold))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());

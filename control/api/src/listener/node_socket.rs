@@ -20,7 +20,8 @@ use tokio_rustls::server::TlsStream;
 
 use crate::filters::Peer;
 
-/// A running agent gives its end up sooner. One on a paused machine redials when it resumes.
+/// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused machine redials when it
+/// resumes.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection from a node.
@@ -47,7 +48,7 @@ impl AsyncRead for NodeSocket {
         let read = Pin::new(&mut *tls).poll_read(cx, buffer);
         if read.is_pending() && peer.is_upgraded.load(Ordering::Relaxed) {
             ready!(detector.poll_gone(cx, tls.get_ref().0));
-            // Also fails the writes, which may be waiting for room.
+            // The shutdown also fails the writes, which may be waiting for room.
             let _ = socket2::SockRef::from(tls.get_ref().0).shutdown(std::net::Shutdown::Both);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

@@ -20,6 +20,16 @@ pub struct Binding {
     pub node: String,
 }
 
+impl Binding {
+    fn target<'a>(&'a self, pods: &'a skiff_resources::Resource) -> Target<'a> {
+        Target {
+            resource: pods,
+            namespace: &self.namespace,
+            name: &self.name,
+        }
+    }
+}
+
 /// How many pods go into one transaction: a few thousand bytes each, well under the size limit.
 const BATCH: usize = 128;
 
@@ -35,11 +45,7 @@ impl Registry {
         binding: &Binding,
         mut object: Value,
     ) -> Result<(Binding, Value, RequestContext), Status> {
-        let target = Target {
-            resource: self.pods()?,
-            namespace: &binding.namespace,
-            name: &binding.name,
-        };
+        let target = binding.target(self.pods()?);
         let ctx = self
             .admit_payload(ctx, &target, (Operation::Create, "binding"), &mut object, None)
             .await?;
@@ -59,12 +65,7 @@ impl Registry {
     /// # Errors
     /// 404, 409 when the pod is bound or being deleted.
     pub async fn bind(&self, ctx: &RequestContext, binding: &Binding, object: &Value) -> Result<(), Status> {
-        let resource = self.pods()?;
-        let target = Target {
-            resource,
-            namespace: &binding.namespace,
-            name: &binding.name,
-        };
+        let target = binding.target(self.pods()?);
         let (binding, object, ctx) = &self.admit_binding(ctx, binding, object.clone()).await?;
         self.modify(
             ctx,
@@ -101,10 +102,8 @@ impl Registry {
         };
         let admit = |binding: &Binding| {
             let metadata = json!({"name": binding.name, "namespace": binding.namespace, "uid": binding.uid});
-            let (binding, object) = (
-                binding.clone(),
-                json!({"metadata": metadata, "target": {"kind": "Node", "name": binding.node}}),
-            );
+            let object = json!({"metadata": metadata, "target": {"kind": "Node", "name": binding.node}});
+            let binding = binding.clone();
             async move { self.admit_binding(ctx, &binding, object).await }
         };
         let admitted: Vec<_> = bindings.iter().map(admit).collect();
@@ -124,12 +123,7 @@ impl Registry {
             let mut planned = Vec::new();
             for index in batch {
                 let binding = &bindings[index];
-                let target = Target {
-                    resource,
-                    namespace: &binding.namespace,
-                    name: &binding.name,
-                };
-                match self.bind_ops(&target, binding) {
+                match self.bind_ops(&binding.target(resource), binding) {
                     Ok((compare, op)) => {
                         txn.compare.push(compare);
                         txn.ops.push(op);
@@ -141,19 +135,20 @@ impl Registry {
             if !txn.ops.is_empty() {
                 match self.store().commit(txn).await {
                     Ok(done) => {
-                        done.entries
-                            .iter()
-                            .flatten()
-                            .for_each(|entry| self.codec().trust(entry));
-                        planned.iter().for_each(|index| results[*index] = Some(Ok(())));
+                        for entry in done.entries.iter().flatten() {
+                            self.codec().trust(entry);
+                        }
+                        for index in planned {
+                            results[index] = Some(Ok(()));
+                        }
                     }
-                    // One pod has changed. All are planned again, and that one either still binds or fails.
+                    // One pod has changed. All pods are planned again, and that one either still binds or fails.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => {
                         let status = Status::from(error);
-                        planned
-                            .iter()
-                            .for_each(|index| results[*index] = Some(Err(status.clone())));
+                        for index in planned {
+                            results[index] = Some(Err(status.clone()));
+                        }
                     }
                 }
             }

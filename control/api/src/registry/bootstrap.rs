@@ -41,13 +41,10 @@ async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), St
     let namespaces = NAMESPACES
         .iter()
         .map(|name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
-    ensure_all(registry, namespaces.collect(), false).await?;
+    ensure_all(registry, namespaces.collect()).await?;
     let mut rest = skiff_auth::bootstrap::objects();
     rest.extend(priority_classes());
-    futures::try_join!(
-        ensure_all(registry, rest, true),
-        super::default_class::ensure(registry)
-    )?;
+    futures::try_join!(ensure_all(registry, rest), super::default_class::ensure(registry))?;
     ensure_service(registry, advertise).await
 }
 
@@ -65,12 +62,13 @@ fn priority_classes() -> Vec<Value> {
 }
 
 /// Creates objects concurrently, so that they share log writes.
-async fn ensure_all(registry: &Registry, objects: Vec<Value>, update: bool) -> Result<(), Status> {
-    let writes = objects.into_iter().map(|object| ensure(registry, object, update));
+async fn ensure_all(registry: &Registry, objects: Vec<Value>) -> Result<(), Status> {
+    let writes = objects.into_iter().map(|object| ensure(registry, object));
     futures::future::try_join_all(writes).await.map(|_| ())
 }
 
-pub(super) async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), Status> {
+/// Creates an object unless it exists. An existing role or binding gets the rules and subjects that it lacks.
+pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Status> {
     let kind = object["kind"].as_str().unwrap_or_default();
     let Some(resource) = registry.kind(object["apiVersion"].as_str().unwrap_or_default(), kind) else {
         // The resource is not served, so there is nothing to create.
@@ -93,12 +91,13 @@ pub(super) async fn ensure(registry: &Registry, object: Value, update: bool) -> 
     let Ok(live) = registry.parse(&entry) else {
         return Ok(());
     };
-    if !update || live["metadata"]["annotations"][AUTOUPDATE] == "false" {
+    if resource.group != "rbac.authorization.k8s.io" || live["metadata"]["annotations"][AUTOUPDATE] == "false"
+    {
         return Ok(());
     }
     let fields = ["rules", "aggregationRule", "subjects"];
     let differs = |f: &&str| !object[*f].is_null() && object[*f] != live[*f];
-    if !fields.iter().any(differs) || resource.group != "rbac.authorization.k8s.io" {
+    if !fields.iter().any(differs) {
         return Ok(());
     }
     // Rules and subjects that an administrator added stay (Kubernetes, "Auto-reconciliation").
@@ -132,7 +131,7 @@ async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<()
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": labels},
         "spec": {"type": "ClusterIP", "clusterIP": first.to_string(), "sessionAffinity": "None",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": advertise.port()}]}});
-    ensure(registry, service, false).await?;
+    ensure(registry, service).await?;
     // With several members, the leader publishes the endpoints.
     if registry.store().members().borrow().voters.len() > 1 {
         return Ok(());
@@ -217,10 +216,7 @@ impl Registry {
         let Some(slices) = self.resource("discovery.k8s.io", "v1", "endpointslices") else {
             return Ok(());
         };
-        let page = self.store().range(&skiff_store::Range {
-            prefix: super::key(slices, "default", "kubernetes"),
-            ..Default::default()
-        })?;
+        let page = self.scan(super::key(slices, "default", "kubernetes"))?;
         for entry in page.entries.iter().filter(|entry| !wanted.contains(&entry.key)) {
             let Ok(live) = self.parse(entry) else { continue };
             if live["metadata"]["labels"][SERVICE_NAME] != "kubernetes" {

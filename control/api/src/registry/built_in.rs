@@ -40,11 +40,13 @@ pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component]) 
     let mut objects = flow_control::built_in();
     objects.extend([service_cidr(ranges), dns_service(ranges)]);
     let has_ingress = !disabled.contains(&Component::Ingress);
-    objects.extend(has_ingress.then(|| missing_ingress_class(registry)).flatten());
+    if has_ingress {
+        objects.extend(missing_ingress_class(registry));
+    }
     let writes = async {
         let creates = objects
             .into_iter()
-            .map(|object| bootstrap::ensure(registry, object, false));
+            .map(|object| bootstrap::ensure(registry, object));
         let mut results = join_all(creates).await;
         results.push(mark_range_ready(registry).await);
         if !has_ingress {

@@ -74,7 +74,8 @@ impl<'a> Attempts<'a> {
             Err(status) => Err(status),
         };
         // No transaction checks a refusal or a no-op, so a read barrier does.
-        if !std::mem::replace(&mut self.is_current, true) {
+        if !self.is_current {
+            self.is_current = true;
             self.storage.fresh(None).await?;
             let entry = self.storage.store().get(&self.target.key());
             if entry.map(|entry| entry.mod_revision) != self.seen {
@@ -128,6 +129,13 @@ pub struct Written {
     pub warnings: Vec<String>,
 }
 
+/// The effect of a write on the store.
+#[derive(PartialEq)]
+pub(super) enum Effect {
+    Created,
+    Updated,
+}
+
 impl Written {
     /// The result of a write that has stored `object`.
     pub(super) async fn stored(
@@ -135,9 +143,10 @@ impl Written {
         resource: &Resource,
         entry: Option<Entry>,
         object: Value,
-        created: bool,
+        effect: Effect,
         warnings: Vec<String>,
     ) -> Result<Self, Status> {
+        let created = effect == Effect::Created;
         let entry = entry.ok_or_else(|| Status::internal("the store returned no entry for a write"))?;
         let codec = storage.codec();
         // The entry of a removal may hold the bytes that were stored before.
@@ -171,9 +180,10 @@ impl Written {
         storage: &Storage,
         resource: &Resource,
         object: &Value,
-        created: bool,
+        effect: Effect,
         warnings: Vec<String>,
     ) -> Result<Self, Status> {
+        let created = effect == Effect::Created;
         let mut object = object.clone();
         if resource.custom.is_some() {
             object = storage.as_if_stored(resource, object).await?;

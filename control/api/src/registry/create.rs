@@ -12,7 +12,7 @@ use super::{
     Registry, RequestContext, Written,
     allocate::{Allocation, is_service},
     canonical,
-    commit::RETRIES,
+    commit::{Effect, RETRIES},
     identity::{fill_namespace, to_storage},
     key,
     managed::{Tracking, track},
@@ -162,7 +162,7 @@ impl Registry {
             }
             let warnings = [warnings, &self.admission.validate(attributes, &service).await?].concat();
             match self.insert(attributes, &mut service, warnings).await {
-                // Another Service has taken one of them meanwhile.
+                // Another Service has taken one of the addresses or ports meanwhile.
                 Err(status) if status.code == 422 && retries > 0 && allocate(&service).is_err() => {
                     retries -= 1
                 }
@@ -195,7 +195,7 @@ impl Registry {
             if attributes.ctx.dry_run {
                 quota.check().await?;
                 let stored = converted.as_ref().unwrap_or(new);
-                return Written::dry(self, resource, stored, true, warnings)
+                return Written::dry(self, resource, stored, Effect::Created, warnings)
                     .await
                     .map(Some);
             }
@@ -203,7 +203,7 @@ impl Registry {
                 Ok(committed) => {
                     let entry = committed.entries.into_iter().next().flatten();
                     let stored = allocated.unwrap_or_else(|| object.take());
-                    return Written::stored(self, resource, entry, stored, true, warnings)
+                    return Written::stored(self, resource, entry, stored, Effect::Created, warnings)
                         .await
                         .map(Some);
                 }

@@ -20,7 +20,7 @@ pub(super) async fn ensure(registry: &Registry) -> Result<(), Status> {
         "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": PROVISIONER, "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true});
-    bootstrap::ensure(registry, class, false).await?;
+    bootstrap::ensure(registry, class).await?;
     let txn = Txn {
         compare: Vec::new(),
         ops: vec![Op::Put(CREATED, plain("1"))],

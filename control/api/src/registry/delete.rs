@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::Resource;
 use skiff_store::{Compare, Entry, Op, Txn};
 
 use super::{
@@ -30,9 +30,9 @@ use crate::{
 pub enum Propagation {
     /// They lose their owner and stay.
     Orphan,
-    /// They are deleted after their owner.
+    /// The dependents are deleted after their owner.
     Background,
-    /// They are deleted before their owner.
+    /// The dependents are deleted before their owner.
     Foreground,
 }
 
@@ -83,14 +83,8 @@ impl DeleteOptions {
     /// # Errors
     /// 422 for unknown values.
     pub fn from_value(value: &Value) -> Result<Self, Status> {
-        let invalid = |reason, field: &str, message: String| {
-            let error = FieldError {
-                reason,
-                field: field.into(),
-                message,
-            };
-            Status::invalid_kind("meta.k8s.io", "DeleteOptions", "", &[error])
-        };
+        let invalid =
+            |reason, field, message| Status::invalid_option("DeleteOptions", reason, field, message);
         let propagation = match (
             value.get("propagationPolicy").and_then(Value::as_str),
             &value["orphanDependents"],
@@ -148,7 +142,7 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// The number of objects of a collection that are deleted concurrently, sharing log writes.
 const DELETE_CONCURRENCY: usize = 32;
-/// Larger objects are deleted one at a time, because each is held in its parsed form.
+/// The size above which the objects of a collection are deleted one at a time, because each is held in its parsed form.
 const LARGE_OBJECT: usize = 64 << 10;
 
 impl Registry {
@@ -216,12 +210,8 @@ impl Registry {
         if !meta::deleting(&old) && resource.strategy.default_grace_seconds(&old).is_some() {
             effective["gracePeriodSeconds"] = grace(resource, &old, options.grace_seconds).into();
         }
-        self.admission
-            .delete(
-                &Attributes::delete(self, ctx, resource, &shown, &effective),
-                &shown,
-            )
-            .await?;
+        let attributes = Attributes::delete(self, ctx, resource, &shown, &effective);
+        self.admission.delete(&attributes, &shown).await?;
         let mut new = (*old).clone();
         mark(resource, &mut new, options);
         let gone = is_to_be_removed(resource, &new);
@@ -293,9 +283,6 @@ impl Registry {
             warning,
         ))
     }
-}
-
-impl Registry {
     async fn delete_listed(
         &self,
         ctx: &RequestContext,

@@ -9,7 +9,6 @@
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use skiff_auth::User;
 use skiff_formats::json::{list, text};
 use skiff_protocol::volume::Phase;
 use skiff_resources::{
@@ -17,20 +16,18 @@ use skiff_resources::{
     local_volume::{DRAIN, DRAIN_FINALIZER, NODE_LABEL, placement},
 };
 
-use super::{Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
+use super::{Preconditions, Registry, Target, managed::Tracking, meta};
 use crate::status::Status;
 
-/// The eviction goes ahead if the controller has not reacted by then, as when the leader is of an earlier release.
+/// How long an eviction waits for the controller to react. A leader of an earlier release never does.
 const CONTROLLER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 impl Registry {
-    /// Returns 429 if the pod is to run on for now.
+    /// Fails with 429 if the pod must keep running while a volume is copied.
     pub(super) async fn hold_for_volumes(&self, pod: &Value) -> Result<(), Status> {
         let name = text(pod, "spec.nodeName");
         let node = self.peek("", "nodes", "", name).unwrap_or_default();
-        let is_ready = list(&node, "status.conditions")
-            .iter()
-            .any(|found| found["type"] == "Ready" && found["status"] == "True");
+        let is_ready = meta::has_condition(&node, "Ready", "True");
         if node["spec"]["unschedulable"] != true
             || !is_ready
             || meta::finalizers(pod).contains(&DRAIN_FINALIZER)
@@ -69,10 +66,7 @@ impl Registry {
                 .is_some_and(|handover| handover.phase == Phase::Copy)
                 || drain.parse().is_ok_and(is_recent));
         }
-        let ctx = RequestContext::internal(
-            User::authenticated("system:apiserver", &["system:masters"]),
-            "kube-apiserver",
-        );
+        let ctx = super::bootstrap::context();
         let target = Target {
             resource,
             namespace: "",

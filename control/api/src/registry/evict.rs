@@ -30,9 +30,9 @@ impl Registry {
                 .parse()
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
-            // Checked first, so that a user who may not delete the pod cannot charge the budget.
-            admission::check_eviction(ctx, target.resource, &pod)?;
-            // Pin the uid, so that a new pod of the same name is not evicted.
+            // The node's right is checked first, so that a user who may not delete the pod cannot charge the budget.
+            admission::node::check_delete(ctx, target.resource, &pod)?;
+            // The uid is pinned, so that a new pod of the same name is not evicted.
             let uid = || meta::uid(&pod).to_owned();
             options.preconditions.uid.get_or_insert_with(uid);
             match self.evict_seen(ctx, target, &pod, &options).await {
@@ -136,10 +136,7 @@ impl Registry {
                 ));
             }
         };
-        let is_ready = pod["status"]["conditions"]
-            .as_array()
-            .is_some_and(|c| c.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"));
-        if !is_ready && may_go_unready(budget) {
+        if !meta::has_condition(pod, "Ready", "True") && may_go_unready(budget) {
             return Ok(false);
         }
         let budget_target = Target {
@@ -272,7 +269,7 @@ mod tests {
         let refused = registry.evict_seen(&ctx, &target, &seen, &options).await;
         assert_eq!(refused.unwrap_err().code, 409);
         assert!(!meta::deleting(&registry.get_value(&target).await.unwrap()));
-        // The retry evicts it, since no budget protects it.
+        // The retry evicts the pod, since no budget protects it.
         registry.evict(&ctx, &target, &options).await.unwrap();
         assert!(registry.get_value(&target).await.is_err());
 

@@ -1,10 +1,10 @@
 //! Checks that a request's object is the one that its URL and preconditions name.
 
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::Resource;
 
 use crate::{
-    status::Status,
+    status::{Status, invalid_value},
     storage::{Target, api_version_of, meta},
 };
 
@@ -150,11 +150,7 @@ pub(crate) fn check_custom_type(resource: &Resource, object: &Value) -> Result<(
             api_version_of(resource)
         ))),
         [kind, _] if kind != resource.kind => {
-            let error = FieldError {
-                reason: "FieldValueInvalid",
-                field: "kind".into(),
-                message: format!("Invalid value: {kind:?}: must be {}", resource.kind),
-            };
+            let error = invalid_value("kind", format!("{kind:?}: must be {}", resource.kind));
             Err(Status::invalid(resource, meta::name(object), &[error]))
         }
         _ => Ok(()),

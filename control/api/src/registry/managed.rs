@@ -9,9 +9,9 @@ use crate::{request::RequestContext, status::Status, storage::meta};
 /// Whether managed fields still need updating, or the patch has updated them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tracking {
-    /// They need updating.
+    /// The managed fields need updating.
     Needed,
-    /// They need updating, under the name of a subresource that changes the object itself.
+    /// The managed fields need updating, under the name of a subresource that changes the object itself.
     Under(&'static str),
     /// Server-side apply has done it.
     Done,
@@ -51,24 +51,19 @@ pub(crate) fn track(
 
 /// Whether an update changed nothing: the times of managed fields don't count (Kubernetes, `SkipNonApplied`).
 pub(super) fn is_same(old: &Value, new: &Value) -> bool {
-    let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else {
-        return false;
-    };
-    a.len() == b.len()
-        && a.iter().all(|(key, value)| match b.get(key) {
-            Some(other) if key == "metadata" => is_same_metadata(value, other),
-            Some(other) => value == other,
-            None => false,
-        })
+    let is_same_metadata =
+        |old: &Value, new: &Value| is_same_with(old, new, "managedFields", is_same_managers);
+    is_same_with(old, new, "metadata", is_same_metadata)
 }
 
-fn is_same_metadata(old: &Value, new: &Value) -> bool {
+/// Whether two objects are equal, with `is_same_field` as the comparison of `field`.
+fn is_same_with(old: &Value, new: &Value, field: &str, is_same_field: fn(&Value, &Value) -> bool) -> bool {
     let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else {
         return false;
     };
     a.len() == b.len()
         && a.iter().all(|(key, value)| match b.get(key) {
-            Some(other) if key == "managedFields" => is_same_managers(value, other),
+            Some(other) if key == field => is_same_field(value, other),
             Some(other) => value == other,
             None => false,
         })
@@ -79,7 +74,7 @@ fn is_same_managers(old: &Value, new: &Value) -> bool {
         return old == new;
     };
     let fields = ["manager", "operation", "subresource", "apiVersion", "fieldsV1"];
-    // The order follows the times.
+    // The entries are sorted, because their stored order depends on their times.
     let [a, b] = [a, b].map(|entries| {
         let mut entries: Vec<_> = entries
             .iter()

@@ -7,7 +7,7 @@ use skiff_formats::json::{get_mut, text};
 
 use super::RequestContext;
 
-/// When duplicates are looked for.
+/// The stage of a write at which duplicates are removed.
 #[derive(Clone, Copy)]
 pub(super) enum Stage {
     Request,

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde_json::Value;
-use skiff_resources::{FieldError, Part};
+use skiff_resources::Part;
 use skiff_schema::{Layout, Writer};
 
 use super::{
@@ -13,7 +13,10 @@ use super::{
     managed::Tracking,
     meta, sleep,
 };
-use crate::{request::body, status::Status};
+use crate::{
+    request::body,
+    status::{Status, invalid_value},
+};
 
 /// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,12 +79,12 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
 
 /// Returns the error for a patch with a malformed result. Kubernetes puts the whole patched object before the reason.
 fn invalid(why: &str) -> Status {
-    let error = FieldError {
-        reason: "FieldValueInvalid",
-        field: "patch".into(),
-        message: format!("Invalid value: {why}"),
-    };
+    let error = invalid_value("patch", why);
     Status::invalid_kind("", "", "", &[error])
+}
+
+fn invalid_option(reason: &'static str, field: &str, message: &str) -> Status {
+    Status::invalid_option("PatchOptions", reason, field, message.to_owned())
 }
 
 /// Refuses a patch of the `apiVersion` or `kind` of a built-in object. A strategic merge patch ignores them.
@@ -126,8 +129,10 @@ fn without_unchanged<T>(
     let parts = [("", "spec"), ("", "status"), ("/metadata", "managedFields")];
     let aside = parts.map(|(parent, name)| {
         let members = new.pointer_mut(parent)?.as_object_mut()?;
-        let is_same = members.get(name) == old.pointer(parent)?.get(name);
-        Some((parent, is_same.then(|| members.remove_entry(name))??))
+        if members.get(name) != old.pointer(parent)?.get(name) {
+            return None;
+        }
+        Some((parent, members.remove_entry(name)?))
     });
     let checked = check(new)?;
     for (parent, (name, value)) in aside.into_iter().flatten() {
@@ -154,12 +159,8 @@ impl Registry {
             return self.apply(ctx, target, part, patch).await;
         }
         if patch.force {
-            let error = FieldError {
-                reason: "FieldValueForbidden",
-                field: "force".into(),
-                message: "Forbidden: may not be specified for non-apply patch".into(),
-            };
-            return Err(Status::invalid_kind("meta.k8s.io", "PatchOptions", "", &[error]));
+            let message = "Forbidden: may not be specified for non-apply patch";
+            return Err(invalid_option("FieldValueForbidden", "force", message));
         }
         let resource = target.resource;
         let parsed = body::json(&patch.body)?;
@@ -280,12 +281,8 @@ impl Registry {
     ) -> Result<Written, Status> {
         let resource = target.resource;
         if ctx.field_manager.is_empty() {
-            let error = FieldError {
-                reason: "FieldValueRequired",
-                field: "fieldManager".into(),
-                message: "Required value: is required for apply patch".into(),
-            };
-            return Err(Status::invalid_kind("meta.k8s.io", "PatchOptions", "", &[error]));
+            let message = "Required value: is required for apply patch";
+            return Err(invalid_option("FieldValueRequired", "fieldManager", message));
         }
         let api_version = api_version_of(resource);
         let Some(ty) = resource.schema.layout() else {
@@ -310,7 +307,7 @@ impl Registry {
             let failed = Status::patch;
             let exists = || self.store().get(&target.key()).is_some();
             if !exists() {
-                // Another member may have created it already.
+                // Another member may have created the object already.
                 self.fresh(None).await?;
             }
             let result = if exists() {

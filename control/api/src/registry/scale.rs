@@ -1,18 +1,22 @@
 //! `/scale`: maps the replica fields of a kind to an `autoscaling/v1 Scale`.
 
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Part, ScalePaths, selector::LabelSelector};
+use skiff_resources::{Part, ScalePaths, selector::LabelSelector};
 use skiff_schema::{FieldConflict, PatchError};
 
 use super::{
     Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, commit::RETRIES,
     managed::Tracking, meta, patch::check_fields,
 };
-use crate::{admission::Operation, request::body, status::Status};
+use crate::{
+    admission::Operation,
+    request::body,
+    status::{Status, invalid_value},
+};
 
 /// The sub-resource's name in managed fields.
 const SCALE: &str = "scale";
-/// The admission operation of a change to it.
+/// The admission operation of a change to a Scale.
 const UPDATE: (Operation, &str) = (Operation::Update(Part::Other(SCALE)), SCALE);
 
 /// The Scale of an object.
@@ -41,7 +45,9 @@ pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
     }
     // A custom resource keeps its selector as a string, and may have neither a selector nor a namespace.
     match object.pointer(paths.selector) {
-        _ if paths.selector.is_empty() => drop(meta::child(&mut scale, "status").remove("selector")),
+        _ if paths.selector.is_empty() => {
+            meta::child(&mut scale, "status").remove("selector");
+        }
         Some(Value::String(selector)) => scale["status"]["selector"] = json!(selector),
         _ => {}
     }
@@ -259,7 +265,7 @@ impl Registry {
                     check(target, Some(replicas))?;
                     let mut new = (**old).clone();
                     set(&mut new, paths.spec_replicas, json!(replicas));
-                    // Zero stops a sleeping workload.
+                    // Setting the replicas drops the saved ones, so that zero stops a sleeping workload.
                     crate::storage::sleep::set_annotation(
                         &mut new,
                         skiff_protocol::sleep::SAVED_REPLICAS,
@@ -308,11 +314,10 @@ fn check(target: &Target<'_>, replicas: Option<i64>) -> Result<(), Status> {
         return Ok(());
     }
     let shown = replicas.map_or_else(|| "null".to_owned(), |r| r.to_string());
-    let error = FieldError {
-        reason: "FieldValueInvalid",
-        field: "spec.replicas".into(),
-        message: format!("Invalid value: {shown}: must be greater than or equal to 0"),
-    };
+    let error = invalid_value(
+        "spec.replicas",
+        format!("{shown}: must be greater than or equal to 0"),
+    );
     Err(Status::invalid_kind(
         "autoscaling",
         "Scale",

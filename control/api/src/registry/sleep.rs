@@ -28,7 +28,7 @@ impl Registry {
     /// of `scale`, and may refuse it.
     ///
     /// # Errors
-    /// 409 if an object has changed, 403 for a Service that must not sleep, and those of an update.
+    /// 409 if an object has changed, 403 for a Service that must not sleep, and the errors of an update.
     pub async fn commit_sleep(
         &self,
         ctx: &RequestContext,
@@ -42,10 +42,7 @@ impl Registry {
         let services = self
             .any_version("", "services")
             .ok_or_else(Status::no_such_path)?;
-        let mut txn = Txn {
-            compare: Vec::new(),
-            ops: Vec::new(),
-        };
+        let mut txn = Txn::default();
         for change in &transition.services {
             let target = Target {
                 resource: services,
@@ -118,7 +115,7 @@ impl Registry {
     /// Restores the sleeping workloads that no Service would wake, in one namespace or (empty) in all.
     ///
     /// # Errors
-    /// The last one of [`commit_sleep`](Self::commit_sleep).
+    /// The last error of [`commit_sleep`](Self::commit_sleep).
     pub async fn restore_abandoned(&self, ctx: &RequestContext, namespace: &str) -> Result<(), Status> {
         let mut outcome = Ok(());
         for (namespace, reference) in self.abandoned(namespace)? {
@@ -126,7 +123,9 @@ impl Registry {
                 restore: vec![reference],
                 ..Transition::default()
             };
-            outcome = self.commit_sleep(ctx, &namespace, &transition).await.and(outcome);
+            if let Err(status) = self.commit_sleep(ctx, &namespace, &transition).await {
+                outcome = Err(status);
+            }
         }
         outcome
     }
@@ -147,7 +146,7 @@ impl Registry {
                 }
             }
         }
-        // Read second, because a record is written before its workloads sleep.
+        // The Services are read after the workloads, because a record is written before its workloads sleep.
         let services = self
             .any_version("", "services")
             .ok_or_else(Status::no_such_path)?;
@@ -176,13 +175,13 @@ impl Registry {
                     "the user who set {SLEEP_AFTER} on Service {} could not scale {name}; a user who can must remove it and set it again",
                     service.name
                 );
-                return Err(Status::new(403, "Forbidden", why));
+                return Err(Status::denied(why));
             }
         }
         Ok(())
     }
 
-    /// No node counts a server's calls, and a sleeping webhook could prevent its own pod.
+    /// Refuses to drain a Service that the servers call. No node counts a server's calls, and a sleeping webhook could prevent its own pod.
     fn refuse_if_dialed(&self, service: &Target<'_>) -> Result<(), Status> {
         let needle = format!(r#""namespace":"{}""#, service.namespace);
         for row in CALLERS
@@ -201,7 +200,7 @@ impl Registry {
                         && text(config, "service.name") == service.name
                 }) {
                     let why = format!("the API server calls Service {} for a {}", service.name, row.kind);
-                    return Err(Status::new(403, "Forbidden", why));
+                    return Err(Status::denied(why));
                 }
             }
         }
@@ -229,7 +228,7 @@ fn apply(change: &ServiceChange, service: &mut Value) {
     sleep::set_condition(service, condition.as_ref());
 }
 
-/// Returns the object to which a patch applies. One that states replicas meets a sleeping workload as if it were awake, so it has the
+/// Returns the object to which a patch applies. A patch that states replicas sees a sleeping workload as if it were awake, so it has the
 /// same conflicts, and zero stops the workload.
 pub(super) fn patch_base<'a>(resource: &Resource, mut old: Cow<'a, Value>, patch: &Value) -> Cow<'a, Value> {
     if sleep::replicas(resource, patch).is_some() && sleep::saved_replicas(&old).is_some() {

@@ -28,7 +28,7 @@ impl Registry {
             Undecodable::new(version, kind, &object["metadata"], why).report(
                 "apiserver",
                 |event| async move {
-                    if let Err(error) = bootstrap::ensure(&registry, event, false).await {
+                    if let Err(error) = bootstrap::ensure(&registry, event).await {
                         tracing::debug!(%error, "event not written");
                     }
                 },
@@ -49,7 +49,8 @@ impl Registry {
         let mut object =
             placeholder(resource, entry).ok_or_else(|| Status::not_found(resource, target.name))?;
         options.preconditions.check(target, &object, entry.mod_revision)?;
-        admission::check_unreadable_delete(ctx, resource, &object)?;
+        // Only the check of nodes applies. Even a built-in namespace may go, because it cannot be repaired otherwise.
+        admission::node::check_delete(ctx, resource, &object)?;
         if options.propagation == Some(Propagation::Orphan) {
             let why = "it cannot be read, so it cannot wait for its dependents to be orphaned: remove the ownerReferences \
                        of those that are to stay, then delete it without the Orphan policy";

@@ -10,23 +10,13 @@ use super::{
     Preconditions, Registry, RequestContext, Target, Written,
     allocate::Allocation,
     canonical,
-    commit::{Attempts, Outcome, Plan, is_to_be_removed},
+    commit::{Attempts, Effect, Outcome, Plan, is_to_be_removed},
     identity::{check_identity, check_uid, fill_namespace, to_storage},
     managed::{Tracking, is_same, track},
     meta,
     owners::{self, Stage},
 };
 use crate::{admission::Attributes, status::Status};
-
-/// Metadata that an update takes from the stored object.
-const SERVER_METADATA: [&str; 6] = [
-    "uid",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "generation",
-    "resourceVersion",
-];
 
 /// The fixed parameters of one update, across its attempts.
 struct Update<'a> {
@@ -137,13 +127,14 @@ impl Registry {
                 Some(Outcome::Nothing(written)) => return Ok(written),
                 Some(Outcome::Written(committed, Planned { new, warnings, .. })) => {
                     let entry = committed.entries.into_iter().next().flatten();
-                    return Written::stored(self, target.resource, entry, new, false, warnings).await;
+                    return Written::stored(self, target.resource, entry, new, Effect::Updated, warnings)
+                        .await;
                 }
             }
         }
     }
 
-    /// Adds an update to a transaction over several objects. It tracks no fields and charges no quota.
+    /// Adds an update to a transaction over several objects. Tracks no fields and charges no quota.
     pub(super) async fn stage(
         &self,
         ctx: &RequestContext,
@@ -195,7 +186,7 @@ impl Registry {
             .preconditions
             .check(update.target, &old, entry.mod_revision)?;
         let mut new = change(&old)?;
-        let filled = SERVER_METADATA
+        let filled = meta::SERVER_FIELDS
             .into_iter()
             .filter(|field| new["metadata"][field].is_null());
         let filled: Vec<_> = filled.collect();
@@ -203,7 +194,7 @@ impl Registry {
         let (warnings, mut allocation) = self
             .admit_update(update, &filled, &stored, &old, &mut new)
             .await?;
-        // Kubernetes clears it only when it stores the object.
+        // Kubernetes clears `selfLink` only when it stores the object.
         if !update.ctx.dry_run {
             meta::metadata(&mut new).remove("selfLink");
         }
@@ -228,7 +219,7 @@ impl Registry {
         let value = self.codec().encode(resource, &entry.key, &to_store)?;
         if update.ctx.dry_run {
             self.quota(resource, &new, Some(&old)).check().await?;
-            return Written::dry(self, resource, &to_store, false, warnings)
+            return Written::dry(self, resource, &to_store, Effect::Updated, warnings)
                 .await
                 .map(Plan::Nothing);
         }
@@ -329,7 +320,7 @@ fn check_metadata(
         // Only a patch gets here: the uid of a PUT was checked earlier.
         return Err(invalid_metadata(target, "uid", &uid.into(), "field is immutable"));
     }
-    // Only a delete may set these. A subresource that resets metadata ignores the timestamp.
+    // Only a delete may set the deletion fields. A subresource that resets metadata ignores the timestamp.
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         let is_ignored = (field == "deletionTimestamp" || resource.custom.is_some())
             && resource.kept_metadata(part).contains(&"ownerReferences");
@@ -340,14 +331,15 @@ fn check_metadata(
             return Err(invalid_metadata(target, field, value, "field is immutable"));
         }
     }
-    // Both forms reset the managed fields, but canonical form would drop the first.
+    // Both `[]` and `[{}]` reset the managed fields, but canonical form would drop the first.
     if new["metadata"]["managedFields"]
         .as_array()
         .is_some_and(Vec::is_empty)
     {
         new["metadata"]["managedFields"] = json!([{}]);
     }
-    carry_over(old, new);
+    meta::restore_server_fields(old, new);
+    meta::omit_empty(meta::metadata(new));
     refuse_new_finalizers(target, old, new)
 }
 
@@ -358,19 +350,6 @@ fn invalid_metadata(target: &Target<'_>, field: &str, value: &Value, detail: &st
         message: format!("Invalid value: {value}: {detail}"),
     };
     Status::invalid(target.resource, target.name, &[error])
-}
-
-/// Restores the metadata that no update may change.
-fn carry_over(old: &Value, new: &mut Value) {
-    let metadata = meta::metadata(new);
-
-    for field in SERVER_METADATA {
-        match old["metadata"].get(field) {
-            Some(value) => metadata.insert(field.to_owned(), value.clone()),
-            None => metadata.remove(field),
-        };
-    }
-    meta::omit_empty(metadata);
 }
 
 fn refuse_new_finalizers(target: &Target<'_>, old: &Value, new: &Value) -> Result<(), Status> {

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, header};
 
-use super::protobuf;
+use super::{header_text, protobuf};
 use crate::status::Status;
 
 /// The shape of the objects in a response.
@@ -81,9 +81,7 @@ pub fn ranges(header: &str) -> Vec<MediaRange<'_>> {
 
 /// The `Accept` header as text; `*/*` when missing.
 pub fn header(headers: &HeaderMap) -> &str {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|v| v.to_str().ok())
+    header_text(headers, header::ACCEPT)
         .filter(|v| !v.is_empty())
         .unwrap_or("*/*")
 }

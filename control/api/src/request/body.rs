@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use skiff_schema::{Layout, Literal, PatchError};
 
-use super::{protobuf, query::FieldValidation};
+use super::{header_text, protobuf, query::FieldValidation};
 use crate::status::Status;
 
 /// Largest request body in bytes. Kubernetes: 3 MiB.
@@ -32,7 +32,7 @@ pub struct RequestBody {
     pub limit: usize,
     /// For all of it.
     pub timeout: Duration,
-    /// Set once it has been read.
+    /// Whether the body has been read to its end.
     pub is_read: Arc<AtomicBool>,
 }
 
@@ -62,11 +62,7 @@ async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, Status> {
         let Ok(data) = frame.into_data() else { continue };
         size += data.remaining();
         if size > limit {
-            return Err(Status::new(
-                413,
-                "RequestEntityTooLarge",
-                format!("Request entity too large: limit is {limit}"),
-            ));
+            return Err(Status::too_large(format!("limit is {limit}")));
         }
         if joined.is_empty() {
             match first.take() {
@@ -85,9 +81,7 @@ async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, Status> {
 
 /// The media type of a body, without parameters; empty when not given.
 pub fn media_type(headers: &HeaderMap) -> &str {
-    headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|v| v.to_str().ok())
+    header_text(headers, header::CONTENT_TYPE)
         .map(|v| v.split(';').next().unwrap_or_default().trim())
         .unwrap_or_default()
 }

@@ -16,7 +16,7 @@ pub struct RequestContext {
     pub user: Arc<User>,
     /// `fieldManager`; empty: the first word of the user agent.
     pub field_manager: String,
-    /// Runs every step except the commit.
+    /// Whether to run every step except the commit.
     pub dry_run: bool,
     /// The handling of unknown fields.
     pub field_validation: FieldValidation,

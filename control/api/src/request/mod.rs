@@ -13,6 +13,17 @@ pub use context::{AuditAnnotations, RequestContext, Warnings};
 
 use http::Method;
 
+/// Returns the part of `path` below `root`, without the leading slash; empty for `root` itself.
+pub(crate) fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
+    let rest = path.strip_prefix(root)?;
+    rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
+}
+
+/// Returns the first value of a header, if it is text.
+pub(crate) fn header_text(headers: &http::HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
+}
+
 /// The parsed path and method of a request. Source: apiserver `RequestInfoFactory`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
@@ -157,7 +168,7 @@ fn method_word(method: &Method) -> &'static str {
 }
 
 fn decode(segment: &str) -> String {
-    query::percent_decode(segment, false)
+    query::percent_decode(segment)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ impl Query {
                 .filter(|pair| !pair.is_empty())
                 .map(|pair| {
                     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                    (percent_decode(key, true), percent_decode(value, true))
+                    (form_decode(key), form_decode(value))
                 })
                 .collect(),
         )
@@ -63,25 +63,27 @@ impl Query {
     }
 }
 
-/// Decodes `%41`, and `+` as a space if `plus`. Invalid escapes stay unchanged.
-pub fn percent_decode(text: &str, plus: bool) -> String {
-    let decode = |text: &str| {
-        percent_encoding::percent_decode_str(text)
-            .decode_utf8_lossy()
-            .into_owned()
-    };
-    if plus && text.contains('+') {
-        return decode(&text.replace('+', " "));
+/// Decodes escapes such as `%41`. Invalid escapes stay unchanged.
+pub fn percent_decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8_lossy()
+        .into_owned()
+}
+
+/// Decodes a part of a query, in which `+` also stands for a space.
+fn form_decode(text: &str) -> String {
+    if text.contains('+') {
+        return percent_decode(&text.replace('+', " "));
     }
-    decode(text)
+    percent_decode(text)
 }
 
 /// How unknown and duplicate fields are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// Dropped silently.
+    /// The fields are dropped silently.
     Ignore,
-    /// Dropped, with a `Warning` header each.
+    /// The fields are dropped, each with a `Warning` header.
     #[default]
     Warn,
     /// Refused.
@@ -95,18 +97,17 @@ impl FieldValidation {
             None | Some("Warn") => Ok(Self::Warn),
             Some("Ignore") => Ok(Self::Ignore),
             Some("Strict") => Ok(Self::Strict),
-            Some(other) => Err(Status::invalid_kind(
-                "meta.k8s.io",
-                "CreateOptions",
-                "",
-                &[skiff_resources::FieldError {
-                    reason: "FieldValueNotSupported",
-                    field: "fieldValidation".into(),
-                    message: format!(
-                        "Unsupported value: \"{other}\": supported values: \"Ignore\", \"Strict\", \"Warn\""
-                    ),
-                }],
-            )),
+            Some(other) => {
+                let message = format!(
+                    "Unsupported value: \"{other}\": supported values: \"Ignore\", \"Strict\", \"Warn\""
+                );
+                Err(Status::invalid_option(
+                    "CreateOptions",
+                    "FieldValueNotSupported",
+                    "fieldValidation",
+                    message,
+                ))
+            }
         }
     }
 }
@@ -125,16 +126,15 @@ pub(crate) fn dry_run_of<'a>(values: impl Iterator<Item = &'a str>, options: &st
     let is_asked = values.peek().is_some();
     match values.find(|value| *value != "All") {
         None => Ok(is_asked),
-        Some(other) => Err(Status::invalid_kind(
-            "meta.k8s.io",
-            options,
-            "",
-            &[skiff_resources::FieldError {
-                reason: "FieldValueNotSupported",
-                field: "dryRun".into(),
-                message: format!("Unsupported value: [{other:?}]: supported values: \"All\""),
-            }],
-        )),
+        Some(other) => {
+            let message = format!("Unsupported value: [{other:?}]: supported values: \"All\"");
+            Err(Status::invalid_option(
+                options,
+                "FieldValueNotSupported",
+                "dryRun",
+                message,
+            ))
+        }
     }
 }
 
@@ -272,16 +272,7 @@ impl ListOptions {
 }
 
 fn invalid_option(reason: &'static str, field: &str, message: String) -> Status {
-    Status::invalid_kind(
-        "meta.k8s.io",
-        "ListOptions",
-        "",
-        &[skiff_resources::FieldError {
-            reason,
-            field: field.to_owned(),
-            message,
-        }],
-    )
+    Status::invalid_option("ListOptions", reason, field, message)
 }
 
 /// A resourceVersion; `None` when empty.

@@ -8,15 +8,17 @@ use serde_json::{Map, Value, value::RawValue};
 use super::pretty;
 use crate::{request::protobuf, status::Status};
 
-/// Smaller documents are parsed whole, which is faster.
+/// The size from which a list is parsed item by item. Smaller documents are parsed whole, which is faster.
 const SPLIT_FROM: usize = 256 << 10;
 
 /// Parses a document, except for the items of a large list.
 fn split(json: &[u8]) -> serde_json::Result<(Value, Vec<&RawValue>)> {
-    let members =
-        (json.len() >= SPLIT_FROM).then(|| serde_json::from_slice::<BTreeMap<String, &RawValue>>(json));
-    let Some(Ok(members)) = members else {
-        return Ok((serde_json::from_slice(json)?, Vec::new()));
+    let whole = || Ok((serde_json::from_slice(json)?, Vec::new()));
+    if json.len() < SPLIT_FROM {
+        return whole();
+    }
+    let Ok(members) = serde_json::from_slice::<BTreeMap<String, &RawValue>>(json) else {
+        return whole();
     };
     let (mut head, mut items) = (Map::new(), Vec::new());
     for (name, value) in members {
@@ -38,7 +40,7 @@ pub(super) fn to_protobuf(json: &Bytes) -> Result<Bytes, Status> {
     encoded.map(Bytes::from).map_err(Status::internal)
 }
 
-/// Returns YAML, or else the JSON, which is YAML too. So it is for any part that indentation would multiply.
+/// Converts JSON to YAML. The document, or one of its items, stays JSON, which is YAML too, if indentation would multiply its size.
 pub(super) fn to_yaml(json: &Bytes) -> Bytes {
     let convert = || {
         let (head, items) = split(json).ok()?;

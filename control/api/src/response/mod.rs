@@ -5,7 +5,7 @@ mod convert;
 mod pretty;
 pub(crate) mod unsent;
 
-use std::io::Write as _;
+use std::{io::Write as _, time::Duration};
 
 use bytes::Bytes;
 use futures::Stream;
@@ -17,7 +17,7 @@ use convert::{to_protobuf, to_yaml};
 use crate::{
     request::{
         accept::{self, Accepted, Format, Offer},
-        protobuf,
+        header_text, protobuf,
         query::Query,
     },
     status::{Status, clip},
@@ -126,6 +126,17 @@ pub(crate) fn stream(
     response
 }
 
+/// Builds an uncompressed stream of JSON lines.
+pub(crate) fn json_lines(lines: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
+    plain(Body::stream(lines), "application/json")
+}
+
+/// Returns how long a stream without a timeout lasts: 30 to 60 minutes, as a watch in Kubernetes. Its client is then authorized
+/// again, and the random part spreads the reconnects.
+pub(crate) fn stream_lifetime() -> Duration {
+    Duration::from_secs(1800).mul_f64(1.0 + rand::random::<f64>())
+}
+
 fn plain(body: Body, content_type: &'static str) -> Response<Body> {
     let mut response = Response::new(body);
     let out = response.headers_mut();
@@ -163,17 +174,14 @@ pub(crate) fn json(value: &impl serde::Serialize) -> Result<Response<Body>, Stat
 }
 
 pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::ACCEPT_ENCODING)
-        .and_then(|v| v.to_str().ok())
-        .is_some_and(|v| {
-            v.split(',')
-                .any(|e| e.split(';').next().unwrap_or_default().trim() == "gzip")
-        })
+    header_text(headers, header::ACCEPT_ENCODING).is_some_and(|v| {
+        v.split(',')
+            .any(|e| e.split(';').next().unwrap_or_default().trim() == "gzip")
+    })
 }
 
 fn compress(bytes: Bytes) -> (Bytes, bool) {
-    // The lowest level: it suffices for a link that is slower than memory, and saves the server's CPU.
+    // The lowest compression level suffices for a link that is slower than memory, and saves the server's CPU.
     let mut encoder =
         flate2::write::GzEncoder::new(Vec::with_capacity(bytes.len() / 4), flate2::Compression::fast());
     match encoder.write_all(&bytes).and_then(|()| encoder.finish()) {
@@ -187,10 +195,7 @@ fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
         return query.flag("pretty");
     }
     // As Kubernetes does for people with a plain HTTP client.
-    let agent = headers
-        .get(header::USER_AGENT)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or_default();
+    let agent = header_text(headers, header::USER_AGENT).unwrap_or_default();
     agent.starts_with("curl") || agent.starts_with("Wget")
 }
 

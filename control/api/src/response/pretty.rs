@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::budget::parsed::after_string;
+
 /// Indentation may make a document this many times larger, plus [`SLACK`]. Deep nesting could otherwise multiply it by a hundred.
 pub(super) const MAX_GROWTH: usize = 4;
 const SLACK: usize = 64 << 10;
@@ -11,7 +13,7 @@ pub(super) fn is_in_proportion(indented: usize, compact: usize) -> bool {
     indented <= compact * MAX_GROWTH + SLACK
 }
 
-/// Returns valid JSON with two spaces per level, or unchanged if that would make it too large.
+/// Indents valid JSON by two spaces per level. Returns it unchanged if that would make it too large.
 pub(super) fn indent(json: Bytes) -> Bytes {
     let mut size = 0;
     each_token(&json, |line, token| {
@@ -31,7 +33,7 @@ pub(super) fn indent(json: Bytes) -> Bytes {
     out.into()
 }
 
-/// Visits the pieces of the indented text. One that starts a line comes with the number of spaces before it.
+/// Visits the pieces of the indented text. A piece that starts a line comes with the number of spaces before it.
 fn each_token(json: &[u8], mut visit: impl FnMut(Option<usize>, &[u8])) {
     let (mut at, mut depth, mut previous) = (0, 0_usize, 0);
     while let Some(&byte) = json.get(at) {
@@ -45,25 +47,13 @@ fn each_token(json: &[u8], mut visit: impl FnMut(Option<usize>, &[u8])) {
         // An empty object or list stays on its line.
         let starts_line = previous == b',' || closes != matches!(previous, b'{' | b'[');
         if byte == b'"' {
-            at = string_end(json, at);
+            at = json.len() - after_string(&json[at..]).len();
         }
         let token = if byte == b':' { b": " } else { &json[start..at] };
         visit(starts_line.then_some(2 * depth), token);
         depth += usize::from(matches!(byte, b'{' | b'['));
         previous = byte;
     }
-}
-
-/// Returns the index after the quote that ends the string whose content starts at `at`.
-fn string_end(json: &[u8], mut at: usize) -> usize {
-    while at < json.len() {
-        match json[at] {
-            b'"' => return at + 1,
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
-    }
-    json.len()
 }
 
 #[cfg(test)]

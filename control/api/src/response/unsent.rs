@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A client that reads nothing for this long gets no more. Otherwise stalled clients could pin any number of old
+/// How long a client may read nothing before the rest of its response is dropped. Otherwise stalled clients could pin any number of old
 /// revisions.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 

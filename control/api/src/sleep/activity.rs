@@ -1,4 +1,4 @@
-//! Asks a node for its use of Services.
+//! Asks a node how much its clients use Services.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{aggregation::Extensions, status::Status};
 
-/// Longer than a node waits for a withdrawal.
+/// The timeout for a node's reports, which is longer than a node waits for a withdrawal.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_REPORT_BYTES: usize = 256;
 

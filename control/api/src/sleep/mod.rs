@@ -27,7 +27,7 @@ use crate::{
 use policy::Client;
 
 const MAX_DEMAND_BYTES: usize = 1024;
-/// Attempts of a wake that loses to other writers. The node repeats its demand anyway.
+/// The most attempts of a wake that loses to other writers. The node repeats its demand anyway.
 const ATTEMPTS: usize = 8;
 /// How long a wake waits for its replicas to be admitted and stored. A node cancels its demand after three seconds.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ const PROXY_INTERVAL: Duration = Duration::from_millis(100);
 /// Answers a node's [`Demand`].
 pub(crate) async fn answer(registry: &Registry, mut call: Call) -> Result<Response<Body>, Status> {
     let Some(node) = call.user.node() else {
-        return Err(Status::new(403, "Forbidden", "only nodes may wake Services"));
+        return Err(Status::denied("only nodes may wake Services"));
     };
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
@@ -71,7 +71,7 @@ async fn wake(
                 message: "the Service does not exist".into(),
             });
         };
-        // Without a condition it has just opted in or out, and there is nothing to wake.
+        // A Service without a condition has just opted in or out, and there is nothing to wake.
         let Some(state) = condition(&service) else { break };
         let reason = Reason::parse(text(state, "reason"));
         if matches!(
@@ -102,13 +102,8 @@ async fn wake(
         let revision = text(&service, "metadata.resourceVersion")
             .parse()
             .map_err(Status::internal)?;
-        match commit(
-            registry,
-            namespace,
-            step.transition(name, revision, Some(record), None),
-        )
-        .await
-        {
+        let transition = step.transition(name, revision, Some(record), None);
+        match commit(registry, namespace, transition).await {
             Err(status) if status.code == 409 => {}
             done => return done,
         }
@@ -116,9 +111,11 @@ async fn wake(
     Ok(Verdict::Hold)
 }
 
-/// Commits a wake under the controller's name, so that admission sees one user whichever of the two restores the replicas.
+/// Commits a wake under the sleep controller's name, so that admission sees one user whether this server or the controller restores the
+/// replicas.
 ///
-/// If they cannot be restored in time, the Service still becomes Waking. The controller then retries, and records a failure in an event.
+/// If the replicas cannot be restored in time, the Service still becomes Waking. The controller then retries, and records a failure in an
+/// event.
 async fn commit(registry: &Registry, namespace: &str, mut transition: Transition) -> Result<Verdict, Status> {
     let user = User::authenticated(
         "system:serviceaccount:kube-system:sleep-controller",
@@ -156,13 +153,13 @@ pub(crate) async fn endpoint(
         .iter()
         .any(|port| text(port, "name") == port_name);
     loop {
-        let found = resolve::endpoint(registry, service, port_name, false);
-        if found.is_ok()
-            || !has_port
-            || condition(service).is_none()
-            || tokio::time::Instant::now() >= deadline
-            || wake(registry, meta::namespace(service), meta::name(service), None).await? != Verdict::Hold
-        {
+        let found = resolve::endpoint(registry, service, port_name, resolve::Reach::Pods);
+        let may_wake = has_port && condition(service).is_some();
+        if found.is_ok() || !may_wake || tokio::time::Instant::now() >= deadline {
+            return found;
+        }
+        let verdict = wake(registry, meta::namespace(service), meta::name(service), None).await?;
+        if verdict != Verdict::Hold {
             return found;
         }
         tokio::time::sleep(PROXY_INTERVAL).await;

@@ -59,9 +59,14 @@ impl Storage {
             name: target.name,
             ..Attributes::default()
         };
-        match self.authorize(user, &what) {
+        self.require(user, &what)
+    }
+
+    /// Fails with 403 unless a user may do something.
+    pub(crate) fn require(&self, user: &User, what: &Attributes<'_>) -> Result<(), Status> {
+        match self.authorize(user, what) {
             Decision::Allow(_) => Ok(()),
-            Decision::NoOpinion(why) => Err(refusal_for(user, &what, &why)),
+            Decision::NoOpinion(why) => Err(refusal_for(user, what, &why)),
         }
     }
 
@@ -104,7 +109,7 @@ pub(crate) fn refusal(user: &User, info: &RequestInfo, why: &str) -> Status {
 }
 
 /// See [`refusal`].
-pub(crate) fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Status {
+fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Status {
     let tail = if why.is_empty() {
         String::new()
     } else {
@@ -115,7 +120,7 @@ pub(crate) fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Stat
             "forbidden: User \"{}\" cannot {} path \"{}\"{tail}",
             user.name, what.verb, what.path
         );
-        return Status::new(403, "Forbidden", text);
+        return Status::denied(text);
     }
     let resource = if what.subresource.is_empty() {
         what.resource.to_owned()
@@ -192,16 +197,9 @@ impl Graph for Storage {
             .unwrap_or_default()
             .1;
         let classes: Vec<_> = classes.iter().map(|class| ingress::Class::of(class)).collect();
-        let range = skiff_store::Range {
-            prefix: skiff_store::key::prefix(NETWORKING, "ingresses", Some(namespace)),
-            ..Default::default()
-        };
-        let entries = self
-            .store()
-            .range(&range)
-            .map(|page| page.entries)
-            .unwrap_or_default();
-        // Only the Ingresses that may name it are parsed.
+        let page = self.scan(skiff_store::key::prefix(NETWORKING, "ingresses", Some(namespace)));
+        let entries = page.map(|page| page.entries).unwrap_or_default();
+        // Only the Ingresses whose JSON mentions the Secret are parsed.
         let needle = format!("\"secretName\":\"{name}\"");
         let keys = nginx::SECRETS.map(|name| [nginx::PREFIX, name].concat());
         entries

@@ -9,7 +9,7 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use serde_json::Value;
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::Resource;
 use skiff_schema::Type;
 use skiff_store::{Entry, Revision, Store};
 
@@ -23,7 +23,7 @@ use super::{
     unreadable::{self, Findings, Location},
     verified::Verified,
 };
-use crate::status::Status;
+use crate::status::{Status, invalid_value};
 
 /// Why stored bytes are not a readable object.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Codec {
         self.proposal(resource, key, bytes, at)
     }
 
-    /// Like [`encode`](Self::encode), for a change of a stored object. `change` may be shown only the selected fields.
+    /// Encodes a change of a stored object, as [`encode`](Self::encode) does. `change` may be shown only the selected fields.
     pub(crate) fn amend(
         &self,
         resource: &Resource,
@@ -91,7 +91,7 @@ impl Codec {
             return self.encode(resource, &entry.key, &change(parse_stored(&json)?)?);
         };
         let excerpt = change(excerpt)?;
-        // Each field is sound or not by itself, and the others were verified when they were read.
+        // Verifying the excerpt is enough: each field is sound or not by itself, and the other fields were verified when they were read.
         let (changed, _) = verified_layout(resource, &entry.key, &excerpt)?;
         let mut out = Vec::with_capacity(json.len() + changed.len());
         let at = rest.join_into(&mut out, &excerpt);
@@ -243,11 +243,7 @@ fn verified_layout(resource: &Resource, key: &[u8], object: &Value) -> Result<(B
     if !stored_type(key, &bytes).is_ok_and(|ty| skiff_schema::is_surely_sound(object, ty))
         && let Err(why) = verify(key, &bytes)
     {
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: "<root>".into(),
-            message: format!("Invalid value: clients could not read it back: {why}"),
-        };
+        let error = invalid_value("<root>", format!("clients could not read it back: {why}"));
         return Err(Status::invalid(resource, meta::name(object), &[error]));
     }
     Ok((bytes, at))
@@ -307,7 +303,7 @@ pub(super) fn serialize(object: &Value) -> Bytes {
 }
 
 fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
-    // One check of the encoding is cheaper than one for each string.
+    // One UTF-8 check of the whole object is cheaper than one for each string.
     std::str::from_utf8(bytes)
         .map_err(serde::de::Error::custom)
         .and_then(serde_json::from_str)

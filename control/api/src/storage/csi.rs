@@ -7,7 +7,8 @@ use skiff_formats::json::{has, list, text};
 
 use super::{Storage, meta};
 
-/// A volume's other Secrets are for the driver's controller, and stay hidden from nodes.
+/// The fields of a CSI volume that name a Secret for its node. The other Secrets are for the driver's controller, and stay hidden from
+/// nodes.
 const NODE_SECRETS: [&str; 3] = [
     "nodeStageSecretRef",
     "nodePublishSecretRef",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use serde_json::Value;
-use skiff_store::{Range, Revision};
+use skiff_store::Revision;
 
 use super::Storage;
 use crate::status::Status;
@@ -31,7 +31,7 @@ impl<T> Derived<T> {
         }
     }
 
-    /// Makes an unreadable object an error, for access rules: leaving one out would lift it.
+    /// Makes an unreadable object an error. Access rules need this, because leaving a rule out would lift it.
     pub(crate) fn failing_closed(self) -> Self {
         Self {
             fails_closed: true,
@@ -41,13 +41,7 @@ impl<T> Derived<T> {
 
     pub(crate) fn get(&self, storage: &Storage) -> Result<Arc<T>, Status> {
         let prefix = skiff_store::key::prefix(self.group, self.plural, None);
-        let entries = storage
-            .store()
-            .range(&Range {
-                prefix,
-                ..Range::default()
-            })?
-            .entries;
+        let entries = storage.scan(prefix)?.entries;
         let revisions = || entries.iter().map(|entry| entry.mod_revision);
         if let Some((known, value)) = &*self.cached.read()
             && known.iter().copied().eq(revisions())

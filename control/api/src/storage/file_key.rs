@@ -1,4 +1,4 @@
-//! The key files of a member: `secrets.key`, which seals, and beside it the former keys.
+//! The key files of a member: `secrets.key`, which has the key that encrypts, and the file of former keys beside it.
 //!
 //! Data sealed with a former key stays readable, because the history and snapshots contain it. The former keys are written
 //! first, so that a crash between the two files loses none.
@@ -102,7 +102,7 @@ impl FileKeys {
         Ok(true)
     }
 
-    /// Seals with the current key.
+    /// Encrypts with the current key.
     pub(crate) fn close(&self, aad: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         close(&self.keys.read().first()?.cipher, aad, plain)
     }
@@ -182,7 +182,7 @@ mod tests {
         assert!(keys.adopt([7; 32]).unwrap() && !keys.adopt([7; 32]).unwrap());
         let new = keys.close(b"a", b"new").unwrap();
         assert!(keys.is_present(b"a", &new) && !keys.is_present(b"a", &old));
-        // A crash between the two files: the old key is both the current and a former one.
+        // This imitates a crash between the two files: the old key is both the current and a former one.
         let half = tempfile::tempdir().unwrap();
         fs::copy(
             dir.path().join(FORMER_SECRETS_KEYS),

@@ -7,7 +7,7 @@ use std::{time::Duration, vec};
 
 use bytes::Bytes;
 use skiff_resources::Resource;
-use skiff_store::{Entry, Event, Range, Revision, Watch};
+use skiff_store::{Entry, Event, Revision, Watch};
 
 use super::{Storage, prefix, seal::Seal};
 use crate::status::Status;
@@ -15,7 +15,7 @@ use crate::status::Status;
 /// One change.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// A list of all objects follows, up to [`Synced`](Self::Synced). Sent at the start and after falling behind.
+    /// A list of all objects follows, up to [`Synced`](Self::Synced). A follower gets this at the start and after falling behind.
     Listing,
     /// Created or changed, or listed.
     Applied(Bytes),
@@ -78,7 +78,7 @@ impl Follower {
             match watch.changed().await {
                 Ok(()) => {
                     let mut events = Vec::new();
-                    // An error here recurs at the next call.
+                    // A read error is ignored here, because it recurs at the next call.
                     while events.len() < EVENT_BATCH
                         && let Ok(more) = watch.read(usize::MAX)
                         && !more.is_empty()
@@ -93,13 +93,10 @@ impl Follower {
         }
     }
 
-    /// Starts a list.
+    /// Lists the objects, and starts a watch at the revision of that list.
     fn list(&mut self) -> Result<(), Status> {
         let (store, prefix) = (self.storage.store(), prefix(&self.resource, ""));
-        let page = store.range(&Range {
-            prefix: prefix.clone(),
-            ..Range::default()
-        })?;
+        let page = self.storage.scan(prefix.clone())?;
         self.watch = Some(store.watch(&prefix, page.revision)?);
         self.listed = page.entries.into_iter();
         Ok(())

@@ -10,6 +10,33 @@ pub(crate) fn new_uid() -> String {
         .to_string()
 }
 
+/// Whether `status.conditions` has a condition of this type and status.
+pub(crate) fn has_condition(object: &Value, kind: &str, status: &str) -> bool {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
+}
+
+/// The metadata that the server owns. No update and no mutating admission may change it.
+pub(crate) const SERVER_FIELDS: [&str; 6] = [
+    "uid",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "generation",
+    "resourceVersion",
+];
+
+/// Gives `new` the [`SERVER_FIELDS`] of `old`.
+pub(crate) fn restore_server_fields(old: &Value, new: &mut Value) {
+    let metadata = metadata(new);
+    for field in SERVER_FIELDS {
+        match old["metadata"].get(field) {
+            Some(value) => metadata.insert(field.to_owned(), value.clone()),
+            None => metadata.remove(field),
+        };
+    }
+}
+
 /// `metadata.name`.
 pub(crate) fn name(object: &Value) -> &str {
     text(object, "metadata.name")

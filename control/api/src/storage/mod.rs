@@ -174,7 +174,7 @@ impl Storage {
     /// Replaces the service-account keys. The first one signs, and all of them verify.
     ///
     /// # Errors
-    /// When a key is invalid; nothing has changed then.
+    /// Fails when a key is invalid; nothing has changed then.
     pub fn set_service_account_keys(&self, keys: &[String]) -> Result<(), TokenError> {
         self.tokens().set_keys(keys)?;
         self.derive_front_proxy(keys);

@@ -26,7 +26,8 @@ pub(super) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    /// Splits an object into one with only the selected fields, and the rest. Returns `None` for an object with other parts.
+    /// Splits an object into an excerpt with only the selected fields, and the rest. Returns `None` for an object with other top-level
+    /// fields.
     pub(super) fn split(json: &'a [u8], selection: Selection) -> Option<(Value, Self)> {
         let mut rest: Self = serde_json::from_str(std::str::from_utf8(json).ok()?).ok()?;
         rest.metadata.remove("resourceVersion");
@@ -54,7 +55,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// Writes the members of both in the order of their names.
+/// Writes the members of `kept` and `changed` in the order of their names.
 fn members_into(out: &mut Vec<u8>, kept: &Members<'_>, changed: &Value) {
     let mut changed = changed.as_object().into_iter().flatten().peekable();
     for (&name, raw) in kept {

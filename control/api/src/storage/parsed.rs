@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_store::Revision;
 
-/// The reason why an object was parsed. Each has its own queue of recent objects.
+/// The reason why an object was parsed. Each origin has its own queue of recent objects.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
     Read,
@@ -36,7 +36,7 @@ pub(crate) struct Parsed(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     known: HashMap<Bytes, CacheEntry>,
-    /// By [`Origin`].
+    /// The recent objects, indexed by [`Origin`].
     recent: [Recent; 2],
     sweep_at: usize,
 }
@@ -51,7 +51,7 @@ struct Recent {
 struct CacheEntry {
     revision: Revision,
     value: Weak<Value>,
-    /// Set while the object is recent. The next revision of its key drops it, while it is still in the CPU caches.
+    /// Keeps the object alive while it is recent. The next revision of its key drops it, while it is still in the CPU caches.
     held: Option<Arc<Value>>,
 }
 
@@ -65,7 +65,10 @@ impl Parsed {
     pub fn get(&self, key: &Bytes, revision: Revision) -> Option<Arc<Value>> {
         let inner = self.0.lock();
         let known = inner.known.get(key)?;
-        (known.revision == revision).then(|| known.value.upgrade())?
+        if known.revision != revision {
+            return None;
+        }
+        known.value.upgrade()
     }
 
     /// Caches an object of `size` bytes of JSON, unless a newer revision is cached.
@@ -85,7 +88,7 @@ impl Parsed {
         recent.queue.push_back((key, revision, size));
         recent.bytes += size;
         let oldest = inner.make_room(origin);
-        // Drop the evicted objects after releasing the lock.
+        // The evicted objects are dropped after the lock is released.
         drop(inner);
         drop((replaced, oldest));
     }
@@ -97,7 +100,7 @@ impl Parsed {
 }
 
 impl Inner {
-    /// Returns the evicted objects.
+    /// Evicts the oldest objects until the queue of `origin` fits its limit, and returns them.
     fn make_room(&mut self, origin: Origin) -> Vec<Arc<Value>> {
         let mut oldest = Vec::new();
         let recent = &mut self.recent[origin as usize];
@@ -105,11 +108,11 @@ impl Inner {
             && let Some((key, revision, size)) = recent.queue.pop_front()
         {
             recent.bytes -= size;
-            let known = self
-                .known
-                .get_mut(&key)
-                .filter(|known| known.revision == revision);
-            oldest.extend(known.and_then(|known| known.held.take()));
+            if let Some(known) = self.known.get_mut(&key)
+                && known.revision == revision
+            {
+                oldest.extend(known.held.take());
+            }
         }
         if self.known.len() >= self.sweep_at.max(256) {
             self.known.retain(|_, known| known.is_alive());
@@ -139,7 +142,7 @@ mod tests {
         };
         let (first, second) = (put("a", 1), put("a", 2));
         assert_eq!((first.strong_count(), second.strong_count()), (0, 1));
-        // Neither a late older revision nor the eviction of the first insertion removes it.
+        // Neither a late older revision nor the eviction of the first insertion removes the second revision.
         put("a", 1);
         put("b", 3);
         let used = parsed.get(&"a".into(), 2).unwrap();

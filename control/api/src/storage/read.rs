@@ -162,10 +162,7 @@ impl Storage {
         read: impl Fn(&Entry) -> Option<Arc<Value>>,
     ) -> Result<Vec<Arc<Value>>, Status> {
         self.fresh(None).await?;
-        let page = self.store().range(&Range {
-            prefix: prefix(resource, namespace),
-            ..Range::default()
-        })?;
+        let page = self.scan(prefix(resource, namespace))?;
         let mut values = Vec::with_capacity(page.entries.len());
         for (index, entries) in page.entries.chunks(YIELD_EVERY).enumerate() {
             if index > 0 {
@@ -216,7 +213,7 @@ impl Storage {
             .await
     }
 
-    /// Like [`list`](Self::list), but reserves the memory for objects that have to be converted or decrypted before it copies them.
+    /// Lists objects as [`list`](Self::list) does, but first reserves the memory for the objects that have to be converted or decrypted.
     pub(crate) async fn list_within(
         &self,
         resource: &Resource,
@@ -326,26 +323,28 @@ impl Storage {
         }
     }
 
+    /// Returns all entries below a key prefix, as this member has applied them.
+    pub(crate) fn scan(&self, prefix: Bytes) -> Result<skiff_store::Page, skiff_store::Error> {
+        self.store().range(&Range {
+            prefix,
+            ..Range::default()
+        })
+    }
+
     /// Every readable object of a resource as applied here, parsed.
     pub(crate) fn all(
         &self,
         resource: &Resource,
         namespace: &str,
     ) -> Result<(Revision, Vec<Arc<Value>>), Status> {
-        let page = self.store().range(&Range {
-            prefix: prefix(resource, namespace),
-            ..Range::default()
-        })?;
+        let page = self.scan(prefix(resource, namespace))?;
         let values = page.entries.iter().filter_map(|entry| self.parse(entry).ok());
         Ok((page.revision, values.collect()))
     }
 
-    /// Like [`all`](Self::all), but an unreadable object is an error: leaving out a rule would lift it.
+    /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one, because leaving out a rule would lift it.
     pub(crate) fn all_rules(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-        let page = self.store().range(&Range {
-            prefix: prefix(resource, namespace),
-            ..Range::default()
-        })?;
+        let page = self.scan(prefix(resource, namespace))?;
         page.entries.iter().map(|entry| self.parse(entry)).collect()
     }
 }
@@ -457,8 +456,8 @@ impl List {
         out.freeze()
     }
 
-    /// Returns the same bytes as lazily built chunks, and their total length. The first chunk can be sent at once, and the list is
-    /// never in memory twice.
+    /// Returns the bytes of [`to_bytes`](Self::to_bytes) as lazily built chunks, and their total length. The first chunk can be sent at
+    /// once, and the list is never in memory twice.
     pub(crate) fn into_pieces(
         self,
         api_version: &str,

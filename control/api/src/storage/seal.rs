@@ -1,4 +1,5 @@
-//! Encryption of Secrets at rest: AES-256-GCM, with the entry's store key as associated data.
+//! Encryption of Secrets at rest: AES-256-GCM, with the entry's store key as associated data. To seal is to encrypt in this way, and to
+//! open is to decrypt.
 //!
 //! ```text
 //! byte 1, with the key of the file:   1 | where the revision goes (4 bytes, big endian) | nonce (12) | cipher text
@@ -31,7 +32,7 @@ const BY_NUMBER: u8 = 2;
 const KEYS: &str = "/skiff/secrets-keys/";
 const NEWEST: &[u8] = b"/skiff/newest-secrets-key";
 const NEXT_FILE: &[u8] = b"/skiff/next-secrets-file";
-/// The most passes over all Secrets: those written during a pass may have the old key.
+/// The most passes over all Secrets. Secrets that are written during a pass may have the old key, and need another pass.
 const PASSES: usize = 10;
 
 /// Seals and opens.
@@ -187,11 +188,11 @@ impl Storage {
         Ok(Op::Put(Bytes::from_static(NEXT_FILE), plain(sealed)))
     }
 
-    /// Adopts the pending file key from the store, if there is one. It is on disk when this returns, and seals from then on.
-    /// Values sealed with former keys stay readable.
+    /// Adopts the pending file key from the store, if there is one. The key is on disk when this returns, and seals from then on. Values
+    /// sealed with former keys stay readable.
     ///
     /// # Errors
-    /// When the key cannot be opened or written.
+    /// Fails when the key cannot be opened or written.
     pub fn take_file_key(&self) -> Result<(), Status> {
         if self.store().get(NEXT_FILE).is_none() {
             return Ok(());
@@ -278,7 +279,7 @@ impl Storage {
                 };
                 match self.store().commit(txn).await {
                     Ok(_) => count += 1,
-                    // A concurrent write: the next pass retries it.
+                    // The Secret was written concurrently, and the next pass retries it.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }

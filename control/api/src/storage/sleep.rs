@@ -7,13 +7,12 @@ use skiff_formats::json::{list, make_object, remove, set, text};
 use skiff_protocol::sleep::{CONDITION, SAVED_REPLICAS};
 use skiff_resources::Resource;
 use skiff_sleep_plan::{Workload, WorkloadRef};
-use skiff_store::Range;
 
 use super::{Storage, key, meta, prefix};
 use crate::status::Status;
 
-/// Annotation of a Service: the resources that the user who opted in to sleep may scale, separated by commas. Sleep scales no others.
-/// It is absent if that user may scale all, or opted in under an earlier release.
+/// The annotation of a Service that lists, separated by commas, the resources that the user who opted in to sleep may scale. Sleep scales
+/// no others. The annotation is absent if that user may scale all, or opted in under an earlier release.
 pub(crate) const SCALES: &str = "skiff.dev/sleep-scales";
 
 /// Returns the name of a resource in [`SCALES`].
@@ -52,9 +51,11 @@ pub(crate) fn set_condition(service: &mut Value, new: Option<&Value>) {
     let others = list(service, "status.conditions")
         .iter()
         .filter(|other| other["type"] != CONDITION);
-    match others.chain(new).cloned().collect::<Vec<_>>() {
-        none if none.is_empty() => drop(remove(service, "status.conditions")),
-        conditions => set(service, "status.conditions", conditions),
+    let conditions: Vec<_> = others.chain(new).cloned().collect();
+    if conditions.is_empty() {
+        remove(service, "status.conditions");
+    } else {
+        set(service, "status.conditions", conditions);
     }
 }
 
@@ -98,7 +99,7 @@ pub(crate) fn replicas_to_restore(resource: &Resource, object: &Value) -> Option
     saved_replicas(object).filter(|_| matches!(replicas(resource, object), None | Some(0)))
 }
 
-/// Like [`restore`], with `count` in the place of the saved replicas.
+/// Undoes [`suspend`] as [`restore`] does, with `count` in place of the saved replicas.
 pub(crate) fn restore_to(resource: &Resource, object: &mut Value, count: Option<i32>) {
     if let Some(count) = replicas_to_restore(resource, object).and(count) {
         set_replicas(resource, object, count);
@@ -121,7 +122,7 @@ impl Storage {
         })
     }
 
-    /// Whether an object's controller is of a kind with replicas. Some of those copy their annotations to their dependents.
+    /// Whether an object's controller is of a kind with replicas. Some such controllers copy their annotations to their dependents.
     pub(crate) fn has_scalable_owner(&self, object: &Value) -> bool {
         WorkloadRef::controller(&object["metadata"]["ownerReferences"])
             .and_then(|owner| self.resource_of(&owner))
@@ -151,10 +152,7 @@ impl Storage {
         namespace: &str,
         needle: &'a str,
     ) -> Result<impl Iterator<Item = Arc<Value>> + use<'a>, Status> {
-        let page = self.store().range(&Range {
-            prefix: prefix(resource, namespace),
-            ..Range::default()
-        })?;
+        let page = self.scan(prefix(resource, namespace))?;
         let finder = memchr::memmem::Finder::new(needle);
         let found = page
             .entries

@@ -19,7 +19,7 @@ const REASON: &str = "StorageReadError";
 /// How many objects the warning of a list names.
 const MAX_NAMED: usize = 10;
 
-/// The most findings that wait to be reported. Further ones are only logged.
+/// The most findings that wait to be reported. Further findings are only logged.
 const MAX_FINDINGS: usize = 1024;
 
 /// The unreadable entries that reads have met, with the cause, on their way to an Event.

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use http::Response;
 use serde_json::{Value, json};
-use skiff_resources::value::list;
 
 use crate::{
     Component, ListOptions, Target,
@@ -22,7 +21,7 @@ use crate::{
     request::{Call, RequestInfo, query::Query},
     response::Body,
     status::Status,
-    storage::Storage,
+    storage::{Storage, meta},
 };
 use scrape::Scraper;
 
@@ -163,10 +162,7 @@ impl Usage {
 
 /// Whether a node has stopped sending heartbeats. Asking it would only wait for the timeout.
 fn is_unreachable(node: &Value) -> bool {
-    let conditions = list(node, "status.conditions");
-    conditions
-        .iter()
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
+    meta::has_condition(node, "Ready", "Unknown")
 }
 
 fn not_found(message: String) -> Status {

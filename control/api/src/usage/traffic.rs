@@ -123,7 +123,7 @@ impl Report for Requests {
         #[derive(Default, Deserialize)]
         #[serde(default, rename_all = "camelCase")]
         struct Route {
-            /// Empty for an Ingress.
+            /// The kind of a Gateway's route; empty for an Ingress.
             kind: String,
             ingress: String,
             host: String,

@@ -14,7 +14,7 @@ use crate::{
     selector::Selector,
     status::Status,
     storage::{Storage, unreadable::Location},
-    table::View,
+    table::{Bookmark, Columns, View},
 };
 
 /// The form of a watch's frames.
@@ -27,7 +27,7 @@ pub(super) struct Form {
     /// Frames in protobuf, else lines of JSON.
     protobuf: bool,
     /// A table has its column definitions in its first frame.
-    headers_sent: bool,
+    columns: Columns,
 }
 
 impl Form {
@@ -46,7 +46,7 @@ impl Form {
             selector,
             view,
             protobuf,
-            headers_sent: false,
+            columns: Columns::Defined,
         }
     }
 
@@ -90,10 +90,8 @@ impl Form {
         let parsed = || self.storage.parse(entry).unwrap_or_default();
         if self.selector.matches(&self.resource, &bytes, parsed) {
             let value = || (*parsed()).clone();
-            let object = self
-                .view
-                .object(&self.resource, &bytes, value, !self.headers_sent);
-            self.headers_sent = true;
+            let object = self.view.object(&self.resource, &bytes, value, self.columns);
+            self.columns = Columns::Omitted;
             self.frame(out, "ADDED", &object);
         }
     }
@@ -151,29 +149,27 @@ impl Form {
             (false, false) => return,
         };
         if self.protobuf && self.view.is_plain() && value.is_none() {
-            // Feeds with other selectors or prefixes share this frame. One for an object that left the selection is
-            // specific to this feed.
+            // Feeds with other selectors or prefixes share this frame. The frame of an object that left the selection is not shared,
+            // because it is specific to this feed.
             let key = FrameKey {
                 resource: self.row(),
                 kind,
                 revision: event.revision,
                 key: event.entry.key.clone(),
             };
-            let frame = self.shared.frame(key, || frame(true, kind, &bytes));
+            let frame = self.shared.frame(key, || frame(self.protobuf, kind, &bytes));
             out.extend_from_slice(&frame);
             return;
         }
         let parsed = || (*value.unwrap_or_else(parse_now)).clone();
-        let object = self
-            .view
-            .object(&self.resource, &bytes, parsed, !self.headers_sent);
-        self.headers_sent = true;
+        let object = self.view.object(&self.resource, &bytes, parsed, self.columns);
+        self.columns = Columns::Omitted;
         self.frame(out, kind, &object);
     }
 
     /// Builds a bookmark at this watcher's position.
-    pub(super) fn bookmark(&self, revision: Revision, initial_end: bool) -> Bytes {
-        let object = self.view.bookmark(&self.resource, revision, initial_end);
+    pub(super) fn bookmark(&self, revision: Revision, kind: Bookmark) -> Bytes {
+        let object = self.view.bookmark(&self.resource, revision, kind);
         frame(self.protobuf, "BOOKMARK", object.to_string().as_bytes())
     }
 

@@ -23,14 +23,14 @@ const FLUSH: &[u8] = &[0, 0, 0, 0xff, 0xff];
 /// The empty final block.
 const LAST: &[u8] = &[3, 0];
 
-/// Compresses parts. It is shared, because its state takes some 200 kB.
+/// Compresses parts. All watches share one compressor, because its state takes some 200 kB.
 pub(super) struct Compressor(DeflateEncoder<Vec<u8>>);
 
 /// A segment of a stream.
 #[derive(Clone)]
 pub(super) struct Part {
     pub(super) bytes: Bytes,
-    /// The checksum of its content, if it is compressed.
+    /// The checksum of the part's content, if it is compressed.
     check: Arc<Crc>,
 }
 
@@ -73,7 +73,7 @@ impl Compressor {
         self.0.write_all(plain)?;
         self.0.flush()?;
         let length = self.0.get_ref().len();
-        // The encoder terminates its stream on a reset, but ours continues.
+        // The encoder terminates its stream on a reset. The truncation removes that end, because the watcher's stream continues.
         let mut bytes = self.0.reset(Vec::with_capacity(length))?;
         bytes.truncate(length);
         Ok(bytes)
@@ -100,11 +100,11 @@ impl Stream {
     }
 
     fn begin(&mut self, bytes: Bytes) -> Bytes {
-        if std::mem::replace(&mut self.begun, true) {
-            bytes
-        } else {
-            [HEADER, &bytes].concat().into()
+        if self.begun {
+            return bytes;
         }
+        self.begun = true;
+        [HEADER, &bytes].concat().into()
     }
 }
 

@@ -12,7 +12,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, future::BoxFuture};
 use skiff_resources::Resource;
-use skiff_store::{Entry, Range, Revision};
+use skiff_store::{Entry, Revision};
 use tokio::{
     task::{coop::consume_budget, yield_now},
     time::{Instant, Sleep, sleep_until},
@@ -31,13 +31,11 @@ use crate::{
     selector::Selector,
     status::Status,
     storage::{Storage, is_secret, narrowed, reserve_copies, selected_node},
-    table::View,
+    table::{Bookmark, View},
 };
 
 /// The interval between bookmarks. Kubernetes: a minute.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// A watch without a timeout ends after one to two of these, so that clients spread. Kubernetes: 30 minutes.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The approximate chunk size: two TLS records, so that a slow client pins little memory.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The chunk size before compression, which shrinks it to a tenth.
@@ -63,7 +61,7 @@ pub(crate) struct Request {
 
 /// A started watch.
 pub(crate) struct Started<S> {
-    /// Its frames, in chunks.
+    /// The watch's frames, in chunks.
     pub(crate) pieces: S,
     /// Whether the chunks are compressed with gzip.
     pub(crate) gzip: bool,
@@ -72,7 +70,7 @@ pub(crate) struct Started<S> {
 struct Running {
     shared: Arc<Shared>,
     form: Form,
-    /// The watchers with identical frames.
+    /// The feed, which this watcher shares with those that get identical frames.
     feed: Option<Arc<Feed>>,
     /// The gzip stream, if the chunks are compressed.
     compressed: Option<gzip::Stream>,
@@ -123,10 +121,7 @@ pub(crate) async fn start(
     let after = if send_all {
         let page = match &node {
             Some(node) => storage.store().indexed(&prefix, node),
-            None => storage.store().range(&Range {
-                prefix: prefix.clone(),
-                ..Range::default()
-            })?,
+            None => storage.scan(prefix.clone())?,
         };
         initial = page.entries;
         if resource.custom.is_some() {
@@ -143,13 +138,15 @@ pub(crate) async fn start(
     };
     let timeout = match options.timeout_seconds {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
-        _ => DEFAULT_TIMEOUT.mul_f64(1.0 + rand::random::<f64>()),
+        _ => crate::response::stream_lifetime(),
     };
     let is_one_object = prefix != crate::storage::prefix(resource, &namespace);
     let is_whole = selector.is_empty() && namespace.is_empty();
-    let filter = (view.redacted && is_whole)
-        .then(|| crate::redact::filter(resource))
-        .flatten();
+    let filter = if view.redacted && is_whole {
+        crate::redact::filter(resource)
+    } else {
+        None
+    };
     let form = Form::new(
         storage.clone(),
         shared.clone(),
@@ -160,7 +157,7 @@ pub(crate) async fn start(
     );
     let feed = form.feed(&prefix, &options);
     let feed = feed.map(|key| shared.join(key));
-    // The compressed length could leak secret content.
+    // Secrets are not compressed, because the compressed length could leak their content.
     let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_compressed);
     let watch = match (&node, filter) {
         (Some(node), _) => storage.store().watch_indexed(&prefix, node, after),
@@ -243,7 +240,7 @@ impl Running {
                     self.ended = true;
                     return None;
                 }
-                // Polled first, because an endless flow of changes would starve it.
+                // The alarm is polled before the changes, because an endless flow of them would starve it.
                 () = &mut self.alarm => {
                     let bookmark = self.alarmed()?;
                     return Some(self.own(bookmark));
@@ -295,7 +292,7 @@ impl Running {
         if self.initial.is_none()
             && let Some(revision) = self.initial_end.take()
         {
-            out.extend_from_slice(&self.form.bookmark(revision, true));
+            out.extend_from_slice(&self.form.bookmark(revision, Bookmark::InitialEventsEnd));
         }
         (!out.is_empty()).then(|| out.freeze())
     }
@@ -376,7 +373,7 @@ impl Running {
         self.next_bookmark = now + BOOKMARK_INTERVAL;
         self.set_alarm();
         let progress = self.watch.as_ref().map_or(0, skiff_store::Watch::progress);
-        Some(self.form.bookmark(progress, false))
+        Some(self.form.bookmark(progress, Bookmark::Progress))
     }
 
     fn set_alarm(&mut self) {

@@ -21,8 +21,8 @@ use skiff_store::Revision;
 
 use super::gzip::{Compressor, Part};
 
-/// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second that is a quarter of a second
-/// and about seven seconds. A watcher that lags further builds its own.
+/// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second, that holds a quarter of a second
+/// of plain spans and about seven seconds of compressed ones. A watcher that lags further builds its own.
 const SPANS: usize = 1 << 20;
 /// The cache size for protobuf frames, which several feeds may need for one change.
 const FRAMES: usize = 256 << 10;
@@ -72,7 +72,7 @@ pub(crate) struct Shared {
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     next_feed: AtomicU64,
     plain: Spans,
-    /// Separate from the plain spans, which are ten times as large and far cheaper to rebuild.
+    /// The compressed spans. They have their own cache, because plain spans are ten times as large and far cheaper to rebuild.
     compressed: Spans,
     frames: Mutex<Recent<FrameKey, Bytes>>,
     compressor: Mutex<Compressor>,
@@ -147,7 +147,7 @@ impl Shared {
         if let Some(known) = self.frames.lock().get(&key) {
             return known;
         }
-        // Built outside the lock: two threads may duplicate the work, but others do not wait.
+        // The frame is built outside the lock: two threads may duplicate the work, but others do not wait.
         let frame = make();
         self.frames.lock().put(key, frame.clone(), frame.len());
         frame

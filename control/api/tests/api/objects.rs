@@ -112,7 +112,7 @@ async fn a_watch_sees_every_change_in_order() -> anyhow::Result<()> {
         .map(|(_, v)| v.as_str().unwrap().parse().unwrap())
         .collect();
     assert!(versions.is_sorted_by(|a, b| a < b), "{versions:?}");
-    // A watch with a label selector sees it added, and deleted when the label is removed.
+    // A watch with a label selector sees the object added, and deleted when the label is removed.
     assert_eq!(labelled.next().await?.unwrap()["type"], "ADDED");
     let left = labelled.next().await?.unwrap();
     assert_eq!(left["type"], "DELETED");

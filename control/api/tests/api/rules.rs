@@ -51,8 +51,7 @@ async fn limit_ranges_fill_in_defaults_and_refuse_what_lies_outside() -> anyhow:
     Ok(())
 }
 
-/// `extractResourceName` and `AdmissionToValidateObjectFunc` in Kubernetes: names are generated between mutating and
-/// validating admission.
+/// Kubernetes generates names between mutating and validating admission. Source: `extractResourceName` and `AdmissionToValidateObjectFunc`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_names_the_prefix_of_a_name_until_the_name_is_made() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

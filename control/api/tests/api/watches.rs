@@ -50,7 +50,7 @@ fn expected(form: usize, first: usize) -> Vec<(String, usize)> {
     let selected = |number: usize| number / 2 % 2 == 1;
     let see = |number: usize| match form {
         1 if selected(number) => Some(("ADDED".to_owned(), number)),
-        // The last state that matched the selector.
+        // The deletion shows the last state that matched the selector.
         1 if number >= 2 => Some(("DELETED".to_owned(), number - 2)),
         1 => None,
         _ => Some(("MODIFIED".to_owned(), number)),
@@ -168,7 +168,7 @@ async fn a_follower_is_told_of_what_it_wants_until_it_is_so_no_more() -> anyhow:
     }
     client.delete(&format!("{MAPS}/m1"), &json!({})).await?;
     assert_eq!(next().await, ["applied 2", "applied 4", "applied 1", "deleted 5"]);
-    // Any number of changes.
+    // A follower receives any number of changes.
     for number in 1..=CHANGES {
         change(&client, 2 * number).await?;
     }
@@ -217,7 +217,7 @@ async fn many_who_take_gzip_get_it_and_each_sees_every_change() -> anyhow::Resul
     Ok(())
 }
 
-/// The compressed length would leak the content.
+/// The compressed length of a watch would leak the content of its Secrets.
 #[tokio::test]
 async fn secrets_are_not_compressed_however_many_watch_them() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

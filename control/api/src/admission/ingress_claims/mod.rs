@@ -1,7 +1,8 @@
 //! Ranks the new claims of an Ingress behind those that other namespaces already have on the same hosts.
 //!
-//! `skiff_protocol::ingress::claims` describes the record. An Ingress that competes with none gets no annotation, and no clock is
-//! involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
+//! A claim is a host, path, default backend or default certificate that an Ingress asks for. Its rank is a time, and the earliest rank
+//! wins. The record is the annotation that holds the ranks (`skiff_protocol::ingress::claims`). An Ingress without a rival gets no record,
+//! and no clock is involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
 
 mod routes;
 mod size;
@@ -23,7 +24,7 @@ use skiff_resources::{
     kinds::ingress::{CLASS_ANNOTATION, class_name},
     value::{has, list, text},
 };
-use skiff_store::{Range, Revision};
+use skiff_store::Revision;
 
 pub(super) use self::routes::warnings as route_warnings;
 use super::{
@@ -35,7 +36,7 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// The admission plugin.
+/// The admission plugin that ranks claims.
 #[derive(Default)]
 pub(super) struct IngressClaims {
     /// The stored Ingresses by key, as of the last write that claimed something.
@@ -95,12 +96,9 @@ impl IngressClaims {
         Ok(())
     }
 
-    /// Returns the Ingresses of all other namespaces. Only those that have changed are parsed.
+    /// Returns the Ingresses of all other namespaces. Parses only the Ingresses that have changed since the last call.
     fn holders_outside(&self, storage: &Storage, namespace: &str) -> Result<Vec<Arc<Holder>>, Status> {
-        let page = storage.store().range(&Range {
-            prefix: skiff_store::key::prefix(GROUP, "ingresses", None),
-            ..Range::default()
-        })?;
+        let page = storage.scan(skiff_store::key::prefix(GROUP, "ingresses", None))?;
         let own = skiff_store::key::prefix(GROUP, "ingresses", Some(namespace));
         let mut holders = self.holders.lock();
         let mut known = std::mem::take(&mut *holders);
@@ -109,14 +107,12 @@ impl IngressClaims {
             let current = known.remove(&entry.key);
             let mut current = current.filter(|(revision, _)| *revision == entry.mod_revision);
             if !entry.key.starts_with(&own) {
-                // No node receives an unreadable Ingress.
-                let parse = || {
-                    Some((
-                        entry.mod_revision,
-                        Arc::new(Holder::of(&*storage.parse(&entry).ok()?)),
-                    ))
-                };
-                current = current.or_else(parse);
+                // An unreadable Ingress is no rival, because no node receives it.
+                if current.is_none()
+                    && let Ok(ingress) = storage.parse(&entry)
+                {
+                    current = Some((entry.mod_revision, Arc::new(Holder::of(&ingress))));
+                }
                 rivals.extend(current.as_ref().map(|(_, holder)| Arc::clone(holder)));
             }
             holders.extend(current.map(|current| (entry.key, current)));
@@ -171,9 +167,10 @@ fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> 
     Ok(())
 }
 
-/// Returns those of the `new` claims that overlap a claim of `rivals`, each with a rank behind all that it overlaps.
+/// Returns the `new` claims that overlap a claim of `rivals`, each with a rank behind all claims that it overlaps.
 fn ranks_behind<'a>(rivals: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> HashMap<Claim<'a>, i64> {
-    // The highest rank of a rival: on each host, on the names directly under each domain, on anything, and on everything.
+    // These hold the highest rank of a rival on each host, on each wildcard, on the names directly under each domain, on any claim, and on
+    // the default certificate.
     let mut on_host: HashMap<&str, Option<i64>> = HashMap::new();
     let mut on_wildcard: HashMap<&str, Option<i64>> = HashMap::new();
     let mut under: HashMap<&str, Option<i64>> = HashMap::new();

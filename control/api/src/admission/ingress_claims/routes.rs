@@ -60,9 +60,7 @@ impl IngressClaims {
         attributes: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<(), Status> {
-        let Attributes {
-            storage, namespace, ..
-        } = *attributes;
+        let (storage, namespace) = (attributes.storage, attributes.namespace);
         let old = attributes.old.unwrap_or(&Value::Null);
         let [hosts, known] = [&*object, old].map(|route| hostnames(storage, namespace, route));
         let has_new_host = hosts.iter().any(|host| !known.contains(host));

@@ -3,14 +3,13 @@
 use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_resources::value::text;
-use skiff_store::Range;
 
 use super::{Attributes, GROUP};
 use crate::status::Status;
 
-/// Every node holds every Ingress, also one that it does not serve. This is over 10,000 usual ones.
+/// The limit per namespace, enough for over 10,000 usual Ingresses. Every node holds every Ingress, even one that it does not serve.
 const MAX_NAMESPACE_BYTES: usize = 32 << 20;
-/// The bytes that a server admits between two counts. Beside other servers, a namespace can exceed its limit by this much for each.
+/// The bytes that a server admits between two counts. With several servers, a namespace can exceed its limit by this much per server.
 const BYTES_PER_COUNT: usize = 256 << 10;
 
 /// The namespace that was counted last, and the bytes that it may still write without another count.
@@ -28,10 +27,11 @@ impl SizeLimit {
         if growth == 0 || self.spend(attributes.namespace, whole) {
             return Ok(());
         }
-        let stored = attributes.storage.store().range(&Range {
-            prefix: skiff_store::key::prefix(GROUP, "ingresses", Some(attributes.namespace)),
-            ..Range::default()
-        })?;
+        let stored = attributes.storage.scan(skiff_store::key::prefix(
+            GROUP,
+            "ingresses",
+            Some(attributes.namespace),
+        ))?;
         let used: usize = stored.entries.iter().map(|entry| entry.value.len()).sum();
         if used + growth > MAX_NAMESPACE_BYTES {
             let why = format!(
@@ -44,7 +44,7 @@ impl SizeLimit {
                 &why,
             ));
         }
-        // Half, because the store holds more of an object than admission sees.
+        // Only half of the remaining room is granted, because the store holds more of an object than admission sees.
         let room = MAX_NAMESPACE_BYTES.saturating_sub(used + whole) / 2;
         *self.0.lock() = (attributes.namespace.to_owned(), room.min(BYTES_PER_COUNT));
         Ok(())

@@ -161,9 +161,7 @@ async fn mutate(
     attributes: &Attributes<'_>,
     object: &mut Value,
 ) -> Result<Option<bool>, PolicyError> {
-    let Invocation {
-        resource, namespace, ..
-    } = invocation;
+    let (resource, namespace) = (&invocation.resource, &invocation.namespace);
     let mut request = review::mutating_request(attributes, resource, object).await?;
     let mut changed = None;
     for params in &invocation.params {

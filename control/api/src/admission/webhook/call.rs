@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use skiff_resources::value::{int, list, text};
 
-use super::Webhook;
+use super::{Phase, Webhook};
 use crate::{
     admission::{Attributes, review::MutationError},
     dialer::{Dialer, Limit},
@@ -25,10 +25,10 @@ const REASONS: [&str; 10] = [
     "Unauthorized",
 ];
 
-/// A warning becomes a header of the response. Kubernetes allows this much for all of them together.
+/// The limit on one warning, which becomes a header of the response. Kubernetes allows this much for all warnings together.
 const MAX_WARNING_BYTES: usize = 4096;
 
-/// Fits a patch that replaces an object of the largest size, which takes 4 MiB in base64.
+/// The limit on a webhook's response. It fits a patch that replaces an object of the largest size, which takes 4 MiB in base64.
 const MAX_RESPONSE: Limit = Limit::mebibytes(5).plus_request_times(2);
 
 /// Why a call did not admit the request.
@@ -62,7 +62,7 @@ pub(super) async fn call(
     dialer: &Dialer,
     attributes: &Attributes<'_>,
     request: Value,
-    mutating: bool,
+    phase: Phase,
 ) -> Result<Option<Value>, Failure> {
     let mut review = json!({"apiVersion": webhook.review_version, "kind": "AdmissionReview"});
     review["request"] = request;
@@ -76,7 +76,7 @@ pub(super) async fn call(
         )
         .await;
     let answer = answer.map_err(|why| Failure::Unanswered(format!("failed to call webhook: {why}")))?;
-    check(&review, &answer, mutating)
+    check(&review, &answer, phase)
         .map_err(|why| Failure::Unanswered(format!("received invalid webhook response: {why}")))?;
     let response = &answer["response"];
     let warnings = list(response, "warnings").iter().filter_map(Value::as_str);
@@ -88,7 +88,7 @@ pub(super) async fn call(
         return Err(Failure::Refused(denial(&webhook.name, &response["status"])));
     }
     let patch = text(response, "patch");
-    if patch.is_empty() || !mutating {
+    if patch.is_empty() || phase == Phase::Validating {
         return Ok(None);
     }
     let undecodable = |why: &dyn std::fmt::Display| {
@@ -118,7 +118,7 @@ fn apply(object: &Value, patch: &Value) -> Result<Value, MutationError> {
 }
 
 /// Checks that `answer` is a response to `review`. Version v1beta1 requires only that there is one.
-fn check(review: &Value, answer: &Value, mutating: bool) -> Result<(), InvalidResponse> {
+fn check(review: &Value, answer: &Value, phase: Phase) -> Result<(), InvalidResponse> {
     let response = &answer["response"];
     if !response.is_object() {
         return Err(InvalidResponse::Absent);
@@ -136,7 +136,7 @@ fn check(review: &Value, answer: &Value, mutating: bool) -> Result<(), InvalidRe
     }
     match (text(response, "patch"), text(response, "patchType")) {
         ("", _) => Ok(()),
-        _ if !mutating => Err(InvalidResponse::UnexpectedPatch),
+        _ if phase == Phase::Validating => Err(InvalidResponse::UnexpectedPatch),
         (_, "JSONPatch") => Ok(()),
         (_, "") => Err(InvalidResponse::NoPatchType),
         (_, other) => Err(InvalidResponse::PatchType(other.into())),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use skiff_resources::value::{int, list, text};
 
 use super::{
-    attributes::{Attributes, name_or_prefix},
+    attributes::Attributes,
     expression::{Conditions, Input},
     matching::Matcher,
     review,
@@ -21,6 +21,13 @@ use crate::{
 use call::Failure;
 
 const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The phase of admission in which a webhook is called.
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Mutating,
+    Validating,
+}
 
 /// One item of a configuration's `webhooks`.
 pub(super) struct Webhook {
@@ -62,18 +69,18 @@ impl Webhook {
         }
     }
 
-    /// Calls the webhook if it matches. Returns the mutated object if it is `mutating` and has changed anything.
+    /// Calls the webhook if it matches. Returns the mutated object if a mutating webhook has changed it.
     async fn admit(
         &self,
         dialer: &Dialer,
         attributes: &Attributes<'_>,
         object: &Value,
-        mutating: bool,
+        phase: Phase,
     ) -> Result<Option<Value>, Status> {
         let Some(matched) = self.matcher.matched(attributes, object)? else {
             return Ok(None);
         };
-        let request = if mutating {
+        let request = if phase == Phase::Mutating {
             review::mutating_request(attributes, &matched, object).await?
         } else {
             review::request(attributes, &matched, object).await?
@@ -86,16 +93,10 @@ impl Webhook {
         };
         match self.conditions.hold(input) {
             Ok(true) => {}
-            Err(why) if !self.fails_open => {
-                return Err(Status::forbidden(
-                    attributes.resource,
-                    name_or_prefix(object),
-                    &why.to_string(),
-                ));
-            }
+            Err(why) if !self.fails_open => return Err(attributes.forbidden(object, &why.to_string())),
             Ok(false) | Err(_) => return Ok(None),
         }
-        match call::call(self, dialer, attributes, request, mutating).await {
+        match call::call(self, dialer, attributes, request, phase).await {
             Ok(None) => Ok(None),
             Ok(Some(patched)) => match review::accept_mutation(attributes, &matched, object, patched).await {
                 Ok(mutated) => Ok(Some(mutated).filter(|mutated| mutated != object)),
@@ -150,7 +151,9 @@ impl Webhooks {
         let mut changed = false;
         for (index, webhook) in webhooks.iter().enumerate() {
             let is_reinvoked = webhook.reinvoke && webhook.matcher.matched(attributes, object)?.is_some();
-            if let Some(mutated) = Box::pin(webhook.admit(&self.dialer, attributes, object, true)).await? {
+            if let Some(mutated) =
+                Box::pin(webhook.admit(&self.dialer, attributes, object, Phase::Mutating)).await?
+            {
                 (*object, changed) = (mutated, true);
             }
             if is_reinvoked {
@@ -171,7 +174,7 @@ impl Webhooks {
         for (index, left) in passes.left {
             if left != *object
                 && let Some(mutated) =
-                    Box::pin(webhooks[index].admit(&self.dialer, attributes, object, true)).await?
+                    Box::pin(webhooks[index].admit(&self.dialer, attributes, object, Phase::Mutating)).await?
             {
                 *object = mutated;
             }
@@ -187,7 +190,7 @@ impl Webhooks {
     ) -> Result<(), Status> {
         let webhooks = self.mutating.get(attributes.storage)?;
         for webhook in webhooks.iter() {
-            Box::pin(webhook.admit(&self.dialer, attributes, object, true)).await?;
+            Box::pin(webhook.admit(&self.dialer, attributes, object, Phase::Mutating)).await?;
         }
         Ok(())
     }
@@ -197,7 +200,7 @@ impl Webhooks {
         let webhooks = self.validating.get(attributes.storage)?;
         let calls: Vec<_> = webhooks
             .iter()
-            .map(|webhook| webhook.admit(&self.dialer, attributes, object, false))
+            .map(|webhook| webhook.admit(&self.dialer, attributes, object, Phase::Validating))
             .collect();
         let verdicts = futures::future::join_all(calls).await;
         verdicts.into_iter().try_for_each(|verdict| verdict.map(drop))

@@ -12,6 +12,7 @@ use crate::{
     selector::Selector,
     status::Status,
     storage::meta,
+    table::Columns,
 };
 
 /// Answers a get or a list.
@@ -22,7 +23,7 @@ pub(super) fn answer(app: &App, call: &Call, resource: &Resource) -> Result<Resp
     let bytes = if call.info.verb == "get" {
         let found = components.into_iter().find(|found| meta::name(found) == name);
         let found = found.ok_or_else(|| Status::not_found(resource, name))?;
-        view.object(resource, &found.to_string().into(), || found, true)
+        view.object(resource, &found.to_string().into(), || found, Columns::Defined)
     } else {
         let options = ListOptions::from_query(&call.query, false)?;
         let selector = Selector::parse(&options.label_selector, &options.field_selector, resource)?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Response, header};
 use serde_json::Value;
 use skiff_formats::json::{list, text};
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::Resource;
 
 use crate::{
     audit,
@@ -17,13 +17,13 @@ use crate::{
         Call, RequestInfo,
         accept::{self, Accepted, Offer},
         body::{self, Syntax},
-        protobuf,
+        header_text, protobuf,
         query::{FieldValidation, Query, dry_run, dry_run_of},
     },
     response::{Answer, Body},
     status::Status,
     storage::{Storage, is_secret},
-    table::{Include, View},
+    table::{Columns, Include, View},
 };
 
 const DELETE_OPTIONS: &str = "DeleteOptions";
@@ -47,12 +47,8 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
         _ => "CreateOptions",
     };
     let manager = call.query.get("fieldManager").unwrap_or_default();
-    field_manager(manager).map_err(|error| Status::invalid_kind("meta.k8s.io", options, "", &[error]))?;
-    let agent = call
-        .request
-        .headers()
-        .get(header::USER_AGENT)
-        .and_then(|v| v.to_str().ok());
+    check_field_manager(manager, options)?;
+    let agent = header_text(call.request.headers(), header::USER_AGENT);
     Ok(RequestContext {
         field_manager: manager.to_owned(),
         dry_run: dry_run(&call.query, options)?,
@@ -64,14 +60,8 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
 }
 
 /// Checks that the name of a field manager is short and printable.
-fn field_manager(name: &str) -> Result<(), FieldError> {
-    let error = |reason, message| {
-        Err(FieldError {
-            reason,
-            field: "fieldManager".into(),
-            message,
-        })
-    };
+fn check_field_manager(name: &str, options: &str) -> Result<(), Status> {
+    let error = |reason, message| Err(Status::invalid_option(options, reason, "fieldManager", message));
     if name.len() > MANAGER_MAX {
         let message = format!("Too long: may not be more than {MANAGER_MAX} bytes");
         return error("FieldValueTooLong", message);
@@ -110,7 +100,7 @@ pub(super) fn written(call_parts: &Parts, resource: &Resource, written: Written)
     let value = written.value;
     let bytes = call_parts
         .view
-        .object(resource, &written.bytes, || (*value).clone(), true);
+        .object(resource, &written.bytes, || (*value).clone(), Columns::Defined);
     let mut answer = Answer::new(code, bytes, call_parts.accepted);
     answer.warnings = written.warnings;
     answer.into_response(&call_parts.headers, &call_parts.query)
@@ -126,6 +116,13 @@ pub(super) struct Parts {
     _reservation: Reservation,
 }
 
+impl Parts {
+    /// Responds with an object in the accepted format.
+    pub(super) fn respond_with(&self, code: u16, object: &Value) -> Response<Body> {
+        Answer::new(code, object.to_string(), self.accepted).into_response(&self.headers, &self.query)
+    }
+}
+
 /// Waits for the memory of the stored objects that a request changes. A small patch parses all of a large object.
 pub(super) async fn reserve_stored(
     storage: &Storage,
@@ -136,7 +133,7 @@ pub(super) async fn reserve_stored(
         return Ok(Reservation::default());
     }
     if call.info.verb == "deletecollection" {
-        // Its objects are not known yet, so two run at a time.
+        // The objects of a collection are not known yet, so it reserves half of the pool, and two such deletes run at a time.
         let mut reservation = call.budget.reservation(Pool::Objects);
         Box::pin(reservation.reserve(POOL_BYTES / 2)).await?;
         return Ok(reservation);

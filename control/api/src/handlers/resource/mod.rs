@@ -47,7 +47,7 @@ async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Resul
         return Err(Status::no_such_path());
     }
     if !info.subresource.is_empty() {
-        // Boxed, because every request's future is as large as its largest branch.
+        // The future is boxed, because every request's future is as large as its largest branch.
         return Box::pin(subresource(app, call, resource)).await;
     }
     if !resource.verbs.contains(&info.verb) {

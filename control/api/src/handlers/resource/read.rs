@@ -23,6 +23,7 @@ use crate::{
     response::{self, Answer, Body},
     status::Status,
     storage::unreadable,
+    table::Columns,
     watch,
 };
 
@@ -34,7 +35,7 @@ pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Re
     if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
         view.redacted = value()["spec"]["nodeName"] != node;
     }
-    let bytes = view.object(resource, &object.bytes, value, true);
+    let bytes = view.object(resource, &object.bytes, value, Columns::Defined);
     let mut answer = Answer::new(200, bytes, accepted);
     answer.warnings = stale(app, at_least);
     Ok(answer.into_response(call.request.headers(), &call.query))
@@ -164,15 +165,16 @@ pub(super) async fn watch(
         let budget = call.budget;
         let events = watch.pieces.scan((), move |(), piece| {
             let mut reservation = Reservation::default();
-            let fits = piece.len() < backlog::STREAM_ALLOWANCE || {
+            if piece.len() >= backlog::STREAM_ALLOWANCE {
                 reservation = budget.reservation(Pool::Streams);
-                reservation.try_reserve(piece.len()).is_ok()
-            };
-            std::future::ready(fits.then(|| {
-                stream::iter(watch_events(piece, protobuf)).inspect(move |_| {
-                    let _moved_in = &reservation;
-                })
-            }))
+                if reservation.try_reserve(piece.len()).is_err() {
+                    return std::future::ready(None);
+                }
+            }
+            let events = stream::iter(watch_events(piece, protobuf)).inspect(move |_| {
+                let _moved_in = &reservation;
+            });
+            std::future::ready(Some(events))
         });
         let events = events.flatten();
         // An upgraded connection no longer ends with its certificate by itself.

@@ -16,7 +16,7 @@ use crate::{
     handlers::{review, stream},
     registry::{self, Binding, DeleteOptions},
     request::Call,
-    response::{Answer, Body},
+    response::Body,
     status::{Status, success},
 };
 
@@ -71,7 +71,7 @@ async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
             app.registry.patch_scale(&ctx, &target, &patch).await?
         }
     };
-    Ok(Answer::new(200, scale.to_string(), parts.accepted).into_response(&parts.headers, &parts.query))
+    Ok(parts.respond_with(200, &scale))
 }
 
 pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -114,8 +114,7 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
         node: node.to_owned(),
     };
     app.registry.bind(&ctx, &binding, &object).await?;
-    Ok(Answer::new(201, success(201, None).to_string(), parts.accepted)
-        .into_response(&parts.headers, &parts.query))
+    Ok(parts.respond_with(201, &success(201, None)))
 }
 
 async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -148,8 +147,7 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         .admit_payload(&ctx, &target, operation, &mut object, None)
         .await?;
     app.registry.evict(&ctx, &target, &options).await?;
-    Ok(Answer::new(201, success(201, None).to_string(), parts.accepted)
-        .into_response(&parts.headers, &parts.query))
+    Ok(parts.respond_with(201, &success(201, None)))
 }
 
 async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -163,5 +161,5 @@ async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         .admit_payload(&ctx, &target, operation, &mut object, None)
         .await?;
     let value = review::token::request(&app.registry, &ctx.user, &target, object)?;
-    Ok(Answer::new(201, value.to_string(), parts.accepted).into_response(&parts.headers, &parts.query))
+    Ok(parts.respond_with(201, &value))
 }

@@ -88,7 +88,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     let (options, dry) = delete_options(&ctx, &parts, &bytes)?;
     ctx.dry_run |= dry;
     let deleted = app.registry.delete(&ctx, &target, &options).await?;
-    // As in Kubernetes, only for clients that use the legacy option.
+    // As in Kubernetes, only clients that use the legacy option `orphanDependents` get a 202.
     let code = if options.asks_dependents_deleted && !deleted.gone {
         202
     } else {
@@ -138,6 +138,5 @@ pub(super) async fn review_answer(
     let (parts, bytes) = split(call, resource).await?;
     let object = parse(&ctx, resource, &parts, &bytes)?;
     let value = review::answer(app, &ctx, resource, &namespace, object).await?;
-    let answer = Answer::new(201, value.to_string(), parts.accepted);
-    Ok(answer.into_response(&parts.headers, &parts.query))
+    Ok(parts.respond_with(201, &value))
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use skiff_auth::{Attributes, Decision, User};
 use skiff_resources::Resource;
 
+use self::token::strings;
 use crate::{
     app::App,
     registry::{RequestContext, identity, managed, meta},
@@ -67,13 +68,6 @@ pub(crate) async fn answer(
 
 /// The user a SubjectAccessReview asks about.
 fn subject(spec: &Value) -> User {
-    let strings = |v: &Value| -> Vec<String> {
-        v.as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|g| g.as_str().map(str::to_owned))
-            .collect()
-    };
     User {
         name: meta::text(spec, "user").to_owned(),
         uid: meta::text(spec, "uid").to_owned(),

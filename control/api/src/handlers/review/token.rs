@@ -19,13 +19,9 @@ const MOUNTED: i64 = 3607;
 /// For programs that read their token only once. It still ends with its pod.
 const EXTENDED: i64 = 365 * 24 * 3600;
 
-fn strings(value: &Value) -> Vec<String> {
-    value
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|v| v.as_str().map(str::to_owned))
-        .collect()
+pub(super) fn strings(value: &Value) -> Vec<String> {
+    let items = value.as_array().into_iter().flatten();
+    items.filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
 /// The status of a TokenReview.
@@ -139,8 +135,8 @@ pub(crate) fn request(
     Ok(object)
 }
 
-/// A node gets a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node (Kubernetes,
-/// `ServiceAccountNodeAudienceRestriction`).
+/// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node
+/// (Kubernetes, `ServiceAccountNodeAudienceRestriction`).
 fn check_audiences(
     registry: &Registry,
     user: &User,

@@ -54,7 +54,7 @@ pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result
         ));
     }
     // The other server could resolve these to a path that was not authorized.
-    if percent_decode(&call.info.path, false)
+    if percent_decode(&call.info.path)
         .split('/')
         .any(|segment| matches!(segment, "." | ".."))
     {

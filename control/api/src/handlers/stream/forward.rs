@@ -56,30 +56,19 @@ pub(super) async fn send(
     call: Call,
     path: &str,
 ) -> Result<Response<Body>, Status> {
-    let stream = match (&*call.info.namespace, call.user.node()) {
-        ("", None) => app.dialer.node(node).await?,
-        ("", Some(_)) if path.starts_with("/transfers/") => {
-            app.dialer
-                .node_for(node, &Holder::Transfers(call.user.name.clone()))
-                .await?
-        }
-        ("", Some(peer)) => app.dialer.node_for(node, &Holder::Peer(peer.to_owned())).await?,
-        (namespace, _) => {
-            app.dialer
-                .node_for(node, &Holder::Namespace(namespace.to_owned()))
-                .await?
-        }
+    let holder = match (&*call.info.namespace, call.user.node()) {
+        ("", None) => None,
+        ("", Some(_)) if path.starts_with("/transfers/") => Some(Holder::Transfers(call.user.name.clone())),
+        ("", Some(peer)) => Some(Holder::Peer(peer.to_owned())),
+        (namespace, _) => Some(Holder::Namespace(namespace.to_owned())),
+    };
+    let stream = match &holder {
+        Some(holder) => app.dialer.node_for(node, holder).await?,
+        None => app.dialer.node(node).await?,
     };
     let peer = format!("node \"{node}\"");
-    exchange(
-        app,
-        stream,
-        &peer,
-        HeaderValue::from_static("node"),
-        call.request,
-        path,
-    )
-    .await
+    let host = HeaderValue::from_static("node");
+    exchange(app, stream, &peer, host, call.request, path).await
 }
 
 /// Sends a request over a dedicated stream, under another path and host, and returns the response.
@@ -112,7 +101,10 @@ pub(super) async fn exchange(
         headers.insert(header::UPGRADE, upgrade.clone());
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     }
-    let ours = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
+    let mut ours = None;
+    if upgrade.is_some() {
+        ours = Some(hyper::upgrade::on(&mut request));
+    }
     let revoked = Revocation::wait(request.extensions_mut().remove());
     let (head, body) = request.into_parts();
     let mut onward = Request::new(Body::Incoming(body.incoming));
@@ -220,9 +212,9 @@ mod tests {
         let (listening, mut speaking) = tokio::io::split(node);
         speaking.write_all(&[b'x'; 500]).await.unwrap();
         speaking.shutdown().await.unwrap();
-        // Drop both halves, so that writes to the node fail.
+        // Dropping both halves makes writes to the node fail.
         drop((listening, speaking));
-        // More than the relay buffers unless it keeps reading.
+        // The client writes more than the relay can buffer unless it keeps reading.
         let typing = client.write_all(&[b'y'; 100_000]);
         tokio::time::timeout(RESPONSE_TIMEOUT, typing)
             .await

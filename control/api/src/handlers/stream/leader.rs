@@ -19,7 +19,7 @@ use crate::{
     status::Status,
 };
 
-/// For the head of the response, which may wait in the leader's queues.
+/// The timeout for the head of the leader's response, which may wait in the leader's queues.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The facts of a client's connection that the leader needs.

@@ -13,7 +13,7 @@ use regex::bytes::{Captures, Regex};
 
 use crate::response::Body;
 
-/// Attributes that start later in a tag are not rewritten.
+/// The most bytes of a tag that are held back. Attributes that start later in the tag are not rewritten.
 const MAX_TAG: usize = 16 << 10;
 /// Output is passed on once it is this long.
 const CHUNK: usize = 32 << 10;
@@ -42,7 +42,7 @@ const URL_ATTRIBUTES: [&str; 12] = [
 pub(super) struct Links {
     /// The path of the proxy subresource, as the client sent it.
     prefix: String,
-    /// The same without the characters that would end an attribute.
+    /// `prefix` with the characters that would end an attribute percent-encoded.
     escaped_prefix: String,
     /// The `Host` that the backend was sent.
     host: String,
@@ -93,15 +93,16 @@ impl Links {
         let rewritten = ATTRIBUTE.replace_all(tag, |found: &Captures<'_>| {
             let (quote, value) =
                 found[3].split_at(usize::from(matches!(found[3].first(), Some(b'"' | b'\''))));
-            let url = URL_ATTRIBUTES
-                .iter()
-                .position(|name| found[1].eq_ignore_ascii_case(name.as_bytes()))
-                .filter(|index| !std::mem::replace(&mut is_seen[*index], true))
-                .and_then(|_| self.url(value));
-            match url {
-                Some(url) => [&found[1], &found[2], quote, &url].concat(),
-                None => found[0].to_vec(),
+            let is_named = |name: &&str| found[1].eq_ignore_ascii_case(name.as_bytes());
+            if let Some(index) = URL_ATTRIBUTES.iter().position(is_named)
+                && !is_seen[index]
+            {
+                is_seen[index] = true;
+                if let Some(url) = self.url(value) {
+                    return [&found[1], &found[2], quote, &url].concat();
+                }
             }
+            found[0].to_vec()
         });
         rewritten.into_owned()
     }
@@ -135,7 +136,7 @@ enum State {
         expects_value: bool,
         is_script: bool,
     },
-    /// In a comment or script, of whose `end` the last `matched` bytes are the start.
+    /// Inside a comment or script. The last `matched` bytes of the page are the start of `end`.
     Verbatim {
         end: &'static [u8],
         matched: usize,
@@ -222,7 +223,7 @@ impl Page {
             State::Verbatim { end, matched } => {
                 output.push(byte);
                 let byte = byte.to_ascii_lowercase();
-                // The longest start of `end` that the text now ends with.
+                // The new match is the longest start of `end` that the text ends with.
                 let continues = |kept: &usize| end[*kept] == byte && end[..matched].ends_with(&end[..*kept]);
                 let matched = (0..=matched).rev().find(continues).map_or(0, |kept| kept + 1);
                 self.state = match matched == end.len() {

@@ -16,8 +16,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{Method, Response};
 use http_body_util::BodyExt as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use skiff_auth::{Attributes, Decision};
+use skiff_auth::Attributes;
 use skiff_resources::{FieldError, Resource};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -31,10 +32,10 @@ use crate::{
     handlers::websocket::Handshake,
     registry::{Target, meta},
     request::Call,
+    request::header_text,
     request::query::{Query, percent_decode},
     response::Body,
     status::{Status, qualified},
-    storage::authz,
 };
 
 /// Requires a request to ask for an upgrade to `protocol`, in the version that this server speaks.
@@ -43,10 +44,7 @@ use crate::{
 /// 400, with both versions if the request names another.
 pub(crate) fn require_upgrade(headers: &http::HeaderMap, protocol: &str) -> Result<(), Status> {
     let needed = || format!("this path needs an upgrade to {protocol}");
-    match headers
-        .get(http::header::UPGRADE)
-        .and_then(|value| value.to_str().ok())
-    {
+    match header_text(headers, http::header::UPGRADE) {
         Some(asked) if asked.eq_ignore_ascii_case(protocol) => Ok(()),
         Some(asked) => Err(Status::bad_request(format!(
             "{}, not {asked}: run the same version of skiff on both ends",
@@ -82,7 +80,7 @@ pub(crate) async fn answer(
         let (_, node, _) = proxy::parts(&info.name)?;
         let row = app.registry.peek("", "nodes", "", node);
         row.ok_or_else(|| Status::not_found(resource, node))?;
-        let to = percent_decode(info.rest.split('/').next().unwrap_or_default(), false);
+        let to = percent_decode(info.rest.split('/').next().unwrap_or_default());
         if peer::KINDS.contains(&to.as_str())
             || skiff_protocol::sleep::ACTIVITY_PATH.strip_prefix('/') == Some(info.rest.as_str())
         {
@@ -221,10 +219,7 @@ fn check_may_create(app: &App, call: &Call) -> Result<(), Status> {
         verb: "create",
         ..call.info.attributes()
     };
-    match app.registry.authorize(&call.user, &what) {
-        Decision::Allow(_) => Ok(()),
-        Decision::NoOpinion(why) => Err(authz::refusal_for(&call.user, &what, &why)),
-    }
+    app.registry.require(&call.user, &what)
 }
 
 fn with_query(path: String, query: Option<&str>) -> String {
@@ -378,13 +373,12 @@ impl Parameters {
         }
         self.0.push_str(key);
         self.0.push('=');
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-                self.0.push(byte as char);
-            } else {
-                self.0.push_str(&format!("%{byte:02X}"));
-            }
-        }
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+            .remove(b'-')
+            .remove(b'_')
+            .remove(b'.')
+            .remove(b'~');
+        self.0.extend(utf8_percent_encode(value, ESCAPED));
     }
 
     fn after(self, path: String) -> String {

@@ -22,7 +22,7 @@ use crate::{
 const OWN_SEGMENTS: usize = 7;
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// Proxies the request.
+/// Forwards a request to the pod's port, and rewrites the links in the response.
 pub(super) async fn answer(
     app: &Arc<App>,
     call: Call,
@@ -57,7 +57,7 @@ pub(super) async fn answer(
         ))
         .await?
     } else {
-        Backend::of_pod(&object, port_of_pod(&object, port)?, false)?
+        Backend::of_pod(&object, port_of_pod(&object, port)?, resolve::PodAddress::Primary)?
     };
     let (host, port) = backend.address();
     let tls = (scheme == "https").then_some((host, &Trust::Anyone));

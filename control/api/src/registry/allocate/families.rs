@@ -18,7 +18,7 @@ fn other(family: &str) -> &'static str {
     if family == "IPv4" { "IPv6" } else { "IPv4" }
 }
 
-fn words<'v>(service: &'v Value, field: &str) -> Vec<&'v str> {
+pub(super) fn words<'v>(service: &'v Value, field: &str) -> Vec<&'v str> {
     let list = service["spec"][field].as_array();
     list.into_iter().flatten().filter_map(Value::as_str).collect()
 }
@@ -60,7 +60,7 @@ pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Res
     errors.extend(infer(is_dual, new));
     refuse(errors)?;
     if is_headless(new) && !has_selector(new) {
-        // Its endpoints are not managed here, so any families are accepted, even in a single-stack cluster.
+        // The endpoints of such a Service are not managed here, so any families are accepted, even in a single-stack cluster.
         complete(new, policy != SINGLE);
         return Ok(());
     }

@@ -13,10 +13,10 @@ use ipnet::IpNet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource};
-use skiff_store::{Compare, Op, Range, Txn};
+use skiff_store::{Compare, Op, Txn};
 
 use super::{Registry, Target, meta};
-use crate::status::Status;
+use crate::status::{Status, invalid_value};
 
 /// The addresses and ports that a write allocates and releases.
 #[derive(Debug, Default)]
@@ -30,11 +30,7 @@ impl Allocation {
     pub(super) fn into_txn(self, txn: &mut Txn) {
         for (key, owner) in self.taken {
             txn.compare.push(Compare::Absent(key.clone()));
-            let value = skiff_store::Value {
-                bytes: owner.into(),
-                revision_at: None,
-            };
-            txn.ops.push(Op::Put(key, value));
+            txn.ops.push(Op::Put(key, crate::storage::plain(owner)));
         }
         for key in self.released {
             txn.ops.push(Op::Delete(key, None));
@@ -92,15 +88,9 @@ fn addresses_of(service: &Value) -> Vec<String> {
     if kind_of(service) == "ExternalName" {
         return Vec::new();
     }
-    let spec = &service["spec"];
-    let mut addresses: Vec<&str> = spec["clusterIPs"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
+    let mut addresses = families::words(service, "clusterIPs");
     if addresses.is_empty() {
-        addresses.extend(spec["clusterIP"].as_str());
+        addresses.extend(service["spec"]["clusterIP"].as_str());
     }
     addresses
         .into_iter()
@@ -227,7 +217,7 @@ impl Registry {
                 .filter_map(|port| Some((port["port"].as_u64(), asked(port)?)))
                 .collect();
             for port in ports.iter_mut().filter(|port| asked(port).is_none()) {
-                // The protocols of one port share a node port. As in Kubernetes, only in a new Service.
+                // The protocols of one port share a node port. As in Kubernetes, that applies only to a new Service.
                 if let (None, Some(shared)) = (old, by_port.get(&port["port"].as_u64())) {
                     port["nodePort"] = json!(shared);
                     continue;
@@ -277,10 +267,7 @@ impl Registry {
             return Ok(());
         }
         let owner = format!("{}/{}", target.namespace, target.name);
-        let records = self.store().range(&Range {
-            prefix: Bytes::from_static(b"/allocations/"),
-            ..Range::default()
-        })?;
+        let records = self.scan(Bytes::from_static(b"/allocations/"))?;
         let held = records.entries.into_iter().filter(|record| record.value == owner);
         allocation.released.extend(held.map(|record| record.key));
         Ok(())
@@ -310,11 +297,7 @@ impl Registry {
             _ => return Ok(()),
         };
         let given = &service["spec"]["clusterIPs"];
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: "spec.clusterIPs".into(),
-            message: format!("Invalid value: {given}: {why}"),
-        };
+        let error = invalid_value("spec.clusterIPs", format!("{given}: {why}"));
         Err(Status::invalid(resource, meta::name(service), &[error]))
     }
 
@@ -326,7 +309,7 @@ impl Registry {
         let (first, last) = usable(range).into_inner();
         let reserved = ((last.saturating_sub(first) + 1) / 16).clamp(0, 256);
         let text = |ip: u128| match range {
-            // Lossless: the number came from an IPv4 address.
+            // The cast is lossless, because the number came from an IPv4 address.
             IpNet::V4(_) => Ipv4Addr::from(ip as u32).to_string(),
             IpNet::V6(_) => Ipv6Addr::from(ip).to_string(),
         };

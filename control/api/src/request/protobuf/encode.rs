@@ -16,7 +16,7 @@ pub(crate) fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     encode_with_items(object, std::iter::empty())
 }
 
-/// Like [`encode`] for a list whose `items` are given apart, so that only one of them has to be parsed at a time.
+/// Writes a list as [`encode`] does, but takes its `items` separately, so that only one of them has to be parsed at a time.
 pub(crate) fn encode_with_items(
     object: &Value,
     items: impl Iterator<Item = Result<Value, Error>>,

@@ -70,7 +70,7 @@ pub(crate) enum Error {
     /// It does not begin with `k8s\0`.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     Magic,
-    /// It is truncated, or is not valid protobuf for its type.
+    /// The body is truncated, or is not valid protobuf for its type.
     #[error("proto: malformed message")]
     Malformed,
     /// A recursive type is nested beyond what can be stored.

@@ -56,7 +56,7 @@ async fn a_seccomp_profile_path_must_stay_in_its_directory() -> anyhow::Result<(
         assert!(refused.json()["message"].as_str().unwrap().ends_with(reason));
     }
 
-    // One that an earlier release has stored can still be changed in other ways.
+    // A pod that an earlier release has stored with such a fault can still be changed in other ways.
     let mut stored = create(&admin, &pods, pod("fine.json")).await?;
     stored["metadata"]
         .as_object_mut()

@@ -88,7 +88,7 @@ async fn unread_lists_objects_and_watches_fill_only_their_own_pool() -> anyhow::
             let first = response.body_mut().frame().await.transpose()?;
             unread.push((response, first));
         }
-        // Thirty-two more may wait.
+        // Thirty-two more requests may wait, so the thirty-third is refused.
         let mut more: FuturesUnordered<_> = (0..33).map(|_| connection.get(path)).collect();
         let refused = more.next().await.unwrap()?;
         assert_eq!(refused.status(), 429, "{path}");

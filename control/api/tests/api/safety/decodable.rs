@@ -16,7 +16,7 @@ use crate::{
 };
 
 const SEED: u64 = 65;
-/// The writes to each kind, and again to its status.
+/// The number of writes to each kind, and again to its status.
 const WRITES: usize = 10;
 const SAMPLES: &str = include_str!("../../../../resources/src/tests/samples.json");
 
@@ -207,7 +207,7 @@ fn every_stored_kind_has_a_sample_and_a_decoder() {
     }
 }
 
-/// Validation takes no part, because it differs between releases. The server serves whatever passes `verify`.
+/// This test skips validation, because that differs between releases. The server serves whatever passes `verify`.
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_any_release_may_have_stored_decodes() -> Result<()> {
     let (cluster, admin) = cluster().await?;
@@ -293,7 +293,7 @@ async fn controllers_follow_a_service_whose_condition_has_no_time() -> Result<()
         .patch(&format!("{DEFAULT}/services/odd/status"), MERGE, &status)
         .await?
         .json();
-    // Kubernetes answers the same.
+    // Kubernetes also answers with a null `lastTransitionTime`.
     assert_eq!(
         stored["status"]["conditions"][0].get("lastTransitionTime"),
         Some(&Value::Null)

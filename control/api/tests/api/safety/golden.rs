@@ -96,7 +96,7 @@ async fn every_kind_is_served_as_it_was() -> anyhow::Result<()> {
         assert_eq!(answer.code, 200, "{path}: {:?}", answer.body);
         let [got, expected] = [&answer.body[..], &response[..]].map(without_revision);
         if path.starts_with("/apis/events.k8s.io/") {
-            // It is converted, and so encoded again.
+            // An event of this group is converted, and so encoded again.
             assert_eq!(got.parse::<Value>()?, expected.parse::<Value>()?);
         } else {
             assert_eq!(got, expected);

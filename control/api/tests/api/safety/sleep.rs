@@ -323,7 +323,7 @@ async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
             "denied",
         ),
         ("Egress", json!({"to": [app("other")]}), "10.42.0.0", "woken"),
-        // The pod without an address, or `skiff exec`.
+        // This address may be that of the pod without an address, or that of `skiff exec`.
         ("Egress", json!({}), "10.42.0.8", "woken"),
         ("Egress", json!({"to": [app("other")]}), "10.42.0.8", "hold"),
     ] {

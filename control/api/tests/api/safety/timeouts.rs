@@ -210,7 +210,7 @@ async fn a_burst_of_cancelled_requests_leaves_the_connection_open() -> anyhow::R
     const HEADERS: u8 = 1;
     const GOAWAY: u8 = 7;
     const LAST: u8 = 201;
-    // `GET https://x/` in HPACK, and a RST_STREAM with the code CANCEL.
+    // These closures build `GET https://x/` in HPACK, and a RST_STREAM with the code CANCEL.
     let request = |stream: u8| [0, 0, 6, HEADERS, 5, 0, 0, 0, stream, 0x82, 0x87, 0x84, 1, 1, b'x'];
     let cancel = |stream: u8| [0, 0, 4, 3, 0, 0, 0, 0, stream, 0, 0, 0, 8];
     let cluster = Cluster::start().await?;

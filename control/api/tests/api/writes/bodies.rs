@@ -241,7 +241,7 @@ async fn options_that_make_no_sense_are_refused_by_name() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Kubernetes omits them (`omitempty`), and scripts test whether a field is present.
+/// Kubernetes omits empty metadata (`omitempty`), and scripts test whether a field is present.
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_that_a_patch_empties_is_gone() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

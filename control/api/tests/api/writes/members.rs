@@ -78,7 +78,7 @@ impl Network {
     }
 
     pub(crate) fn hold(&self) {
-        // Discard earlier notifications.
+        // Earlier notifications are discarded.
         self.0.asks.notified().now_or_never();
         *self.0.held.lock() = Some(Vec::new());
     }
@@ -178,7 +178,7 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
         .await?;
     assert_eq!(done.code, 200, "{:?}", done.body);
 
-    // Nor is a delete of such an object.
+    // A delete of an object that the member has not seen yet is not refused either.
     network.hold();
     assert_eq!(other.post(&maps, &named("short", "")).await?.code, 201);
     assert_eq!(network.behind(client.delete(&short, &json!({}))).await?.code, 200);

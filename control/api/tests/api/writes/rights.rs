@@ -323,7 +323,7 @@ async fn a_role_is_relabelled_by_those_who_hold_it() -> anyhow::Result<()> {
         .post(&format!("{rbac}/clusterrolebindings"), &binding)
         .await?;
     assert_eq!(bound.code, 201, "{:?}", bound.body);
-    // Wait until the policy has caught up with the write.
+    // The loop waits until the policy has caught up with the write.
     while user.get(&format!("{rbac}/clusterroles/editor")).await?.code == 403 {
         tokio::task::yield_now().await;
     }
@@ -365,7 +365,7 @@ async fn nobody_gets_by_a_detour_what_no_role_allows() -> anyhow::Result<()> {
         .post(&format!("{rbac}/rolebindings"), &binding("b", "r"))
         .await?;
     assert_eq!(bound.code, 201, "{:?}", bound.body);
-    // Wait until the policy has caught up with the write.
+    // The loop waits until the policy has caught up with the write.
     while user.get(&format!("{DEFAULT}/services/none")).await?.code == 403 {
         tokio::task::yield_now().await;
     }
