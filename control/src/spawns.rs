@@ -25,7 +25,7 @@ const BARE_SPAWNS: [&str; 6] = [
 
 /// The most bare spawns in each file, named from `control/` or the root, by the reason for which they need no `Tasks`.
 const ALLOWED: &[(&str, usize)] = &[
-    // They serve one request or connection, whose other end sees them die.
+    // These tasks serve one request or connection, whose other end sees them die.
     ("api/src/dialer/mod.rs", 1),
     ("api/src/dialer/pool.rs", 1),
     ("api/src/dialer/port_forward.rs", 1),
@@ -41,17 +41,17 @@ const ALLOWED: &[(&str, usize)] = &[
     ("lib/formats/src/decode/undecodable.rs", 1),
     ("src/peers/dial.rs", 1),
     ("src/peers/mod.rs", 1),
-    // They are timers, or only host a runtime.
+    // These tasks are timers, or only host a runtime.
     ("api/src/connection/shards.rs", 2),
     ("api/src/usage/scrape.rs", 2),
     ("store/src/rounds.rs", 1),
-    // It logs its end, and starts again on demand.
+    // The endpoint hub logs its end, and starts again on demand.
     ("api/src/endpoints/hub.rs", 1),
-    // Their failure is reported to Raft's core, or closes the store.
+    // The failure of the driver's tasks is reported to Raft's core, or closes the store.
     ("raft/src/driver.rs", 3),
-    // Without it, files are freed at once.
+    // Without this thread, files are freed at once.
     ("raft/src/freeing.rs", 1),
-    // This is `Tasks` itself.
+    // This file implements `Tasks` itself.
     ("lib/tasks/src/lib.rs", 1),
 ];
 
