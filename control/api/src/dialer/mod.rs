@@ -5,7 +5,7 @@
 
 mod answer;
 mod ecdsa;
-mod get;
+mod json;
 mod lenient_eof;
 mod pool;
 mod port_forward;
@@ -13,10 +13,7 @@ pub(crate) mod resolve;
 mod shares;
 mod tls;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, Weak};
 
 use http::{HeaderValue, Request, Response, Uri, header};
 use hyper::body::Incoming;
@@ -26,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use answer::{AnswerError, Limit};
+pub(crate) use json::RequestError;
 use pool::Pool;
 pub(crate) use port_forward::Refusal;
 pub(crate) use resolve::Backend;
@@ -127,20 +125,17 @@ impl Dialer {
     /// # Errors
     /// 503 when the node is connected to none.
     pub(crate) async fn node(&self, node: &str) -> Result<BoxStream, Status> {
-        match (
-            self.tunnels.open(node).await,
-            self.members.as_ref().and_then(Weak::upgrade),
-        ) {
-            (Ok(stream), _) => Ok(stream),
+        let local = self.tunnels.open(node).await;
+        match (local, self.members.as_ref().and_then(Weak::upgrade)) {
             (Err(status), Some(members)) => members.open(node).await.ok_or(status),
-            (Err(status), None) => Err(status),
+            (local, _) => local,
         }
     }
 
-    /// As [`Self::node`], within `holder`'s share.
+    /// Opens a stream as [`Self::node`] does, within `holder`'s share.
     ///
     /// # Errors
-    /// Also 429 when the holder has used up its share of the node's tunnel.
+    /// The errors of [`Self::node`], and 429 when the holder has used up its share of the node's tunnel.
     pub(crate) async fn node_for(&self, node: &str, holder: &Holder) -> Result<BoxStream, Status> {
         let permit = self.shares.take(node, holder)?;
         Ok(Box::new(holding(self.node(node).await?, permit)))
@@ -163,12 +158,16 @@ impl Dialer {
         remote: &Remote,
     ) -> Result<(BoxStream, Refusal), Status> {
         let backend = resolve::remote(storage, remote)?;
-        self.connect_as(
-            &backend,
-            Some((&remote.host, &remote.trust)),
-            remote.identity.as_ref(),
-        )
-        .await
+        self.connect_remote(&backend, remote).await
+    }
+
+    async fn connect_remote(
+        &self,
+        backend: &Backend,
+        remote: &Remote,
+    ) -> Result<(BoxStream, Refusal), Status> {
+        let tls = Some((remote.host.as_str(), &remote.trust));
+        self.connect_as(backend, tls, remote.identity.as_ref()).await
     }
 
     async fn connect_as(
@@ -183,10 +182,10 @@ impl Dialer {
                 name,
                 node,
                 port,
-                prefers_ipv6,
+                address,
             } => {
                 let (stream, refusal) =
-                    port_forward::dial(self, node, (namespace, name), *port, *prefers_ipv6).await?;
+                    port_forward::dial(self, node, (namespace, name), *port, *address).await?;
                 (Box::new(stream), refusal)
             }
             Backend::Host { host, port } => {
@@ -244,13 +243,7 @@ impl Dialer {
                 }
             }
         }
-        let (stream, refusal) = self
-            .connect_as(
-                &backend,
-                Some((&remote.host, &remote.trust)),
-                remote.identity.as_ref(),
-            )
-            .await?;
+        let (stream, refusal) = self.connect_remote(&backend, remote).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(connection));
@@ -260,41 +253,6 @@ impl Dialer {
             .map_err(|error| refusal.or(failed(&error)))?;
         self.pool.keep(key, sender);
         Ok(response)
-    }
-
-    /// Posts a review to a webhook and parses its answer. The error is a sentence that names the URL.
-    pub(crate) async fn post_json(
-        &self,
-        storage: &Storage,
-        remote: &Remote,
-        body: &Value,
-        timeout: Duration,
-        limit: Limit,
-    ) -> Result<Value, String> {
-        let path = format!("{}?timeout={}s", remote.path, timeout.as_secs());
-        let exchange = async {
-            let body = body.to_string();
-            let limit = limit.for_request(body.as_bytes());
-            let request = Request::post(&path)
-                .header(header::CONTENT_TYPE, "application/json")
-                .header(header::ACCEPT, "application/json")
-                .body(Body::full(body));
-            let request = request.map_err(|error| error.to_string())?;
-            let response = self
-                .send(storage, remote, request)
-                .await
-                .map_err(|status| status.message)?;
-            let (head, body) = response.into_parts();
-            let body = limit.read(body).await.map_err(|error| error.to_string())?;
-            if !head.status.is_success() {
-                let text = String::from_utf8_lossy(&body[..body.len().min(512)]);
-                return Err(format!("the server answered {}: {}", head.status, text.trim()));
-            }
-            limit.parse(&body).map_err(|error| error.to_string())
-        };
-        let answer = tokio::time::timeout(timeout, exchange).await;
-        let answer = answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-        answer.map_err(|why| format!("Post \"https://{}{path}\": {why}", remote.authority()))
     }
 }
 

@@ -1,12 +1,12 @@
-//! The task that owns the index. It starts with the first subscription. If it falls behind the store's history or panics,
-//! it logs that and ends, and so do all streams. Their nodes open them again, which starts a new task.
+//! The task that owns the endpoint index. The task starts with the first subscription. If it falls behind the store's history or panics, it
+//! logs that and ends, and so do all streams. The nodes then open their streams again, which starts a new task.
 
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use skiff_protocol::endpoints::Subscription;
-use skiff_store::{Entry, Range, key::prefix};
+use skiff_store::{Entry, key::prefix};
 use tokio::{
     sync::{mpsc, oneshot},
     task::coop::consume_budget,
@@ -16,11 +16,14 @@ use tokio_util::sync::CancellationToken;
 use super::index::{Inbox, Index, StreamId};
 use crate::storage::Storage;
 
-/// Sends commands to the task that maintains the endpoint index.
-#[derive(Default)]
-pub(crate) struct Hub(Mutex<Option<Commands>>);
+/// The endpoint service. Sends commands to the task that maintains the endpoint index.
+pub(crate) struct Hub {
+    pub(super) storage: Storage,
+    stop: CancellationToken,
+    commands: Mutex<Option<Commands>>,
+}
 
-/// Each open request has one command at most.
+/// The channel to the task. It can be unbounded, because each open request has one command at most.
 type Commands = mpsc::UnboundedSender<Command>;
 
 enum Command {
@@ -41,23 +44,26 @@ impl Drop for Subscriber {
 }
 
 impl Hub {
-    /// The first batch reflects everything that the store had applied at the call. Returns `None` if the task ends meanwhile.
-    pub(super) async fn subscribe(
-        &self,
-        storage: &Storage,
-        stop: &CancellationToken,
-        node: &str,
-        subscription: Subscription,
-    ) -> Option<Subscriber> {
+    pub(crate) fn new(storage: Storage, stop: CancellationToken) -> Self {
+        Self {
+            storage,
+            stop,
+            commands: Mutex::default(),
+        }
+    }
+
+    /// Adds a stream, whose first batch reflects everything that the store had applied at the call. Returns `None` if the task ends
+    /// meanwhile.
+    pub(super) async fn subscribe(&self, node: &str, subscription: Subscription) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();
-            let task = log_end(run(storage.clone(), sender.clone(), commands));
-            tokio::spawn(stop.clone().run_until_cancelled_owned(task));
+            let task = log_end(run(self.storage.clone(), sender.clone(), commands));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(task));
             sender
         };
         let (reply, subscriber) = oneshot::channel();
         {
-            let mut hub = self.0.lock();
+            let mut hub = self.commands.lock();
             hub.take_if(|hub| hub.is_closed());
             hub.get_or_insert_with(start)
                 .send(Command::Join(node.to_owned(), subscription, reply))
@@ -84,10 +90,7 @@ async fn run(
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) -> Result<(), skiff_store::Error> {
     let prefix = prefix("discovery.k8s.io", "endpointslices", None);
-    let page = storage.store().range(&Range {
-        prefix: prefix.clone(),
-        ..Range::default()
-    })?;
+    let page = storage.scan(prefix.clone())?;
     let mut watch = storage.store().watch(&prefix, page.revision)?;
     let json = |entry: &Entry| storage.codec().plain(entry, entry.mod_revision).ok();
     let mut index = Index::default();
@@ -103,10 +106,8 @@ async fn run(
         let now = storage.store().revision();
         while watch.progress() < now {
             for event in watch.read(usize::MAX)? {
-                index.set(
-                    &event.entry.key,
-                    Some(&event.entry).filter(|_| !event.deleted).and_then(json),
-                );
+                let slice = if event.deleted { None } else { json(&event.entry) };
+                index.set(&event.entry.key, slice);
                 consume_budget().await;
             }
         }

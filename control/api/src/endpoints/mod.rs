@@ -19,42 +19,32 @@ use tokio::time::timeout;
 
 pub(crate) use self::hub::Hub;
 use crate::{
-    app::App,
     request::{Call, body},
     response::{self, Body},
     status::Status,
 };
 
-/// A stream ends after one to two of these, as a watch does, and its client is authorized again.
-const LIFETIME: Duration = Duration::from_secs(1800);
-/// The wait for a quorum, after which old endpoints are better than none.
+/// The longest wait for a quorum. After it, old endpoints are better than none.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate chunk size, so that a slow client pins little memory.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Starts a stream.
-pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Status> {
+/// Answers a node's subscription with a stream of changes.
+pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Status> {
     let Some(node) = call.user.node() else {
-        return Err(Status::new(
-            403,
-            "Forbidden",
-            "only nodes may subscribe to endpoints",
-        ));
+        return Err(Status::denied("only nodes may subscribe to endpoints"));
     };
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
     }
     let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
-    let (store, barrier) = (app.registry.store().clone(), app.registry.fresh(None));
+    let (store, barrier) = (hub.storage.store().clone(), hub.storage.fresh(None));
     match subscription.revision {
         Some(seen) if seen <= store.revision() => _ = timeout(BARRIER_TIMEOUT, barrier).await,
         _ => barrier.await?,
     }
-    let subscriber = app
-        .endpoints
-        .subscribe(&app.registry, &app.stop, node, subscription)
-        .await;
+    let subscriber = hub.subscribe(node, subscription).await;
     let subscriber = subscriber.ok_or_else(|| Status::unavailable("the store cannot be watched"))?;
     let batches = stream::unfold(subscriber, async |mut subscriber| {
         let batch = timeout(HEARTBEAT, subscriber.inbox.next())
@@ -63,8 +53,8 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         Some((batch, subscriber))
     });
     let lines = batches.flat_map(move |batch| stream::iter(chunks(batch.into_iter(), store.revision())));
-    let end = tokio::time::sleep(LIFETIME.mul_f64(1.0 + rand::random::<f64>()));
-    Ok(response::stream(lines.take_until(end), "application/json", false))
+    let end = tokio::time::sleep(response::stream_lifetime());
+    Ok(response::json_lines(lines.take_until(end)))
 }
 
 /// Encodes a batch and its commit, without parsing the slices.

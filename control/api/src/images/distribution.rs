@@ -8,6 +8,7 @@ use serde_json::json;
 use skiff_protocol::image::{NODES_HEADER, OUTDATED_HEADER};
 
 use super::{
+    ImageService,
     catalog::{self, Name},
     copies,
     holders::{self, Link, MAX_TRIED},
@@ -15,7 +16,6 @@ use super::{
     route::{self, Operation},
 };
 use crate::{
-    app::App,
     budget,
     request::{Call, body},
     response::{self, Body},
@@ -27,70 +27,58 @@ const BLOB_TYPE: &str = "application/octet-stream";
 const DIGEST_HEADER: &str = "docker-content-digest";
 
 pub(super) async fn answer(
-    app: &App,
+    service: &ImageService,
     call: Call,
     repository: &str,
     operation: Operation,
 ) -> Result<Response<Body>, Status> {
     let user = budget::tenant(&call.user).to_owned();
     match operation {
-        Operation::Tags => tags(app, &call, repository).await,
+        Operation::Tags => tags(service, &call, repository).await,
         Operation::ReadManifest(name) => {
-            app.registry.fresh(None).await?;
-            let image = catalog::lookup(app.registry.store(), &name)?.and_then(|(_, image)| image);
+            service.storage.fresh(None).await?;
+            let image = catalog::lookup(service.storage.store(), &name)?.and_then(|(_, image)| image);
             let image = image.ok_or_else(|| remove::unknown(&name))?;
-            read(
-                app,
-                &call,
-                copies::holders_of(app, [&image]),
-                &image.digest,
-                &image.media_type,
-            )
-            .await
+            let holders = copies::holders_of(service, [&image]);
+            read(service, &call, holders, &image.digest, &image.media_type).await
         }
         Operation::PutManifest(name) => {
             let (head, manifest) = call.request.into_parts();
-            let image = push::put(
-                app,
-                &user,
-                &name,
-                body::read(manifest).await?,
-                body::media_type(&head.headers),
-            )
-            .await?;
+            let manifest = body::read(manifest).await?;
+            let image = push::put(service, &user, &name, manifest, body::media_type(&head.headers)).await?;
             let created = created(&call.info.path, "/manifests/", &image.digest)
-                .header(OUTDATED_HEADER, holders::count_outdated(app)?);
-            empty(created.header(NODES_HEADER, copies::available(app, &image).join(",")))
+                .header(OUTDATED_HEADER, holders::count_outdated(service)?);
+            empty(created.header(NODES_HEADER, copies::available(service, &image).join(",")))
         }
         Operation::DeleteManifest(name) => {
-            remove::name(app, &name).await?;
+            remove::name(service, &name).await?;
             empty(Response::builder().status(202))
         }
         Operation::ReadBlob(digest) => {
             // The best node also has the uploads that no manifest refers to yet.
-            let best = Link::to_best(app, &user).await?.node;
-            if let Ok(found) = read(app, &call, vec![best], &digest, BLOB_TYPE).await {
+            let best = Link::to_best(service, &user).await?.node;
+            if let Ok(found) = read(service, &call, vec![best], &digest, BLOB_TYPE).await {
                 return Ok(found);
             }
-            let images = catalog::images(app.registry.store())?;
+            let images = catalog::images(service.storage.store())?;
             let having = images
                 .iter()
                 .filter(|image| image.blobs.iter().any(|blob| blob.digest == digest));
-            read(app, &call, copies::holders_of(app, having), &digest, BLOB_TYPE).await
+            let holders = copies::holders_of(service, having);
+            read(service, &call, holders, &digest, BLOB_TYPE).await
         }
         Operation::StartUpload => {
-            let mut link = Link::to_best(app, &user).await?;
-            if let Some(digest) = call.query.get("mount").map(route::digest).transpose()?
-                && link
-                    .send(Method::HEAD, &format!("/images/pushed/{digest}/0"), Body::empty())
-                    .await
-                    .is_ok()
-            {
-                return empty(created(&call.info.path, "/blobs/", digest));
+            let mut link = Link::to_best(service, &user).await?;
+            if let Some(mount) = call.query.get("mount") {
+                let digest = route::digest(mount)?;
+                let path = format!("/images/pushed/{digest}/0");
+                if link.send(Method::HEAD, &path, Body::empty()).await.is_ok() {
+                    return empty(created(&call.info.path, "/blobs/", digest));
+                }
             }
             upload(call, link, &meta::new_uid()).await
         }
-        Operation::Upload { node, id } => upload(call, Link::open(app, &node, &user).await?, &id).await,
+        Operation::Upload { node, id } => upload(call, Link::open(service, &node, &user).await?, &id).await,
     }
 }
 
@@ -98,7 +86,7 @@ fn empty(response: Builder) -> Result<Response<Body>, Status> {
     response.body(Body::empty()).map_err(Status::internal)
 }
 
-/// Replaces what follows the last `kind` in a request's path.
+/// Returns a request's path with `name` in place of everything after the last `kind`.
 fn location(path: &str, kind: &str, name: &str) -> String {
     format!("{}{kind}{name}", path.rsplit_once(kind).unwrap_or_default().0)
 }
@@ -108,25 +96,23 @@ fn created(path: &str, kind: &str, digest: &str) -> Builder {
     response.header(header::LOCATION, location(path, kind, digest))
 }
 
-async fn tags(app: &App, call: &Call, repository: &str) -> Result<Response<Body>, Status> {
-    app.registry.fresh(None).await?;
+async fn tags(service: &ImageService, call: &Call, repository: &str) -> Result<Response<Body>, Status> {
+    service.storage.fresh(None).await?;
     let prefix = format!("{repository}:");
-    let names = catalog::list::<Name>(app.registry.store(), &prefix)?;
+    let names = catalog::list::<Name>(service.storage.store(), &prefix)?;
     let tags = names
         .iter()
         .filter(|(_, record)| record.digest.is_some())
         .map(|(name, _)| &name[prefix.len()..]);
-    let (last, count) = (
-        call.query.get("last"),
-        call.query.number("n")?.unwrap_or(usize::MAX),
-    );
+    let last = call.query.get("last");
+    let count = call.query.number("n")?.unwrap_or(usize::MAX);
     let tags: Vec<_> = tags.filter(|tag| Some(*tag) > last).take(count).collect();
     response::json(&json!({"name": repository.split_once('/').unwrap_or_default().1, "tags": tags}))
 }
 
 /// Answers GET or HEAD from the first of `nodes` that has the blob.
 async fn read(
-    app: &App,
+    service: &ImageService,
     call: &Call,
     nodes: Vec<String>,
     digest: &str,
@@ -134,7 +120,7 @@ async fn read(
 ) -> Result<Response<Body>, Status> {
     let path = format!("/images/pushed/{digest}/0");
     for node in nodes.iter().take(MAX_TRIED) {
-        let mut link = match Link::open(app, node, budget::tenant(&call.user)).await {
+        let mut link = match Link::open(service, node, budget::tenant(&call.user)).await {
             Err(status) if status.code != 429 => continue,
             link => link?,
         };
@@ -155,12 +141,11 @@ async fn read(
                 .body(Body::Incoming(found.into_body()))
                 .map_err(Status::internal);
         }
-        // A client that asks by tag has no digest to verify.
-        let manifest = Limited::new(found.into_body(), body::LIMIT)
-            .collect()
-            .await
-            .map(|body| body.to_bytes());
-        if let Some(manifest) = manifest.ok().filter(|bytes| push::sha256(bytes) == digest) {
+        // The server verifies a manifest, because a client that asks by tag has no digest to verify.
+        let manifest = Limited::new(found.into_body(), body::LIMIT).collect().await;
+        if let Ok(manifest) = manifest.map(|body| body.to_bytes())
+            && push::sha256(&manifest) == digest
+        {
             return response.body(Body::full(manifest)).map_err(Status::internal);
         }
     }

@@ -4,14 +4,15 @@ use serde::{Deserialize, Serialize};
 use skiff_protocol::image::Turn;
 
 use super::{
+    ImageService,
     catalog::{self, Record},
     holders,
 };
-use crate::{app::App, status::Status};
+use crate::status::Status;
 
-/// The most nodes that are recorded for a blob. Later ones cost no write.
+/// The most nodes that are recorded for a blob. Later nodes cost no write.
 const MAX_NODES: usize = 31;
-/// The most blobs that are recorded. The oldest record makes room, and its blob is downloaded once more.
+/// The most blobs that are recorded. At the limit the oldest records are deleted, and their blobs are downloaded once more.
 const MAX_BLOBS: usize = 4096;
 
 /// The nodes that have a blob or are receiving it, in the order of their requests, as a binary tree below the first.
@@ -24,7 +25,8 @@ impl Record for Sources {
 }
 
 impl Sources {
-    /// Gives `node` its place. After the failure of its source it keeps that place; on a first request it has lost its copy.
+    /// Gives `node` its place in the tree. A node whose source has failed keeps its place; a known node that makes a first request has lost
+    /// its copy, and gets a new place.
     fn enlist(&mut self, node: &str, failed: Option<&str>, random: usize) -> Turn {
         self.0.retain(|known| known != failed.unwrap_or(node));
         let place = self
@@ -47,11 +49,16 @@ impl Sources {
     }
 }
 
-pub(super) async fn enlist(app: &App, blob: &str, node: &str, failed: Option<&str>) -> Result<Turn, Status> {
-    if holders::node_count(app) <= 1 {
+pub(super) async fn enlist(
+    service: &ImageService,
+    blob: &str,
+    node: &str,
+    failed: Option<&str>,
+) -> Result<Turn, Status> {
+    if holders::node_count(service) <= 1 {
         return Ok(Turn::Alone);
     }
-    let store = app.registry.store();
+    let store = service.storage.store();
     catalog::update(store, |edit| {
         let known = edit.get::<Sources>(blob)?;
         if known.is_none() && store.count(Sources::PREFIX.as_bytes()) >= MAX_BLOBS {
@@ -62,7 +69,7 @@ pub(super) async fn enlist(app: &App, blob: &str, node: &str, failed: Option<&st
             }
         }
         let mut sources = known.clone().unwrap_or_default();
-        sources.0.retain(|source| !holders::is_lost(app, source));
+        sources.0.retain(|source| !holders::is_lost(service, source));
         let turn = sources.enlist(node, failed, rand::random_range(0..MAX_NODES));
         if known.as_ref() != Some(&sources) {
             edit.put(blob, &sources)?;

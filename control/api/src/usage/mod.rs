@@ -13,17 +13,15 @@ use std::sync::Arc;
 
 use http::Response;
 use serde_json::{Value, json};
-use skiff_resources::value::list;
 
 use crate::{
     Component, ListOptions, Target,
-    aggregation::Aggregator,
     dialer::Dialer,
     discovery::Extension,
     request::{Call, RequestInfo, query::Query},
     response::Body,
     status::Status,
-    storage::Storage,
+    storage::{Storage, meta},
 };
 use scrape::Scraper;
 
@@ -33,7 +31,8 @@ const GROUP_PRIORITY: i64 = 100;
 /// Serves the metrics APIs.
 pub(crate) struct Usage {
     storage: Storage,
-    aggregator: Arc<Aggregator>,
+    /// Tells whether an APIService sends a version of a group to another server.
+    is_aggregated: Box<dyn Fn(&str) -> bool + Send + Sync>,
     /// The served versions; none with `--disable metrics`.
     versions: Vec<Version>,
     summaries: Scraper<resource::Summary>,
@@ -63,7 +62,7 @@ impl Version {
 impl Usage {
     pub(crate) fn new(
         storage: Storage,
-        aggregator: Arc<Aggregator>,
+        is_aggregated: impl Fn(&str) -> bool + Send + Sync + 'static,
         dialer: &Arc<Dialer>,
         disabled: &[Component],
     ) -> Self {
@@ -79,7 +78,7 @@ impl Usage {
         }
         Self {
             storage,
-            aggregator,
+            is_aggregated: Box::new(is_aggregated),
             versions,
             summaries: Scraper::new(dialer.clone()),
             connections: Scraper::new(dialer.clone()),
@@ -90,7 +89,7 @@ impl Usage {
     /// Whether this server answers for a group and version itself.
     pub(crate) fn serves(&self, group: &str, version: &str) -> bool {
         let is_known = |known: &Version| known.group == group && known.name == version;
-        self.versions.iter().any(is_known) && !self.aggregator.has_group(&self.storage, group)
+        self.versions.iter().any(is_known) && !(self.is_aggregated)(group)
     }
 
     /// The served versions, for discovery.
@@ -163,10 +162,7 @@ impl Usage {
 
 /// Whether a node has stopped sending heartbeats. Asking it would only wait for the timeout.
 fn is_unreachable(node: &Value) -> bool {
-    let conditions = list(node, "status.conditions");
-    conditions
-        .iter()
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
+    meta::has_condition(node, "Ready", "Unknown")
 }
 
 fn not_found(message: String) -> Status {

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use skiff_resources::value::{int, list, text};
 
-use super::Webhook;
+use super::{Phase, Webhook};
 use crate::{
-    admission::Attributes,
+    admission::{Attributes, review::MutationError},
     dialer::{Dialer, Limit},
     request::body,
     status::{Cause, Status},
@@ -25,10 +25,10 @@ const REASONS: [&str; 10] = [
     "Unauthorized",
 ];
 
-/// A warning becomes a header of the response. Kubernetes allows this much for all of them together.
+/// The limit on one warning, which becomes a header of the response. Kubernetes allows this much for all warnings together.
 const MAX_WARNING_BYTES: usize = 4096;
 
-/// Fits a patch that replaces an object of the largest size, which takes 4 MiB in base64.
+/// The limit on a webhook's response. It fits a patch that replaces an object of the largest size, which takes 4 MiB in base64.
 const MAX_RESPONSE: Limit = Limit::mebibytes(5).plus_request_times(2);
 
 /// Why a call did not admit the request.
@@ -39,13 +39,30 @@ pub(super) enum Failure {
     Refused(Status),
 }
 
+/// Why a webhook's answer is not a response to the review.
+#[derive(Debug, thiserror::Error)]
+enum InvalidResponse {
+    #[error("webhook response was absent")]
+    Absent,
+    #[error("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {0}, Kind={1}")]
+    Kind(String, String),
+    #[error("expected response.uid={0}, got {1:?}")]
+    Uid(String, String),
+    #[error("validating webhook may not return response.patch")]
+    UnexpectedPatch,
+    #[error("webhook returned response.patch but not response.patchType")]
+    NoPatchType,
+    #[error("unsupported patch type {0:?}")]
+    PatchType(String),
+}
+
 /// Sends an `AdmissionRequest`. Returns its object with the webhook's patch, if there is one.
 pub(super) async fn call(
     webhook: &Webhook,
     dialer: &Dialer,
     attributes: &Attributes<'_>,
     request: Value,
-    mutating: bool,
+    phase: Phase,
 ) -> Result<Option<Value>, Failure> {
     let mut review = json!({"apiVersion": webhook.review_version, "kind": "AdmissionReview"});
     review["request"] = request;
@@ -59,7 +76,7 @@ pub(super) async fn call(
         )
         .await;
     let answer = answer.map_err(|why| Failure::Unanswered(format!("failed to call webhook: {why}")))?;
-    check(&review, &answer, mutating)
+    check(&review, &answer, phase)
         .map_err(|why| Failure::Unanswered(format!("received invalid webhook response: {why}")))?;
     let response = &answer["response"];
     let warnings = list(response, "warnings").iter().filter_map(Value::as_str);
@@ -71,7 +88,7 @@ pub(super) async fn call(
         return Err(Failure::Refused(denial(&webhook.name, &response["status"])));
     }
     let patch = text(response, "patch");
-    if patch.is_empty() || !mutating {
+    if patch.is_empty() || phase == Phase::Validating {
         return Ok(None);
     }
     let undecodable = |why: &dyn std::fmt::Display| {
@@ -83,7 +100,7 @@ pub(super) async fn call(
         return Ok(None);
     }
     let patched = match &review["request"]["object"] {
-        Value::Null => Err("the object cannot be modified in this operation".to_owned()),
+        Value::Null => Err(MutationError::NoObject),
         object => apply(object, &patch),
     };
     patched
@@ -92,42 +109,37 @@ pub(super) async fn call(
 }
 
 /// Applies a patch. The result is bounded like a request, or each webhook of a chain could add as much again.
-fn apply(object: &Value, patch: &Value) -> Result<Value, String> {
-    let patched = skiff_schema::json_patch(object, patch).map_err(|error| error.to_string())?;
+fn apply(object: &Value, patch: &Value) -> Result<Value, MutationError> {
+    let patched = skiff_schema::json_patch(object, patch)?;
     if patched.to_string().len() > body::LIMIT {
-        return Err(format!("the object would be larger than {} bytes", body::LIMIT));
+        return Err(MutationError::TooLarge);
     }
     Ok(patched)
 }
 
 /// Checks that `answer` is a response to `review`. Version v1beta1 requires only that there is one.
-fn check(review: &Value, answer: &Value, mutating: bool) -> Result<(), String> {
+fn check(review: &Value, answer: &Value, phase: Phase) -> Result<(), InvalidResponse> {
     let response = &answer["response"];
     if !response.is_object() {
-        return Err("webhook response was absent".to_owned());
+        return Err(InvalidResponse::Absent);
     }
     if review["apiVersion"] != "admission.k8s.io/v1" {
         return Ok(());
     }
     if answer["apiVersion"] != review["apiVersion"] || answer["kind"] != review["kind"] {
         let (version, kind) = (text(answer, "apiVersion"), text(answer, "kind"));
-        return Err(format!(
-            "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {version}, Kind={kind}"
-        ));
+        return Err(InvalidResponse::Kind(version.into(), kind.into()));
     }
     if response["uid"] != review["request"]["uid"] {
-        return Err(format!(
-            "expected response.uid={}, got {:?}",
-            review["request"]["uid"],
-            text(response, "uid")
-        ));
+        let expected = review["request"]["uid"].to_string();
+        return Err(InvalidResponse::Uid(expected, text(response, "uid").into()));
     }
     match (text(response, "patch"), text(response, "patchType")) {
         ("", _) => Ok(()),
-        _ if !mutating => Err("validating webhook may not return response.patch".to_owned()),
+        _ if phase == Phase::Validating => Err(InvalidResponse::UnexpectedPatch),
         (_, "JSONPatch") => Ok(()),
-        (_, "") => Err("webhook returned response.patch but not response.patchType".to_owned()),
-        (_, other) => Err(format!("unsupported patch type {other:?}")),
+        (_, "") => Err(InvalidResponse::NoPatchType),
+        (_, other) => Err(InvalidResponse::PatchType(other.into())),
     }
 }
 
@@ -165,7 +177,7 @@ fn denial(webhook: &str, status: &Value) -> Status {
 }
 
 /// The error for a patch that cannot be used, whatever the failure policy.
-pub(super) fn bad_patch(webhook: &Webhook, why: &str) -> Status {
+pub(super) fn bad_patch(webhook: &Webhook, why: &MutationError) -> Status {
     Status::internal(format!(
         "admission webhook {:?} sent a patch that cannot be applied: {why}",
         webhook.name

@@ -6,7 +6,6 @@ use skiff_resources::{FieldError, value::list};
 
 use crate::{
     app::App,
-    filters::authn,
     registry::{Registry, Target, meta},
     status::Status,
 };
@@ -20,13 +19,9 @@ const MOUNTED: i64 = 3607;
 /// For programs that read their token only once. It still ends with its pod.
 const EXTENDED: i64 = 365 * 24 * 3600;
 
-fn strings(value: &Value) -> Vec<String> {
-    value
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|v| v.as_str().map(str::to_owned))
-        .collect()
+pub(super) fn strings(value: &Value) -> Vec<String> {
+    let items = value.as_array().into_iter().flatten();
+    items.filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
 /// The status of a TokenReview.
@@ -43,7 +38,7 @@ pub(super) async fn review(app: &App, spec: &Value) -> Result<Value, Status> {
     let own = vec![app.registry.tokens().issuer().to_owned()];
     let (user, audiences) = match app.tokens.verify(&app.registry, token.as_bytes()).await {
         Ok(verified) => (User::clone(&verified.user), verified.audiences.clone()),
-        Err(_) => match authn::id_token(app, token.as_bytes()).await {
+        Err(_) => match app.verify_id_token(token.as_bytes()).await {
             // An ID token is for this API server, whatever its client id.
             Some(Ok(user)) => (user, own.clone()),
             Some(Err(why)) => {
@@ -140,8 +135,8 @@ pub(crate) fn request(
     Ok(object)
 }
 
-/// A node gets a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node (Kubernetes,
-/// `ServiceAccountNodeAudienceRestriction`).
+/// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node
+/// (Kubernetes, `ServiceAccountNodeAudienceRestriction`).
 fn check_audiences(
     registry: &Registry,
     user: &User,
