@@ -30,15 +30,15 @@ const TLS_TYPE: &str = "kubernetes.io/tls";
 /// A Secret or ConfigMap, which is decoded at its first use.
 pub struct Source {
     json: Bytes,
-    /// The encoded item.
+    /// The certificate as an encoded item, or why it is invalid.
     certificate: OnceLock<Result<Bytes, &'static str>>,
-    /// The last valid one, which stays in service after a bad edit.
+    /// The last valid certificate, which stays in service after a bad edit.
     previous: Option<Bytes>,
     roots: OnceLock<Option<String>>,
 }
 
 impl Source {
-    /// Returns `None` for an object that cannot hold a certificate.
+    /// Wraps an object that replaces `old`. Returns `None` if it cannot hold a certificate.
     pub fn new(json: Bytes, old: Option<Self>) -> Option<Self> {
         let text = std::str::from_utf8(&json).ok()?;
         (text.contains("\"ca.crt\"") || text.contains(TLS_TYPE)).then(|| Self {
@@ -75,7 +75,7 @@ impl Source {
             Kind::Secret => decode(&object["data"]["ca.crt"])?,
             _ => object["data"]["ca.crt"].as_str()?.to_owned(),
         };
-        // Encoded again, which leaves out a key in the same file.
+        // The certificates are encoded again, which leaves out a private key in the same file.
         let mut pem = String::new();
         for certificate in parse_pem(&text)? {
             let body = BASE64_STANDARD.encode(&certificate);
@@ -112,7 +112,7 @@ pub struct Certificates {
 pub type Outcome = (Option<String>, Option<Fault>);
 
 impl Certificates {
-    /// Resolves a reference to a TLS Secret. `reason` is that of all faults but a missing grant.
+    /// Resolves a reference to a TLS Secret. All faults except a missing grant get `reason`.
     pub fn certificate(
         &mut self,
         objects: &Objects,
@@ -140,13 +140,15 @@ impl Certificates {
             .certificate
             .get_or_init(|| Ok(encode(&key, source.parse_certificate()?)));
         let line = parsed.as_ref().ok().or(source.previous.as_ref());
-        if line.is_some_and(|line| !self.add(from.1, &key, line.len(), || line.clone())) {
+        if let Some(line) = line
+            && !self.add(from.1, &key, line.len(), || line.clone())
+        {
             return (None, Some(fault(OVER_LIMIT)));
         }
         (line.map(|_| key), parsed.as_ref().err().map(|cause| fault(cause)))
     }
 
-    /// Joins the valid ones of some references to CAs. `wrong_kind` is the reason for an unsupported kind.
+    /// Joins the CAs of all valid `references` into one item. `wrong_kind` is the reason for an unsupported kind.
     pub fn roots(
         &mut self,
         objects: &Objects,
@@ -194,7 +196,7 @@ impl Certificates {
         source
     }
 
-    /// Returns false if the namespace has no room for a new item.
+    /// Adds an item and charges its size to the namespace. Returns false if the namespace has no room for a new item.
     fn add(&mut self, namespace: &str, key: &str, size: usize, line: impl FnOnce() -> Bytes) -> bool {
         if !self.items.contains_key(key) {
             let used = self.bytes_by_namespace.entry(namespace.to_owned()).or_default();

@@ -8,7 +8,7 @@ use skiff_protocol::gateway::{Item, Message};
 
 use crate::Resolutions;
 
-/// The longest silence, by which a node tells an idle stream from a dead one.
+/// The longest time without a message, so that a node can tell an idle stream from a dead one.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 
 /// Encoded [`Message::Set`] lines by key.
@@ -29,7 +29,7 @@ fn line(message: &Message) -> Bytes {
 pub struct Snapshot {
     sequence: u64,
     pub items: Items,
-    /// The lines that lead here from the version before.
+    /// The lines that turn the previous version into this one.
     changes: Vec<Bytes>,
 }
 

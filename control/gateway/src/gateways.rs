@@ -22,24 +22,24 @@ pub struct Gateway {
     pub(crate) object: Arc<Object<spec::Gateway>>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) sets: Vec<ListenerSet>,
-    /// Why it is not accepted, apart from its listeners.
+    /// Why the Gateway is not accepted, apart from its listeners.
     pub(crate) refusal: Option<Fault>,
     /// Why `spec.addresses` cannot be honoured.
     pub(crate) unusable_address: Option<Fault>,
-    /// The address of the pool that it has.
+    /// The pool address that the Gateway holds.
     pub(crate) address: Option<IpAddr>,
-    /// The key of its client certificate, which is empty if that is unusable.
+    /// The item key of the Gateway's client certificate; empty if the certificate is unusable.
     pub(crate) identity: Option<String>,
     pub(crate) unresolved: Option<Fault>,
     /// The address that `spec.addresses` asks for.
     pub requested_address: Option<IpAddr>,
-    /// Whether nodes get its listeners.
+    /// Whether nodes get the Gateway's listeners.
     pub is_served: bool,
 }
 
 pub struct ListenerSet {
     pub object: Arc<Object<spec::ListenerSet>>,
-    /// Empty if it is not allowed.
+    /// The set's listeners; empty if its Gateway does not allow it.
     pub listeners: Vec<Listener>,
     pub is_allowed: bool,
 }
@@ -73,7 +73,7 @@ pub fn resolve(
     certificates: &mut Certificates,
     has_pool: bool,
 ) -> (Vec<Gateway>, BTreeSet<String>) {
-    // With the namespace, because anyone can name any UID as the owner of a Service.
+    // The key includes the namespace, because anyone can name any UID as the owner of a Service.
     let addresses = objects.services.iter().filter_map(|(key, service)| {
         let (uid, address) = service.address.as_ref()?;
         Some(((key.split_once('/')?.0, &**uid), *address))
@@ -88,7 +88,7 @@ pub fn resolve(
                 foreign.insert(meta.uid.clone());
                 continue;
             }
-            // It is about to be created again, and traffic need not stop for that.
+            // The built-in class is about to be recreated, and traffic need not stop for that.
             None if spec.gateway_class_name == BUILT_IN_CLASS => None,
             None => continue,
         };
@@ -191,7 +191,7 @@ impl Gateway {
             )
         });
         let requested = requested_address(&spec.addresses, has_pool);
-        // A wrong edit of the addresses leaves a Gateway where it is.
+        // A Gateway keeps its current address after an invalid edit of `spec.addresses`.
         let has_address = match has_pool {
             true => address.is_some(),
             false => {
@@ -212,23 +212,23 @@ impl Gateway {
         }
     }
 
-    /// Returns its metadata.
+    /// Returns the Gateway's metadata.
     pub fn meta(&self) -> &Meta {
         &self.object.meta
     }
 
-    /// Returns the labels and the annotations for the objects that are made for it.
+    /// Returns the labels and the annotations for the objects that are created for the Gateway.
     pub fn infrastructure(&self) -> [&BTreeMap<String, String>; 2] {
         let infrastructure = &self.object.spec.infrastructure;
         [&infrastructure.labels, &infrastructure.annotations]
     }
 
-    /// Whether it may get an address, or another one.
+    /// Whether the Gateway may get a first or a different address.
     pub fn may_allocate(&self) -> bool {
         self.refusal.is_none() && self.unusable_address.is_none() && self.meta().deletion_timestamp.is_none()
     }
 
-    /// Returns the sockets of its listeners.
+    /// Returns the sockets of the listeners that have their ports.
     pub fn sockets(&self) -> BTreeSet<Socket> {
         let placed = self.all_listeners().filter(|listener| listener.has_port);
         placed.map(|listener| self.socket(listener)).collect()
@@ -270,7 +270,7 @@ impl Gateway {
         })
     }
 
-    /// Adds its listeners, and the certificates that they use.
+    /// Adds the items of the Gateway's listeners, and of the certificates that they use.
     pub(crate) fn add_items(&self, certificates: &Items, items: &mut Items) {
         for listener in self
             .all_listeners()

@@ -1,6 +1,6 @@
-//! Host names of listeners and routes. An empty one stands for all, and a wildcard covers any number of labels.
+//! Host names of listeners and routes. An empty name matches all hosts, and a wildcard covers any number of labels.
 
-/// Whether `wide` matches every name that `narrow` does.
+/// Whether the host name `wide` matches every name that `narrow` does. Either may be a wildcard, and an empty `wide` matches all.
 pub fn covers(wide: &str, narrow: &str) -> bool {
     wide.is_empty()
         || wide == narrow

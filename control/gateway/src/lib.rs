@@ -1,6 +1,9 @@
 //! Resolves the objects of the Gateway API into the configuration of nodes, and into statuses. No I/O.
 //!
-//! The main path is [`Resolver::resolve`] in `resolver.rs`.
+//! The main path is [`Resolver::resolve`] in `resolver.rs`. The crate's terms:
+//! - An *item* is one keyed entry of the nodes' configuration: a listener, a route, a certificate or a set of CAs.
+//! - A *fault* is the reason and message of a condition that reports a problem.
+//! - A *binding* is a resolved route, and the *frame* is the part of a resolution that does not depend on routes.
 //!
 //! ```text
 //! JSON ─► objects ─► gateways, policies (certificates) ─► routes ─► Resolution ─┬─► feed ───► nodes
@@ -25,6 +28,7 @@ mod tests;
 pub use self::{
     feed::feed,
     gateways::Gateway,
+    hostname::covers,
     kind::Kind,
     objects::Meta,
     resolver::{Resolution, Resolutions, Resolver},

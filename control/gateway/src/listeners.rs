@@ -1,4 +1,4 @@
-//! Checks listeners: each by itself, and against those that came before it on its port.
+//! Validates listeners: each by itself, and against the earlier listeners on its port.
 
 use std::collections::HashMap;
 
@@ -15,25 +15,25 @@ use crate::{
 /// Limits on what the Gateways and ListenerSets of one namespace make every node hold.
 const NAMESPACE_LISTENERS: usize = 1024;
 const NAMESPACE_PORTS: usize = 128;
-/// A node's report on all ports must fit into an annotation.
+/// The most ports in a cluster, because a node's report on all of them must fit into an annotation.
 const CLUSTER_PORTS: usize = 768;
 
 /// A listener of a Gateway or ListenerSet.
 #[derive(Clone, Default, PartialEq)]
 pub struct Listener {
-    /// The key of its item.
+    /// The key of the listener's item.
     pub key: String,
     pub spec: spec::Listener,
-    /// `None` if it is not supported.
+    /// The protocol, or `None` if it is not supported.
     pub protocol: Option<Protocol>,
-    /// The kinds of routes that it takes.
+    /// The kinds of routes that may attach to the listener.
     pub kinds: Vec<Kind>,
     pub certificates: Vec<String>,
     pub clients: Option<Clients>,
-    /// Why it is not accepted.
+    /// Why the listener is not accepted.
     pub refusal: Option<Fault>,
     pub unresolved: Option<Fault>,
-    /// Whether it has its host name on its port. A listener without certificates or CAs keeps it, and refuses its clients.
+    /// Whether the listener holds its host name on its port. A listener without certificates or CAs still does, and refuses its clients.
     pub has_port: bool,
 }
 
@@ -66,7 +66,7 @@ impl Listener {
         listener
     }
 
-    /// Whether it can take traffic.
+    /// Whether the listener can take traffic.
     pub fn is_valid(&self) -> bool {
         self.refusal.is_none()
             && !(self.protocol.is_some_and(Protocol::terminates_tls) && self.certificates.is_empty())
@@ -180,7 +180,7 @@ struct Claim {
     protocol: Protocol,
     host: String,
     gateway_uid: String,
-    /// That of the Gateway or ListenerSet.
+    /// The namespace of the Gateway or ListenerSet.
     namespace: String,
 }
 
@@ -194,7 +194,7 @@ impl Claim {
         })
     }
 
-    /// The messages are for a tenant, and do not name the other.
+    /// Returns the conflict with an earlier claim. The message is for a tenant, so it does not name the other tenant.
     fn conflict(&self, earlier: &Self) -> Option<Fault> {
         let can_share = |is: fn(Protocol) -> bool| is(self.protocol) && is(earlier.protocol);
         if !can_share(Protocol::is_tls) && !can_share(|protocol| protocol == Protocol::Http) {
@@ -217,10 +217,10 @@ impl Claim {
     }
 }
 
-/// Gives out ports, to the first listener that asks.
+/// Allocates ports to listeners, first come, first served.
 #[derive(Default)]
 pub struct Ports {
-    /// By address scope, port, and whether it is UDP.
+    /// The claims by address scope, port, and whether the port is UDP.
     claims: HashMap<(String, u16, bool), Vec<Claim>>,
     /// The numbers of listeners and ports by namespace.
     used: HashMap<String, (usize, usize)>,
@@ -241,7 +241,7 @@ impl Ports {
                 None => candidates.push((index, port(listener), claim)),
             }
         }
-        // Within one object, the specification allows no winner.
+        // If listeners of one object conflict, the specification allows no winner.
         let conflicts = candidates.iter().map(|(index, port, claim)| {
             let mut siblings = candidates
                 .iter()
@@ -250,9 +250,13 @@ impl Ports {
         });
         let conflicts: Vec<_> = conflicts.collect();
         for ((index, port, claim), conflict) in candidates.into_iter().zip(conflicts) {
-            match conflict.or_else(|| self.charge(namespace, !self.claims.contains_key(&port)).err()) {
-                Some(fault) => listeners[index].refusal = Some(fault),
-                None => {
+            let placed = match conflict {
+                Some(fault) => Err(fault),
+                None => self.charge(namespace, !self.claims.contains_key(&port)),
+            };
+            match placed {
+                Err(fault) => listeners[index].refusal = Some(fault),
+                Ok(()) => {
                     listeners[index].has_port = true;
                     self.claims.entry(port).or_default().push(claim);
                 }

@@ -22,7 +22,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Meta {
-    /// Empty for a cluster-scoped object.
+    /// The namespace; empty for a cluster-scoped object.
     pub namespace: String,
     /// The name.
     pub name: String,
@@ -34,7 +34,7 @@ pub struct Meta {
     pub generation: i64,
     /// The annotations, without kubectl's copy of the object.
     pub annotations: Labels,
-    /// Set once its deletion has begun.
+    /// The time at which the deletion began.
     pub deletion_timestamp: Option<String>,
     pub(crate) labels: Labels,
     pub(crate) creation_timestamp: String,
@@ -63,7 +63,7 @@ impl Meta {
 pub struct Object<S> {
     pub meta: Meta,
     pub spec: S,
-    /// Shared with the store.
+    /// The whole object, in bytes that are shared with the store.
     json: Bytes,
 }
 
@@ -92,7 +92,7 @@ impl<S: DeserializeOwned + Default> Object<S> {
 #[derive(PartialEq)]
 pub struct Service {
     pub spec: spec::Service,
-    /// The UID of a Gateway, and the address of the pool that this Service holds for it.
+    /// The UID of a Gateway, and the pool address that this Service holds for it.
     pub address: Option<(String, IpAddr)>,
 }
 
@@ -122,7 +122,7 @@ impl From<Object<spec::Service>> for Service {
 /// Objects by `namespace/name`.
 pub type ByKey<S> = BTreeMap<String, Arc<Object<S>>>;
 
-/// Orders objects by age, and those of one second by key.
+/// Orders objects by age, and those created in the same second by key.
 pub fn oldest_first<S>(objects: &ByKey<S>) -> Vec<&Arc<Object<S>>> {
     let mut all: Vec<_> = objects.values().collect();
     all.sort_by_key(|object| &object.meta.creation_timestamp);
@@ -177,7 +177,7 @@ impl Objects {
         Err(Fault::new("RefNotPermitted", message))
     }
 
-    /// Whether an object in the namespace `own` admits attachments from `other`. `default` is for an absent `from`.
+    /// Whether an object in the namespace `own` admits attachments from `other`. `default` applies if `from` is absent.
     pub fn admits(&self, allowed: &spec::Namespaces, default: &str, own: &str, other: &str) -> bool {
         match allowed.from.as_deref().unwrap_or(default) {
             "All" => true,

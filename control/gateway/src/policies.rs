@@ -13,10 +13,10 @@ use crate::{
 
 #[derive(PartialEq)]
 pub struct Policy {
-    /// With a fault, its backends fail.
+    /// The TLS settings, or the fault that makes the policy's backends fail.
     pub tls: Result<BackendTls, Fault>,
     pub unresolved: Option<Fault>,
-    /// Why it does not apply to one of its targets.
+    /// Why the policy does not apply to one of its targets.
     pub detached: Option<Fault>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps all inputs, and resolves again only what a change can affect.
+//! Keeps all inputs, and re-resolves only the parts that a change can affect.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -22,7 +22,7 @@ use crate::{
     spec, status,
 };
 
-/// The limit on the estimated memory of one namespace's routes on a node. Older routes go first.
+/// The limit on the estimated memory of one namespace's routes on a node. Older routes take precedence.
 const NAMESPACE_BYTES: usize = 64 << 20;
 
 /// Follows the latest resolution, which is `None` until all inputs have been listed.
@@ -39,12 +39,12 @@ pub struct Resolution {
     pub has_class: bool,
     /// The statuses to write, except those of [`Self::gateway_updates`].
     pub updates: Vec<Arc<Update>>,
-    /// By the listener's key.
+    /// The number of attached routes, by the listener's key.
     pub(crate) attached_routes: HashMap<String, usize>,
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
-/// Shows no content, which includes private keys.
+/// Omits the content, because it includes private keys.
 impl std::fmt::Debug for Resolution {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Resolution").finish_non_exhaustive()
@@ -56,7 +56,7 @@ struct CachedRoute {
     object: Object<spec::Route>,
     patterns: Patterns,
     binding: Option<Binding>,
-    /// Whether it was within the limit, and the status to write for that case.
+    /// Whether the route was within the limit, and the status to write for that case.
     status: Option<(bool, Option<Arc<Update>>)>,
 }
 
@@ -66,14 +66,14 @@ type RouteKey = (String, String, Kind);
 /// The changes of one namespace's routes that wait for their regular expressions.
 #[derive(Default)]
 struct RouteChanges {
-    /// By namespace and key.
+    /// The changes, by namespace and route key.
     routes: BTreeMap<(String, RouteKey), RouteChange>,
     /// The cost of the expressions that have been checked for this batch.
     spent: usize,
 }
 
 struct RouteChange {
-    /// `None` removes the route.
+    /// The new route, or `None` to remove it.
     new: Option<CachedRoute>,
     /// Whether binding the route will compile nothing.
     is_prepared: bool,
@@ -106,11 +106,11 @@ struct Changes {
 pub struct Resolver {
     has_pool: bool,
     objects: Objects,
-    /// By namespace.
+    /// The routes of each namespace.
     routes: BTreeMap<String, BTreeMap<RouteKey, CachedRoute>>,
     /// The changes of routes that wait for the regular expressions of their namespace.
     staging: Staging<RouteChanges>,
-    /// The first resolution must have all routes, so until then no change waits.
+    /// Whether there has been a resolution. The first must have all routes, so until then no change is staged.
     has_resolved: bool,
     frame: Frame,
     changes: Changes,
@@ -118,7 +118,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Starts without objects. With a pool, each Gateway has an address of its own. `previous` is the last resolution that nodes got.
+    /// Creates a resolver without objects. With a pool, each Gateway has an address of its own. `previous` is the last resolution that
+    /// nodes got.
     pub fn new(has_pool: bool, previous: Option<&Resolution>) -> Self {
         let snapshot = previous
             .map(|previous| Arc::clone(&previous.snapshot))
@@ -147,8 +148,11 @@ impl Resolver {
                 replace(&mut objects.grants, meta, json, changes)?;
             }
             Kind::Namespace => {
-                objects.namespaces.remove(&key);
-                objects.namespaces.extend(json.map(|_| (key, meta.labels)));
+                if exists {
+                    objects.namespaces.insert(key, meta.labels);
+                } else {
+                    objects.namespaces.remove(&key);
+                }
                 changes.frame |= !objects.listener_sets.is_empty();
                 changes.namespaces.insert(meta.name);
             }
@@ -169,9 +173,9 @@ impl Resolver {
                 let key = (kind, key);
                 changes.frame |= self.frame.certificates.consulted.contains(&key);
                 let old = objects.sources.remove(&key);
-                objects
-                    .sources
-                    .extend(json.and_then(|json| Some((key, Source::new(json, old)?))));
+                if let Some(source) = json.and_then(|json| Source::new(json, old)) {
+                    objects.sources.insert(key, source);
+                }
             }
             Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => {
                 self.set_route(kind, meta, json)?
@@ -225,7 +229,7 @@ impl Resolver {
         routes.insert(key, new);
     }
 
-    /// Checks a slice of the new regular expressions of each namespace, and takes in the routes of the namespaces that are done.
+    /// Checks a slice of the new regular expressions of each namespace, and applies the route changes of the namespaces that are done.
     ///
     /// A batch ends after a namespace's limit of expressions, so that a deletion never waits long. Its other routes join the next one.
     pub fn prepare(&mut self) {
@@ -356,12 +360,10 @@ impl Resolver {
                     room -= binding.cost;
                 } else {
                     binding.is_over_limit = true;
-                    room -= if binding.pattern_cost <= room {
-                        binding.pattern_cost
-                    } else {
-                        0
-                    };
-                    // The limit protects this process too.
+                    if binding.pattern_cost <= room {
+                        room -= binding.pattern_cost;
+                    }
+                    // The item is dropped, because the limit protects this process's memory too.
                     (binding.item, binding.listeners) = (None, Vec::new());
                 }
                 if route.status.as_ref().is_none_or(|(fitted, _)| *fitted != fits) {

@@ -100,7 +100,7 @@ pub struct ListenerTls {
     pub mode: Option<String>,
     pub certificate_refs: Vec<Reference>,
     pub options: Labels,
-    /// The place of this setting before v1.4.
+    /// The client validation as Gateway API versions before v1.4 place it.
     pub frontend_validation: Option<ClientValidation>,
 }
 
@@ -234,7 +234,7 @@ pub struct Grant {
 #[serde(default, rename_all = "camelCase")]
 pub struct Policy {
     pub target_refs: Vec<Reference>,
-    /// Of `v1alpha2`, whose other fields are not read: its backends fail instead of getting plain text.
+    /// The target in `v1alpha2`, whose other fields are not read. Its backends thus fail instead of getting plain text.
     pub target_ref: Option<Reference>,
     pub validation: BackendValidation,
 }
@@ -284,7 +284,7 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// Returns the kind that it names, if that is a known one. `default` supplies an absent group or kind.
+    /// Returns the referenced kind, if it is a known one. `default` supplies an absent group or kind.
     pub fn kind_or(&self, default: Kind) -> Option<Kind> {
         let group = self.group.as_deref().unwrap_or(default.group());
         let name = self.kind.as_deref().unwrap_or(default.name());
@@ -293,7 +293,7 @@ impl Reference {
             .find(|kind| kind.name() == name && kind.group() == group)
     }
 
-    /// Returns `namespace/name` of its target, as seen from `namespace`.
+    /// Returns `namespace/name` of the target, as seen from `namespace`.
     pub fn key(&self, namespace: &str) -> String {
         format!("{}/{}", self.namespace.as_deref().unwrap_or(namespace), self.name)
     }

@@ -14,7 +14,7 @@ const NOW: &str = "2026-01-01T00:00:00Z";
 struct Cluster(Resolver);
 
 impl Cluster {
-    /// Has the Gateway `edge/main`, which is open to all namespaces, and the Service `shop/web`.
+    /// Creates a cluster with the Gateway `edge/main`, which is open to all namespaces, and the Service `shop/web`.
     fn new() -> Self {
         let mut cluster = Self(Resolver::new(false, None));
         let listener = json!({"name": "web", "port": 80, "protocol": "HTTP", "hostname": "*.test",
@@ -28,7 +28,7 @@ impl Cluster {
         cluster
     }
 
-    /// Null deletes the object.
+    /// Stores an object, or deletes it if `object` is null.
     fn set(&mut self, kind: Kind, key: &str, mut object: Value) {
         let ((namespace, name), exists) = (key.split_once('/').unwrap(), !object.is_null());
         object["metadata"] = json!({"namespace": namespace, "name": name, "uid": key, "generation": 1});

@@ -9,7 +9,7 @@ use skiff_protocol::gateway::{Match, Text};
 
 use crate::{Fault, Kind, spec};
 
-/// Bounds the time that one route takes to resolve.
+/// The most regular expressions in a route, which bounds the time that it takes to resolve.
 const MAX_PATTERNS: usize = 128;
 /// A node's memory for one condition, without its strings.
 const CONDITION_BYTES: usize = 96;
@@ -18,19 +18,19 @@ const CONDITION_BYTES: usize = 96;
 #[derive(Default)]
 pub struct Patterns {
     validity: HashMap<String, bool>,
-    /// The cost of all that it has compiled.
+    /// The cost of all expressions that have been compiled.
     cost: usize,
 }
 
 impl Patterns {
-    /// Checks a route's expressions, and takes their cost from `slice`. Returns false if that ends before they do.
+    /// Checks a route's expressions, and subtracts their cost from `slice`. Returns false if `slice` runs out first.
     pub fn prepare(&mut self, kind: Kind, route: &spec::Route, slice: &mut usize) -> bool {
         for one in route.rules.iter().flat_map(|rule| &rule.matches) {
             if *slice == 0 {
                 return false;
             }
             let before = self.cost;
-            // Binding the route reports a fault.
+            // A fault is ignored here, because binding the route reports it.
             let _ = resolve(kind, one, self);
             *slice = slice.saturating_sub(self.cost - before);
         }
@@ -63,7 +63,7 @@ impl Patterns {
         }
     }
 
-    /// Of entries with the same name, the first counts.
+    /// Resolves header or query conditions. Of entries with the same name, the first counts.
     fn conditions(
         &mut self,
         entries: &[spec::Typed],
@@ -115,7 +115,7 @@ fn grpc_path(spec: &Value, patterns: &mut Patterns) -> Result<Text, Fault> {
         ("Exact", _, None) => Ok(Text::Prefix(format!("/{}", service.unwrap_or_default()))),
         ("Exact", None, Some(method)) => patterns.check(&format!("/[^/]+/{}", regex_syntax::escape(method))),
         _ => {
-            // Anchors would match nowhere in the middle of a path.
+            // Anchors are removed, because they would never match in the middle of a path.
             let [service, method] = [service, method].map(|part| {
                 part.unwrap_or("[^/]+")
                     .trim_start_matches('^')

@@ -29,7 +29,7 @@ use crate::{
 
 /// A node's memory for one match on one host of one listener, without the strings.
 const ENTRY_BYTES: usize = 1024;
-/// The counters and labels of each backend of such an entry.
+/// A node's memory for the counters and labels of each backend of such a match.
 const BACKEND_BYTES: usize = 1024;
 /// The ratio of a node's memory for rules to their JSON.
 const RULE_FACTOR: usize = 4;
@@ -45,23 +45,23 @@ pub struct Scope<'a> {
 /// A resolved route. It is empty if no parent is skiff's.
 #[derive(Default)]
 pub struct Binding {
-    /// The references to skiff's parents, each with the reason why it does not accept the route.
+    /// The references to skiff's parents, each with its fault if it does not accept the route.
     pub parents: Vec<(Reference, Option<Fault>)>,
-    /// The keys of the listeners and of the Gateways that accept it.
+    /// The keys of the listeners that accept the route. `gateways` has the keys of their Gateways.
     pub listeners: Vec<String>,
     pub gateways: BTreeSet<String>,
     pub findings: Findings,
     /// The item for nodes, if any listener is served.
     pub item: Option<(Arc<str>, Bytes)>,
-    /// An estimate of its memory on a node, in bytes.
+    /// An estimate of the route's memory on a node, in bytes.
     pub cost: usize,
-    /// The part for regular expressions. If they fit, they are compiled and count, even if the whole route does not.
+    /// The part of `cost` for regular expressions. If they fit, they are compiled and charged, even if the whole route does not fit.
     pub pattern_cost: usize,
-    /// Whether its namespace had no room for it. It then has no item.
+    /// Whether the namespace had no room for the route, which then has no item.
     pub is_over_limit: bool,
 }
 
-/// `room` is what is left of the limit of the route's namespace, in bytes.
+/// Attaches a route to its parents' listeners, and resolves its rules. `room` is the rest of its namespace's limit, in bytes.
 pub fn bind(
     scope: Scope<'_>,
     kind: Kind,
@@ -163,7 +163,8 @@ pub fn late_claims(route: &Object<spec::Route>) -> &str {
         .map_or("", String::as_str)
 }
 
-/// Returns the namespaces whose Ingresses keep each of `hosts`. A name that the route gets through a wildcard has that wildcard's.
+/// Returns the namespaces whose Ingresses keep each of `hosts`. A name that the route gets through a wildcard inherits that wildcard's
+/// namespaces.
 fn senior_namespaces(route: &Object<spec::Route>, hosts: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut seniors = BTreeMap::<_, Vec<_>>::new();
     for (claimed, namespace) in RouteRecord::parse(late_claims(route)).0 {

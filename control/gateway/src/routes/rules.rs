@@ -15,12 +15,12 @@ use crate::{
 /// The faults and dependencies of a route's rules.
 #[derive(Default)]
 pub struct Findings {
-    /// The first reference that is not valid.
+    /// The fault of the first invalid reference.
     pub unresolved: Option<Fault>,
-    /// The first rule that is not.
+    /// The fault of the first invalid rule.
     pub invalid: Option<Fault>,
     pub has_valid_rule: bool,
-    /// A setting that has no effect.
+    /// A warning about a setting that has no effect.
     pub warning: Option<&'static str>,
     /// The keys of the Services that were looked for, and of their policies.
     pub services: BTreeSet<String>,
@@ -60,8 +60,14 @@ pub fn resolve(
             .collect();
         let matches: Vec<_> = results.iter().flatten().cloned().collect();
         let fault = results.into_iter().find_map(Result::err);
-        has_lost_guard |= fault.is_some() && resolver.may_restrict_access(spec);
-        let rule = match fault.map_or_else(|| resolver.rule(spec, &matches), Err) {
+        if fault.is_some() {
+            has_lost_guard |= resolver.may_restrict_access(spec);
+        }
+        let resolved = match fault {
+            Some(fault) => Err(fault),
+            None => resolver.rule(spec, &matches),
+        };
+        let rule = match resolved {
             Ok(rule) => {
                 resolver.findings.has_valid_rule = true;
                 rule
@@ -82,7 +88,7 @@ pub fn resolve(
             rules.push(Rule { matches, ..rule });
         }
     }
-    // The other rules would otherwise serve the requests that it was meant to stop.
+    // If a dropped match belonged to an access rule, all rules fail. They would otherwise serve the requests that it was meant to stop.
     if has_lost_guard {
         resolver.findings.has_valid_rule = false;
         rules
@@ -150,7 +156,7 @@ impl RuleResolver<'_> {
                 ("URLRewrite", _) => spec.url_rewrite.filter(is_valid_url).map(Filter::Rewrite),
                 ("CORS", _) => spec.cors.map(Filter::Cors),
                 ("RequestMirror", Some(mirror)) => {
-                    // The one exception that the specification makes: requests go on without their copies.
+                    // An invalid mirror is skipped, the one exception that the specification makes: requests go on without their copies.
                     let Some(target) = self.target(&mirror.backend_ref) else {
                         continue;
                     };
@@ -186,7 +192,7 @@ impl RuleResolver<'_> {
         })
     }
 
-    /// Returns `None` if the port's policy is invalid, which the status of the policy reports.
+    /// Resolves a backend. Returns `None` if the port's TLS policy is invalid, which the status of the policy reports.
     fn try_target(&mut self, reference: &Reference) -> Result<Option<Target>, Fault> {
         let Scope {
             objects, policies, ..

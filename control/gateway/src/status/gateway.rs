@@ -18,15 +18,15 @@ const MAX_ADDRESSES: usize = 16;
 pub struct NodeState {
     /// Its name.
     pub name: String,
-    /// Its addresses for clients.
+    /// The node's addresses for clients.
     pub addresses: Vec<IpAddr>,
-    /// The state of its sockets.
+    /// The state of the node's sockets.
     pub report: Report,
 }
 
 impl Resolution {
-    /// Returns the changes to the statuses of a Gateway and its ListenerSets. `allocation` says why it did not get the address that
-    /// it asks for, and `now` is in RFC 3339.
+    /// Returns the changes to the statuses of a Gateway and its ListenerSets. `allocation` says why the Gateway did not get its requested
+    /// address, and `now` is in RFC 3339.
     pub fn gateway_updates(
         &self,
         gateway: &Gateway,
@@ -228,7 +228,10 @@ impl Builder<'_> {
     }
 
     fn bind_failure(&self, listener: &Listener) -> Option<String> {
-        let socket = self.gateway.is_served.then(|| self.gateway.socket(listener))?;
+        if !self.gateway.is_served {
+            return None;
+        }
+        let socket = self.gateway.socket(listener);
         self.nodes.iter().find_map(|node| {
             let (_, cause) = node.report.failed.iter().find(|(failed, _)| *failed == socket)?;
             Some(format!(

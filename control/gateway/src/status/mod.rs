@@ -46,9 +46,9 @@ impl Fault {
 pub struct Update {
     /// The object's kind.
     pub kind: Kind,
-    /// Its metadata. The resource version is the precondition of the write.
+    /// The object's metadata. The resource version is the precondition of the write.
     pub meta: Meta,
-    /// A merge patch for its status.
+    /// A merge patch for the object's status.
     pub status: Value,
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Condition, Fault, Update, list, merge};
 use crate::{CONTROLLER, GROUP, Kind, Meta, objects::Object, policies::Policy, routes::Binding, spec};
 
-/// `over_limit` is set if the route's namespace has no room for it.
+/// Returns the update of a route's status. `over_limit` is set if the route's namespace has no room for it.
 pub fn of_route(
     kind: Kind,
     route: &Object<spec::Route>,
@@ -33,7 +33,7 @@ pub fn of_route(
     with_entries(kind, &route.meta, &route.status(), entries.collect(), now)
 }
 
-/// `gateways` are the keys of those with a route to one of the policy's Services.
+/// Returns the update of a policy's status. `gateways` has the keys of the Gateways with a route to one of the policy's Services.
 pub fn of_policy(
     object: &Object<spec::Policy>,
     policy: &Policy,
@@ -62,7 +62,7 @@ pub fn of_policy(
     )
 }
 
-/// Replaces skiff's entries in place. Two controllers that each moved their own to the end would never stop writing.
+/// Returns an update that replaces skiff's entries in place. Two controllers that each moved their own to the end would never stop writing.
 fn with_entries(
     kind: Kind,
     meta: &Meta,
