@@ -9,7 +9,7 @@ use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 use crate::objects::{annotation, digest, secret_data};
 
-/// The digest of the `tls.crt` that was written. A mere mark would outlive `kubectl apply` of a user's own certificate.
+/// Holds the digest of the `tls.crt` that the controller wrote. A plain marker would outlive `kubectl apply` of a user's own certificate.
 const DIGEST_ANNOTATION: &str = "skiff.dev/acme-sha256";
 const DIRECTORY_ANNOTATION: &str = "skiff.dev/acme-directory";
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
@@ -20,7 +20,7 @@ pub type Hosts = BTreeSet<String>;
 pub struct Leaf {
     pub hosts: Hosts,
     pub public_key: Vec<u8>,
-    /// The end of the second third of its lifetime.
+    /// The time to renew, after two thirds of the certificate's lifetime.
     pub renew_at: Timestamp,
     pub not_after: Timestamp,
 }

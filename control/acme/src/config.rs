@@ -21,9 +21,9 @@ pub struct Config {
     pub ca_file: Option<PathBuf>,
     /// An account that the CA has created by other means.
     pub external_account: Option<ExternalAccount>,
-    /// Restricts certificates to these domains and the names below them, unless it is empty.
+    /// Restricts certificates to these domains and their subdomains. An empty list allows all.
     pub domains: Vec<String>,
-    /// New certificates per namespace in seven days. Renewals do not count.
+    /// The most new certificates per namespace in seven days. Renewals do not count.
     pub weekly_limit: u16,
 }
 
@@ -32,7 +32,7 @@ pub struct Config {
 pub struct ExternalAccount {
     /// The key's identifier.
     pub key_id: String,
-    /// Holds the HMAC key in base64url.
+    /// The file that holds the HMAC key in base64url.
     pub key_file: PathBuf,
 }
 

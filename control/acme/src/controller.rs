@@ -19,11 +19,11 @@ use crate::{
     plan::{Inputs, Plan, plan},
 };
 
-/// Objects that are applied together share a plan, and so an order.
+/// The delay before a new plan, so that objects which are applied together share a plan and an order.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// Namespaces that are worked on at once.
+/// The most namespaces that take a turn at once.
 const MAX_TURNS: usize = 8;
-/// After an error of the API server.
+/// The delay before a namespace's next turn after an error of the API server.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 type Turn = Result<Option<Duration>, Error>;
@@ -67,7 +67,7 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
     }
 }
 
-/// Returns a value at its time.
+/// Sleeps until the timer's instant, and returns its value. Returns `None` at once without a timer.
 async fn at<T>(timer: Option<(Instant, T)>) -> Option<T> {
     let (time, value) = timer?;
     sleep_until(time).await;
@@ -121,7 +121,7 @@ impl Queue {
         }
     }
 
-    /// Returns the idle namespace that is due first, if there is room for it.
+    /// Returns the idle namespace that is due first, unless [`MAX_TURNS`] turns are running.
     fn next(&self) -> Option<(Instant, String)> {
         let idle = self
             .due

@@ -13,7 +13,7 @@ use skiff_protocol::ingress::challenges::NAMESPACE;
 use crate::error::Error;
 
 pub const SECRETS: ResourceName<'static> = core("secrets");
-/// Starts the names of the controller's own Secrets.
+/// The name prefix of the controller's own Secrets.
 pub const STATE_PREFIX: &str = "skiff-acme";
 const STATE_TYPE: &str = "skiff.dev/acme";
 const STATE_KEY: &str = "v1.json";
@@ -39,7 +39,7 @@ pub async fn find(
     }
 }
 
-/// Creates a Secret, or replaces the version that was read. Fails if another writer came between.
+/// Creates a Secret, or replaces the version that was read. Fails if another client has written it meanwhile.
 pub async fn write_secret(api: &dyn Api, secret: &Value) -> Result<Arc<Value>, ApiError> {
     if has(secret, "metadata.resourceVersion") {
         api.update(SECRETS, "", secret).await

@@ -1,4 +1,4 @@
-//! The cluster's account, of which there is one per directory.
+//! The cluster's ACME account. Each CA directory has its own.
 
 use instant_acme::{Account, NewAccount};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The conversation with the CA.
+//! The ACME client: the account, orders, and the HTTP transport to the CA.
 
 pub mod account;
 pub mod order;

@@ -63,7 +63,7 @@ pub async fn start_validation(order: &mut Order) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits for the validation, has `key` signed, and returns the chain in PEM. The caller limits the time.
+/// Waits for the validation, submits a signing request for `key`, and returns the chain in PEM. The caller must set a timeout.
 pub async fn complete(
     order: &mut Order,
     transport: &Transport,

@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const MAX_RETRY_AFTER_SECONDS: i64 = 24 * 3600;
 
-/// The requests of one attempt.
+/// The HTTP client of one attempt. It remembers the last `Retry-After`.
 #[derive(Clone)]
 pub struct Transport {
     client: reqwest::Client,
@@ -52,7 +52,7 @@ impl Transport {
             .headers(head.headers);
         let response = request.body(body).timeout(REQUEST_TIMEOUT).send().await?;
         let (mut parts, body) = Response::from(response).into_parts();
-        // Removed, because a huge value overflows in instant-acme.
+        // The header is removed, because a huge value overflows in instant-acme.
         let pause = parts
             .headers
             .remove(RETRY_AFTER)

@@ -16,10 +16,10 @@ use crate::{
 };
 
 const CONFIG_MAPS: ResourceName<'static> = core("configmaps");
-/// A node that never listens must not hold up the order: DNS may not lead there.
+/// The longest wait for the nodes' ports. A node that never listens must not block the order, because DNS may not point to it.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Replaces the answers of a namespace. When it returns, every node gives them.
+/// Replaces the challenge answers of a namespace. Every node serves them when this returns.
 pub async fn publish(api: &dyn Api, namespace: &str, answers: &str) -> Result<(), ApiError> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": CONFIG_MAP}, "data": {namespace: answers}});
     match api.create(CONFIG_MAPS, map).await {

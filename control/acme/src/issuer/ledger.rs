@@ -16,7 +16,7 @@ use crate::{
 pub const ORDERS_PER_HOUR: usize = 10;
 const HOUR: Duration = Duration::from_hours(1);
 const WEEK: Duration = Duration::from_hours(7 * 24);
-/// Quadruples with each failure, which makes four attempts in the first hour.
+/// The delay after the first failure. It quadruples with each failure, which makes four attempts in the first hour.
 const FIRST_DELAY: Duration = Duration::from_mins(1);
 const MAX_DELAY: Duration = Duration::from_hours(12);
 /// An order that makes no progress is replaced after this time.
@@ -38,7 +38,7 @@ pub struct Ledger {
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Entry {
-    /// The hosts that the CA has certified, each with the time since when it is no longer asked for.
+    /// The hosts that the CA has certified. A host that is no longer requested has the time at which that began.
     held: BTreeMap<String, Option<Timestamp>>,
     renew_at: Option<Timestamp>,
     pub order: Option<PendingOrder>,
@@ -53,7 +53,7 @@ pub struct PendingOrder {
     pub key: String,
     goal: String,
     placed: Timestamp,
-    /// Whether its certificate has yet to be counted against the weekly limit.
+    /// Whether the order's certificate has yet to be counted against the weekly limit.
     is_chargeable: bool,
 }
 
@@ -73,13 +73,13 @@ pub struct Goal<'a> {
     pub request: &'a Request,
     /// The permitted hosts of the request.
     pub hosts: Hosts,
-    /// Identifies the hosts and the CA.
+    /// A digest of the hosts and the CA's directory.
     id: String,
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// The certificate is good until then.
+    /// The certificate needs no renewal until this time.
     Keep(Timestamp),
     BackOff(Failure),
     HourlyLimit(Timestamp),
@@ -96,7 +96,7 @@ impl Entry {
 }
 
 impl Ledger {
-    /// Forgets what is too old, or no longer asked for.
+    /// Removes the records that have expired or are no longer requested.
     pub fn prune(&mut self, requests: &Requests, now: Timestamp) {
         self.attempts.retain(|time| *time > now - HOUR);
         self.certificates.retain(|time| *time > now - WEEK);
@@ -148,7 +148,7 @@ impl Ledger {
         let entry = self.secrets.entry(goal.secret.to_owned()).or_default();
         entry.order.take_if(|order| order.goal != goal.id);
         if let Some(leaf) = leaf.filter(|leaf| leaf.hosts.is_superset(&goal.hosts)) {
-            // A recorded time after the leaf's end, or beside an order, is that of a certificate which is not in the Secret.
+            // A recorded time after the leaf's expiry, or beside a pending order, belongs to a certificate that is not in the Secret.
             let recorded = entry
                 .renew_at
                 .filter(|time| *time < leaf.not_after && entry.order.is_none());
@@ -206,13 +206,12 @@ impl Ledger {
         entry
             .held
             .extend(goal.hosts.iter().map(|host| (host.clone(), None)));
-        // A certificate that is dated far back would be due at once.
+        // Renewal waits for at least half of the remaining lifetime, or a certificate that is dated far back would be due at once.
         entry.renew_at = Some(leaf.renew_at.max(now + leaf.not_after.duration_since(now) / 2));
-        if entry
-            .order
-            .as_mut()
-            .is_some_and(|order| std::mem::take(&mut order.is_chargeable))
+        if let Some(order) = &mut entry.order
+            && order.is_chargeable
         {
+            order.is_chargeable = false;
             self.certificates.push(now);
         }
     }
@@ -235,7 +234,7 @@ impl Ledger {
     }
 }
 
-/// Returns when a full window has room again.
+/// Returns the time at which a full rate limit window has room again, or `None` if it is not full.
 fn full_until(times: &[Timestamp], limit: usize, window: Duration) -> Option<Timestamp> {
     times
         .get(times.len().checked_sub(limit)?)?
@@ -337,7 +336,7 @@ mod tests {
         };
         assert_eq!(ledger.goal("ca", "tls", &contested).hosts, request.hosts);
         ledger.prune(&Requests::default(), START + HOLD_TIME);
-        // A certificate in the Secret, which may be forged, does not bring it back.
+        // A certificate in the Secret, which may be forged, does not restore the hold on the host.
         ledger.step(&goal, Some(&leaf), 1, START);
         assert!(ledger.goal("ca", "tls", &contested).hosts.is_empty());
     }

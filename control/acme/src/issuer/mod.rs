@@ -28,7 +28,7 @@ use crate::{
 };
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(3);
-/// Notices a clock that has jumped, and repeats the events that have expired.
+/// The longest time between turns. A recheck notices a clock that has jumped, and repeats the events that have expired.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 pub struct Issuer {
@@ -49,7 +49,7 @@ impl Issuer {
         }
     }
 
-    /// Works on a namespace, and returns the time until its next turn. It may be cancelled anywhere.
+    /// Reconciles a namespace, and returns the time until its next turn. May be cancelled at any point.
     pub async fn take_turn(&self, namespace: &str) -> Result<Option<Duration>, Error> {
         let (api, mut delay) = (&*self.api, None);
         let object = find(api, core("namespaces"), "", namespace).await?;
@@ -90,7 +90,7 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Returns the time of the next turn.
+    /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next turn.
     async fn run(&mut self, requests: &Requests) -> Result<Timestamp, Error> {
         let (config, now) = (&self.issuer.settings.config, Timestamp::now());
         self.ledger.value.prune(requests, now);
@@ -103,7 +103,7 @@ impl Turn<'_> {
             )
             .await;
         }
-        // The CA may be validating a pending order, whose answers another one would replace.
+        // A pending order goes first: the CA may be validating it, and another order would replace its answers.
         let mut requests = Vec::from_iter(&requests.by_secret);
         requests.sort_by_key(|(secret, _)| !self.ledger.value.has_order(secret));
         let mut next = now + RECHECK_INTERVAL;
@@ -113,7 +113,10 @@ impl Turn<'_> {
                 continue;
             };
             let (time, reason, cause) = match step {
-                Step::Order => return self.attempt(&goal).await.map(|()| now),
+                Step::Order => {
+                    self.attempt(&goal).await?;
+                    return Ok(now);
+                }
                 Step::Keep(time) => {
                     next = next.min(time);
                     continue;
@@ -199,7 +202,9 @@ impl Turn<'_> {
             (entry.order, entry.failure) = (None, None);
             return Ok(());
         };
-        entry.order.take_if(|_| error.ends_order());
+        if error.ends_order() {
+            entry.order = None;
+        }
         let message = skiff_support::chain(&error);
         tracing::warn!(
             namespace = self.namespace,

@@ -25,7 +25,7 @@ impl Inputs {
         inputs
     }
 
-    /// Returns all objects, or `None` while some are missing: a host would look free.
+    /// Returns all objects, or `None` until every kind is listed, because a host would look unclaimed.
     pub fn complete(&self) -> Option<Vec<&Input>> {
         let is_synced = self.mirrors.values().all(|mirror| mirror.is_synced);
         is_synced.then(|| {

@@ -20,15 +20,15 @@ use self::{
 };
 use crate::{certificate::Hosts, objects::STATE_PREFIX};
 
-/// Per certificate, as at Let's Encrypt.
+/// The most hosts per certificate, as at Let's Encrypt.
 const MAX_HOSTS: usize = 100;
-/// Per namespace.
+/// The most certificates per namespace.
 const MAX_CERTIFICATES: usize = 500;
 const MAX_REFUSALS: usize = 50;
 /// The most objects that get the events of one Secret.
 const MAX_APPLICANTS: usize = 5;
 
-/// By namespace.
+/// The requests of each namespace.
 pub type Plan = BTreeMap<String, Requests>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,7 +41,7 @@ pub struct Requests {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Request {
     pub hosts: Hosts,
-    /// The hosts that another namespace uses too, with its object. They are renewed, but get no first certificate.
+    /// The hosts that another namespace also uses, each with the rival object. Such a host is renewed, but gets no first certificate.
     pub contested: BTreeMap<String, Reference>,
     pub applicants: Vec<Reference>,
     pub is_reachable: bool,

@@ -1,8 +1,10 @@
 //! Decides whether a namespace may have a certificate for a host.
 //!
-//! The CA cannot decide it, because the nodes answer the challenges of all namespaces.
+//! The CA cannot decide ownership, because the nodes answer the challenges of all namespaces.
 
 use std::collections::{HashMap, HashSet};
+
+use skiff_gateway::covers;
 
 use super::source::{Role, Source};
 use crate::mirror::Key;
@@ -10,7 +12,7 @@ use crate::mirror::Key;
 pub struct Owners<'a> {
     /// The served objects that name each host or wildcard.
     claims: HashMap<&'a str, Vec<&'a Source>>,
-    /// Gateways and ListenerSets.
+    /// The Gateways and ListenerSets, by namespace and name.
     parents: HashMap<Key, Vec<&'a Source>>,
 }
 
@@ -31,7 +33,7 @@ impl<'a> Owners<'a> {
                     .filter_map(|key| parents.get(key))
                     .flatten()
                     .flat_map(|parent| &parent.hosts);
-                // With a wildcard, any tenant could block a whole domain.
+                // A route's wildcard is no claim, or any tenant could block a whole domain.
                 hosts.retain(|host| {
                     !host.starts_with('*') && listeners.clone().any(|listener| covers(listener, host))
                 });
@@ -46,7 +48,6 @@ impl<'a> Owners<'a> {
         Self { claims, parents }
     }
 
-    /// Returns the Gateway of a ListenerSet.
     pub fn gateway_of(&self, source: &Source) -> Option<&'a Source> {
         let Role::ListenerSet { gateway } = &source.role else {
             return None;
@@ -89,14 +90,7 @@ impl<'a> Owners<'a> {
     }
 }
 
-fn covers(listener: &str, host: &str) -> bool {
-    listener.is_empty()
-        || listener
-            .strip_prefix('*')
-            .map_or(listener == host, |suffix| host.ends_with(suffix))
-}
-
-/// Returns the wildcards that cover a host, the narrowest first. In an Ingress only that one does.
+/// Returns the wildcards that cover a host, the narrowest first. For an Ingress, only the narrowest applies.
 fn wildcards(host: &str) -> impl Iterator<Item = String> {
     host.match_indices('.')
         .map(|(dot, _)| format!("*{}", &host[dot..]))

@@ -15,9 +15,9 @@ use crate::{
     objects::{annotation, has_condition},
 };
 
-/// Asks for certificates with the value `true`.
+/// The annotation that requests certificates when its value is `true`.
 pub const ANNOTATION: &str = "skiff.dev/acme";
-/// A new value ends the wait after a failure.
+/// The annotation whose change ends the backoff after a failure.
 const RETRY_ANNOTATION: &str = "skiff.dev/acme-retry";
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer"];
 
@@ -52,14 +52,14 @@ impl std::fmt::Display for Reference {
 pub struct Source {
     pub reference: Reference,
     pub role: Role,
-    /// An empty one stands for all hosts.
+    /// The hosts that the object names. An empty string stands for all hosts.
     pub hosts: Vec<String>,
-    /// Empty without [`ANNOTATION`].
+    /// The requested certificates; empty without [`ANNOTATION`].
     pub entries: Vec<TlsEntry>,
     pub uses_cert_manager: bool,
-    /// Whether its status says that a node listens.
+    /// Whether the object's status says that a node listens.
     pub is_reachable: bool,
-    /// The ports of its HTTP listeners.
+    /// The ports of the object's HTTP listeners.
     pub http_ports: Vec<u16>,
     /// The first two addresses of a Gateway: the pool gives it one of each family.
     pub addresses: Vec<IpAddr>,
@@ -80,16 +80,16 @@ pub enum Role {
     ListenerSet {
         gateway: Key,
     },
-    /// `parents` have accepted the route.
+    /// A route, with the parents that have accepted it.
     Route {
         parents: Vec<Key>,
     },
 }
 
-/// A `tls` entry, or a listener that ends TLS.
+/// A `tls` entry, or a listener that terminates TLS.
 #[derive(PartialEq)]
 pub struct TlsEntry {
-    /// Empty unless it is a Secret of the same namespace.
+    /// The name of the Secret; empty if the reference is not to a Secret in the same namespace.
     pub secret: String,
     pub hosts: Vec<String>,
 }
@@ -173,17 +173,17 @@ impl Source {
         matches!(self.role, Role::Ingress { .. })
     }
 
-    /// Orders objects, the oldest first.
+    /// Returns the sort key that puts the oldest object first.
     pub fn seniority(&self) -> [&str; 3] {
         [&self.created, self.namespace(), &self.reference.name]
     }
 
-    /// Orders the claims of Ingresses as the nodes do, the senior first.
+    /// Returns the sort key of an Ingress's claim to a host. The senior claim comes first, as on the nodes.
     pub fn standing(&self, host: &str) -> (Option<i64>, [&str; 3]) {
         (self.late_claims.get(Claim::Host(host)), self.seniority())
     }
 
-    /// Whether `namespace` is its own, one that it lists, or that of a Gateway to which it has attached itself.
+    /// Whether `namespace` is the object's own, one that its annotation lists, or that of a Gateway to which it is attached.
     pub fn shares_with(&self, namespace: &str) -> bool {
         let parents = match &self.role {
             Role::Route { parents } => parents.as_slice(),
@@ -252,7 +252,7 @@ fn listeners(object: &Value, role: Role) -> Source {
     let hosts = listeners
         .clone()
         .map(|listener| text(listener, "hostname").to_owned());
-    // A listener is accepted also while it lacks its certificate.
+    // A listener is accepted even while it lacks its certificate.
     let is_accepted = |listener: &Value| {
         list(object, "status.listeners")
             .iter()
@@ -281,7 +281,7 @@ fn listeners(object: &Value, role: Role) -> Source {
     Source::new(object, role, hosts.collect(), entries)
 }
 
-/// A set that its Gateway allows counts even if it is not accepted, because it may only lack its certificate.
+/// Summarizes a ListenerSet. One that its Gateway allows counts even if it is not accepted, because it may only lack its certificate.
 fn listener_set(object: &Value) -> Option<Source> {
     let accepted = list(object, "status.conditions")
         .iter()
