@@ -30,7 +30,7 @@ pub struct ApiError {
     pub code: u16,
     /// Kubernetes' reason: `NotFound`, `Conflict`, `AlreadyExists`, `Expired` …
     pub reason: String,
-    /// The message.
+    /// The human-readable description.
     pub message: String,
 }
 
