@@ -12,9 +12,9 @@ pub type Reports = BTreeMap<String, Activity>;
 /// The use of a Service on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Idleness<N> {
-    /// No node has used it for the idle time.
+    /// No node has used the Service for the idle time.
     Idle,
-    /// It cannot be idle before this much more time has passed.
+    /// The Service cannot be idle before this much more time has passed.
     Busy(Duration),
     /// This node gave no report, or has not applied the withdrawal.
     Unknown(N),

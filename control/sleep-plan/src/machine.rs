@@ -16,11 +16,11 @@ use skiff_protocol::sleep::Reason::{self, *};
 
 use crate::{Record, ServiceChange, Transition};
 
-/// A wake waits this long for a scale-down, which an ordered StatefulSet or an operator can prolong without limit.
+/// How long a wake waits for a scale-down, which an ordered StatefulSet or an operator can prolong without limit.
 const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long, a wake also stops waiting for the workloads' controllers to observe it.
+/// How long a wake waits for the workloads' controllers to observe it.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Custom workloads are not watched.
+/// The polling interval during that wait, because custom workloads are not watched.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The observed state of a Service, its workloads and its pods.
@@ -32,25 +32,25 @@ pub struct Facts {
     pub elapsed: Duration,
     /// The Service's wake timeout.
     pub wake_timeout: Duration,
-    /// The state in which it belongs while it runs: Awake, Blocked, Unsupported, or `None` without the annotation.
+    /// The Service's state while it runs: Awake, Blocked, Unsupported, or `None` without the annotation.
     pub resting: Option<Reason>,
-    /// Its endpoints are withdrawn.
+    /// Whether the Service's endpoints are withdrawn.
     pub is_withdrawn: bool,
-    /// It would not go to sleep as things are now, for example because another Service selects its pods.
+    /// Whether the Service could not go to sleep now, for example because another Service selects its pods.
     pub must_wake: bool,
-    /// A workload has saved replicas.
+    /// Whether any workload has saved replicas.
     pub has_saved: bool,
-    /// A workload has replicas.
+    /// Whether any workload has replicas.
     pub has_replicas: bool,
-    /// A user removed the replicas of all workloads.
+    /// Whether a user removed the replicas of all workloads.
     pub is_stopped: bool,
-    /// The workloads' controllers have acted on the current replicas.
+    /// Whether the workloads' controllers have acted on the current replicas.
     pub is_observed: bool,
-    /// A pod is not terminating.
+    /// Whether there is a pod that is not terminating.
     pub has_pods: bool,
-    /// Such a pod is ready.
+    /// Whether a pod is ready and not terminating.
     pub has_ready_pod: bool,
-    /// Every pod has an error that waiting will not cure.
+    /// Whether every pod has an error that waiting will not cure.
     pub cannot_start: bool,
 }
 
@@ -59,9 +59,9 @@ pub struct Facts {
 pub struct Step {
     /// The condition's reason.
     pub reason: Option<Reason>,
-    /// The endpoints stay withdrawn.
+    /// Whether the endpoints stay withdrawn.
     pub is_withdrawn: bool,
-    /// The saved replicas are restored in the same transaction.
+    /// Whether the saved replicas are restored in the same transaction.
     pub restores: bool,
     /// The time after which the step may differ without any other change.
     pub again: Option<Duration>,
@@ -86,7 +86,9 @@ impl Step {
         let mut record = record.filter(|_| matches!(self.reason, Some(Asleep | Waking)));
         let mut transition = Transition::default();
         if let Some(record) = &mut record {
-            record.withdrawal.take_if(|_| !self.is_withdrawn);
+            if !self.is_withdrawn {
+                record.withdrawal = None;
+            }
             if self.restores {
                 transition.restore.clone_from(&record.workloads);
             }
@@ -103,7 +105,7 @@ impl Step {
     }
 }
 
-/// Returns the leader's next step. It abandons a drain, so do not call it during one's own.
+/// Returns the leader's next step. The step abandons a drain, so the leader must not call this during its own drain.
 pub fn step(facts: &Facts) -> Step {
     let is_enabled = matches!(facts.resting, Some(Awake | Blocked));
     let has_slept = matches!(facts.reason, Some(Asleep | Waking));
@@ -151,20 +153,18 @@ pub fn step(facts: &Facts) -> Step {
     Step::to(failure.filter(|_| is_enabled).or(facts.resting))
 }
 
-/// Returns the step of a server that gets a permitted demand, if any. `elapsed` is the time in the state.
+/// Returns the step that a server takes on a permitted demand to wake, if any. `elapsed` is the time in the state.
 pub fn on_demand(reason: Reason, is_withdrawn: bool, elapsed: Duration) -> Option<Step> {
-    let waking = |restores| {
-        Some(Step {
-            is_withdrawn,
-            restores,
-            ..Step::to(Waking)
-        })
-    };
-    match reason {
-        Draining => Some(Step::to(Awake)),
-        Asleep => waking(!is_withdrawn),
+    let restores = match reason {
+        Draining => return Some(Step::to(Awake)),
+        Asleep => !is_withdrawn,
         // A leader of an earlier release never ends the withdrawal.
-        Waking if elapsed >= 2 * SCALE_DOWN_TIMEOUT => waking(true),
-        _ => None,
-    }
+        Waking if elapsed >= 2 * SCALE_DOWN_TIMEOUT => true,
+        _ => return None,
+    };
+    Some(Step {
+        is_withdrawn,
+        restores,
+        ..Step::to(Waking)
+    })
 }

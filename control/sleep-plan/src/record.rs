@@ -11,13 +11,13 @@ use serde_json::Value;
 use skiff_formats::json::{list, text};
 use skiff_protocol::sleep::Reason;
 
-/// On a Service that drains, sleeps or wakes: its [`Record`] as JSON. Clients cannot change it.
+/// The annotation with the [`Record`] of a Service that drains, sleeps or wakes, as JSON. Clients cannot change it.
 pub const RECORD: &str = "skiff.dev/sleep-record";
 
 /// The facts that cannot be observed without pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Set while pods that are not terminating must be kept out of the EndpointSlices.
+    /// The id of the withdrawal, set while pods that are not terminating must be kept out of the EndpointSlices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withdrawal: Option<String>,
     /// The selector that found the workloads.
@@ -129,11 +129,11 @@ pub struct ServiceChange {
     pub revision: u64,
     /// The condition's reason. `None` removes the condition.
     pub reason: Option<Reason>,
-    /// The condition's message, unless the reason says all.
+    /// The condition's message, or `None` for the reason's default.
     pub detail: Option<String>,
     /// The record. `None` removes it.
     pub record: Option<Record>,
-    /// A new footprint. `None` keeps the stored one for as long as the condition.
+    /// A new footprint. `None` keeps the stored one as long as the condition exists.
     pub footprint: Option<String>,
 }
 

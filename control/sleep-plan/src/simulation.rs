@@ -94,7 +94,7 @@ struct World {
     slices: Vec<Slice>,
     nodes: Vec<Node>,
     attempt: Option<Attempt>,
-    /// Each with the time at which it reaches the store.
+    /// The pending writes, each with the time at which it reaches the store.
     writes: Vec<(u64, Write)>,
     /// The workload's controller waits for its own write until then.
     busy_until: u64,
