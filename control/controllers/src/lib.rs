@@ -70,10 +70,10 @@ const RESTART_DELAY: Duration = Duration::from_secs(5);
 pub async fn run(api: impl Fn(&'static str) -> Arc<dyn Api>, config: Config, stop: CancellationToken) {
     loop {
         let term = stop.child_token();
-        // Two statements, so that the future does not hold the reference.
+        // The call and the `await` are separate statements, so that the future does not hold the reference to `api`.
         let running = run_with(&api, config.clone(), Clock::system(), term);
         running.await;
-        // Only a panic gets here without `stop`. The next round starts with empty caches.
+        // Unless `stop` is cancelled, only a panic ends a term. The next term starts with empty caches.
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RESTART_DELAY) => {}
@@ -81,7 +81,7 @@ pub async fn run(api: impl Fn(&'static str) -> Arc<dyn Api>, config: Config, sto
     }
 }
 
-/// [`run`] with a given clock. Tasks start at the call; `api` is used only then.
+/// Does the work of [`run`] with a given clock. Tasks start at the call; `api` is used only then.
 pub(crate) fn run_with(
     api: &dyn Fn(&'static str) -> Arc<dyn Api>,
     config: Config,

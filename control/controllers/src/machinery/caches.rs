@@ -33,10 +33,23 @@ const NODE_LEASE_FILTER: &str = r#""namespace":"kube-node-lease""#;
 /// The JSON fragment that selects the ConfigMaps with the cluster's CA.
 const ROOT_CA_FILTER: &str = r#""name":"kube-root-ca.crt""#;
 
-/// An object that has a cache.
 pub trait Cached: Object {
-    /// Its cache.
     fn cache(caches: &Caches) -> &Cache<Self>;
+}
+
+impl Caches {
+    /// Like [`Cache::listen`], for a listener that also reads the caches. It holds them weakly, because they own the listener.
+    pub fn listen<T: Cached>(
+        self: &Arc<Self>,
+        listener: impl Fn(&Self, Option<&Arc<T>>, Option<&Arc<T>>) + Send + Sync + 'static,
+    ) {
+        let weak = Arc::downgrade(self);
+        T::cache(self).listen(move |old, new| {
+            if let Some(caches) = weak.upgrade() {
+                listener(&caches, old, new);
+            }
+        });
+    }
 }
 
 macro_rules! caches {

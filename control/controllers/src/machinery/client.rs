@@ -23,7 +23,6 @@ pub enum Error {
         resource: String,
         /// Namespace and name.
         object: String,
-        /// The API's error.
         source: ApiError,
     },
     /// An object cannot be converted between JSON and its type.
@@ -31,10 +30,9 @@ pub enum Error {
     Conversion {
         /// Plural.
         resource: &'static str,
-        /// The cause.
         source: serde_json::Error,
     },
-    /// Retry later, for this reason.
+    /// The reconcile must be retried later, for this reason.
     #[error("{0}")]
     Wait(&'static str),
 }
@@ -58,7 +56,6 @@ impl Error {
         self.api().is_some_and(|e| e.reason == "StorageReadError")
     }
 
-    /// Whether the object exists already.
     pub fn is_already_exists(&self) -> bool {
         self.api()
             .is_some_and(|e| e.code == 409 && e.reason == "AlreadyExists")
@@ -80,11 +77,8 @@ impl Error {
 /// The API with one controller's identity, and the caches.
 #[derive(Clone)]
 pub struct Client {
-    /// Name of the controller.
     pub name: &'static str,
-    /// The API.
     pub api: Arc<dyn Api>,
-    /// The shared caches.
     pub caches: Arc<Caches>,
     clock: Clock,
     recorder: Recorder,
@@ -108,7 +102,6 @@ impl Client {
         }
     }
 
-    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
@@ -118,7 +111,6 @@ impl Client {
         seconds(self.now())
     }
 
-    /// Creates an object.
     pub async fn create<T: Cached>(&self, object: &T) -> Result<Arc<T>, Error> {
         let resource = resource_of::<T>();
         let value = serde_json::to_value(object).map_err(conversion::<T>)?;
@@ -159,6 +151,14 @@ impl Client {
                 }
                 Err(api_error("patch", resource, namespace, name)(error))
             }
+        }
+    }
+
+    /// Like [`Self::patch`], but an object that is gone counts as done.
+    pub async fn patch_if_exists<T: Cached>(&self, old: &T, new: &T, subresource: &str) -> Result<(), Error> {
+        match self.patch(old, new, subresource).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
         }
     }
 
@@ -250,12 +250,12 @@ pub fn api_error(
     }
 }
 
-fn conversion<T: Object>(source: serde_json::Error) -> Error {
+pub fn conversion<T: Object>(source: serde_json::Error) -> Error {
     let resource = T::URL_PATH_SEGMENT;
     Error::Conversion { resource, source }
 }
 
-/// [`difference`] of two objects. It builds trees only of the top-level fields that differ, which is mostly the status or none.
+/// Returns the [`difference`] of two objects. Builds JSON trees only of the top-level fields that differ, mostly the status or none.
 fn typed_difference<T: serde::Serialize + PartialEq>(old: &T, new: &T) -> serde_json::Result<Option<Value>> {
     type Fields<'a> = BTreeMap<String, &'a RawValue>;
     if old == new {

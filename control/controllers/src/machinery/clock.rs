@@ -13,7 +13,6 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The system's clock.
     pub fn system() -> Self {
         Self { base: None }
     }
@@ -26,7 +25,6 @@ impl Clock {
         }
     }
 
-    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         match self.base {
             None => Timestamp::now(),

@@ -32,16 +32,12 @@ pub fn report_undecodable(api: &Arc<dyn Api>, object: Undecodable) {
     });
 }
 
-/// Normal or Warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
-    /// Expected.
     Normal,
-    /// May need attention.
     Warning,
 }
 
-/// Records events.
 #[derive(Clone)]
 pub struct Recorder {
     backlog: Arc<Backlog<QueuedEvent>>,
@@ -96,7 +92,8 @@ impl Recorder {
             event_type,
             reason,
         };
-        // `From` in `kubectl describe`: the scheduler appears under its profile's name, and evictions under a separate controller's.
+        // The component is `From` in `kubectl describe`. The scheduler appears under its profile's name, and evictions under a separate
+        // controller's.
         let component = match (client.name, reason) {
             ("kube-scheduler", _) => "default-scheduler",
             ("daemon-set-controller", _) => "daemonset-controller",
@@ -164,7 +161,7 @@ async fn write(event: QueuedEvent) {
         return;
     };
     if let Err(error) = event.api.create(resource, object).await {
-        // Writes run in parallel, so an earlier occurrence may have created it just now.
+        // Writes run in parallel, so an earlier occurrence may have created the Event just now.
         if *count == 1 || update().await.is_err() {
             tracing::debug!(%error, "event not written");
         }
@@ -180,7 +177,7 @@ fn namespace_of(identity: &Identity) -> &str {
     }
 }
 
-/// Returns the action of an event of the scheduler. Those of controllers have none.
+/// Returns the `action` of a scheduler's event. The events of controllers have none.
 fn action(reason: &str) -> Option<&'static str> {
     match reason {
         "Scheduled" => Some("Binding"),

@@ -50,13 +50,10 @@ pub trait Revisioned: Cached {
     /// Label of a revision that holds the template's hash.
     const HASH_LABEL: &'static str;
 
-    /// `spec.selector`.
     fn selector(&self) -> &LabelSelector;
-    /// `spec.template`.
     fn template(&self) -> &PodTemplateSpec;
     /// `spec.revisionHistoryLimit`.
     fn history_limit(&self) -> Option<i32>;
-    /// `status.collisionCount`.
     fn collision_count(&self) -> Option<i32>;
 }
 
@@ -70,7 +67,6 @@ pub struct History {
     pub collision_count: Option<i32>,
 }
 
-/// Decodes the template in a revision.
 pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?).ok()
 }

@@ -9,15 +9,21 @@ use super::{Cached, Caches, Key, Object, Queue, selector};
 /// Queues the key of each object of a kind that changes or is deleted.
 pub fn own_keys<T: Cached>(caches: &Caches, queue: &Arc<Queue<Key>>) {
     let queue = queue.clone();
-    T::cache(caches).listen(move |old, new| new.or(old).into_iter().for_each(|o| queue.add(o.key())));
+    T::cache(caches).listen(move |old, new| {
+        if let Some(object) = new.or(old) {
+            queue.add(object.key());
+        }
+    });
 }
 
 /// Queues the key of each namespace that is created or changes.
 pub fn namespaces(caches: &Caches, queue: &Arc<Queue<Key>>) {
     let queue = queue.clone();
-    caches
-        .namespaces
-        .listen(move |_, new| new.into_iter().for_each(|n| queue.add(n.key())));
+    caches.namespaces.listen(move |_, new| {
+        if let Some(object) = new {
+            queue.add(object.key());
+        }
+    });
 }
 
 /// Queues the controlling parent of each child that changes or is deleted. For a child without a controller, queues the parents in its
@@ -38,15 +44,14 @@ pub fn keys_of_selecting_parents<P: Cached, C: Cached>(
     queue: &Arc<Queue<Key>>,
     selects: impl Fn(&P, &selector::Labels) -> bool + Send + Sync + 'static,
 ) {
-    let (queue, weak) = (queue.clone(), Arc::downgrade(caches));
-    C::cache(caches).listen(move |old, new| {
+    let queue = queue.clone();
+    caches.listen::<C>(move |caches, old, new| {
         for child in [old, new].into_iter().flatten() {
             match child.controller() {
                 Some(owner) if owner.kind == P::KIND => queue.add(Key::new(child.namespace(), &owner.name)),
                 Some(_) => {}
                 None => {
-                    let Some(caches) = weak.upgrade() else { return };
-                    let parents = P::cache(&caches).in_namespace(child.namespace());
+                    let parents = P::cache(caches).in_namespace(child.namespace());
                     let fitting = parents.iter().filter(|p| selects(p, child.labels()));
                     fitting.for_each(|p| queue.add(p.key()));
                 }
@@ -61,10 +66,9 @@ pub fn related<T: Cached>(
     queue: &Arc<Queue<Key>>,
     keys: fn(&Caches, Option<&T>, Option<&T>) -> Vec<Key>,
 ) {
-    let (queue, weak) = (queue.clone(), Arc::downgrade(caches));
-    T::cache(caches).listen(move |old, new| {
-        let Some(caches) = weak.upgrade() else { return };
-        let keys = keys(&caches, old.map(Arc::as_ref), new.map(Arc::as_ref));
+    let queue = queue.clone();
+    caches.listen::<T>(move |caches, old, new| {
+        let keys = keys(caches, old.map(Arc::as_ref), new.map(Arc::as_ref));
         keys.into_iter().for_each(|key| queue.add(key));
     });
 }

@@ -52,7 +52,7 @@ impl<'a> Meta<'a> {
         metadata.map_or_else(|| whole.map(|()| Self::default()), Ok)
     }
 
-    /// Returns the place of the value of `managedFields` in `json`, from which this was parsed.
+    /// Returns the byte range of the value of `managedFields` in `json`, from which `self` was parsed.
     pub fn managed_fields_in(&self, json: &[u8]) -> Option<Range<usize>> {
         let text = self.managed_fields?.get();
         let start = text.as_ptr().addr() - json.as_ptr().addr();

@@ -22,6 +22,7 @@ pub mod pods;
 pub mod queue;
 pub mod replica;
 pub mod runner;
+mod scalable;
 pub mod selector;
 
 use std::time::Duration;
@@ -36,6 +37,7 @@ pub use metrics::Metrics;
 pub use object::{Key, Object, resource_of};
 pub use queue::Queue;
 pub use runner::{Outcome, Worker};
+pub use scalable::Scalable;
 
 /// How long changes coalesce where latency does not matter. The first change after a quiet period is handled at once.
 pub const COALESCE_DELAY: Duration = Duration::from_millis(20);

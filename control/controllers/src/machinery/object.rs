@@ -15,12 +15,10 @@ use crate::ResourceName;
 pub struct Key {
     /// Namespace, or empty.
     pub namespace: String,
-    /// Name.
     pub name: String,
 }
 
 impl Key {
-    /// Creates a key.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -53,7 +51,6 @@ pub trait Object:
     fn namespace(&self) -> &str {
         self.metadata().namespace.as_deref().unwrap_or_default()
     }
-    /// The UID.
     fn uid(&self) -> &str {
         self.metadata().uid.as_deref().unwrap_or_default()
     }
@@ -69,13 +66,17 @@ pub trait Object:
     fn key(&self) -> Key {
         Key::new(self.namespace(), self.name())
     }
-    /// Labels.
     fn labels(&self) -> &BTreeMap<String, String> {
         self.metadata().labels.as_ref().unwrap_or(&NO_LABELS)
     }
-    /// Annotations.
     fn annotations(&self) -> &BTreeMap<String, String> {
         self.metadata().annotations.as_ref().unwrap_or(&NO_LABELS)
+    }
+    fn annotations_mut(&mut self) -> &mut BTreeMap<String, String> {
+        self.metadata_mut().annotations.get_or_insert_default()
+    }
+    fn has_finalizer(&self, name: &str) -> bool {
+        self.metadata().finalizers.iter().flatten().any(|f| f == name)
     }
     /// Whether its deletion has begun.
     fn is_terminating(&self) -> bool {
@@ -107,7 +108,6 @@ impl<T> Object for T where
 {
 }
 
-/// The resource of a typed object.
 pub fn resource_of<T: Object>() -> ResourceName<'static> {
     ResourceName {
         group: T::GROUP,

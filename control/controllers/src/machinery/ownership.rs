@@ -67,14 +67,10 @@ impl Client {
         let mut owned = claims.keep;
         for object in claims.release {
             let mut new = (*object).clone();
-            new.metadata_mut()
-                .owner_references
-                .iter_mut()
-                .for_each(|o| o.retain(|o| o.uid != owner.uid()));
-            match self.patch(&*object, &new, "").await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
+            if let Some(references) = &mut new.metadata_mut().owner_references {
+                references.retain(|reference| reference.uid != owner.uid());
             }
+            self.patch_if_exists(&*object, &new, "").await?;
         }
         if claims.adopt.is_empty() {
             return Ok(owned);
@@ -89,11 +85,9 @@ impl Client {
                 .owner_references
                 .get_or_insert_default()
                 .push(owner.controller_reference());
-            if let Some(finalizer) = claims.finalizer {
+            if let Some(finalizer) = claims.finalizer.filter(|name| !object.has_finalizer(name)) {
                 let finalizers = new.metadata_mut().finalizers.get_or_insert_default();
-                if !finalizers.iter().any(|f| f == finalizer) {
-                    finalizers.push(finalizer.into());
-                }
+                finalizers.push(finalizer.into());
             }
             match self.patch(&*object, &new, "").await {
                 Ok(Some(adopted)) => owned.push(adopted),

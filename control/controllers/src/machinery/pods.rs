@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{Pod, PodCondition},
+    api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
@@ -29,6 +29,27 @@ pub fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
+/// Returns the pod's containers, and then its init containers.
+pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    })
+}
+
+/// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars.
+pub fn with_sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    let init = spec.init_containers.iter().flatten();
+    let sidecars = init.filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    spec.containers.iter().chain(sidecars)
+}
+
+/// Returns the ports of the containers in [`with_sidecars`].
+pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
+    with_sidecars(spec).flat_map(|c| c.ports.iter().flatten())
+}
+
 /// Whether the pod has an IP address, without which it is no endpoint.
 pub fn has_address(pod: &Pod) -> bool {
     pod.status
@@ -36,13 +57,12 @@ pub fn has_address(pod: &Pod) -> bool {
         .is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
 }
 
-/// Whether its node rejected the pod before starting it, so that it has no container status.
+/// Whether the pod's node rejected it before starting it, so that it has no container status.
 pub fn was_refused(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     phase(pod) == "Failed" && status.is_none_or(|s| s.container_statuses.iter().flatten().next().is_none())
 }
 
-/// Returns the condition of this type.
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     pod.status
         .as_ref()?
@@ -98,7 +118,6 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarizes a pod.
     pub fn of(pod: &Pod) -> Self {
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
         Self {

@@ -24,7 +24,6 @@ const PAUSE_PER_OBJECT: Duration = Duration::from_micros(100);
 const PACED_FROM: u32 = 200;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// A key of a [`Queue`].
 pub trait QueueKey: Clone + Eq + Hash {
     /// Returns the namespace whose share of the workers the key uses. All keys without one have a single share.
     fn tenant(&self) -> &str;
@@ -42,14 +41,14 @@ impl QueueKey for Arc<Key> {
     }
 }
 
-/// The name of a namespace or of an API group.
+/// A `String` key is the name of a namespace or of an API group.
 impl QueueKey for String {
     fn tenant(&self) -> &str {
         self
     }
 }
 
-/// The only key of a controller.
+/// A `&str` key is the only key of its controller.
 impl QueueKey for &str {
     fn tenant(&self) -> &str {
         ""
@@ -153,7 +152,7 @@ impl<K: QueueKey> Queue<K> {
     pub(super) fn attach(&self, workers: usize, metrics: &QueueMetrics) {
         let mut state = self.state.lock();
         state.ready.limits.total = workers;
-        // The queues of one controller count into the same gauge.
+        // The queues of one controller share a gauge, so the depth is added and not set.
         if state.metrics.replace(metrics.clone()).is_none() {
             metrics.depth.inc_by(state.depth());
         }
@@ -250,7 +249,7 @@ impl<K> Drop for State<K> {
 }
 
 impl<K: QueueKey> State<K> {
-    /// Returns whether the consumer must be woken.
+    /// Queues a key. Returns whether the consumer must be woken.
     fn add(&mut self, key: K) -> bool {
         if self.active.contains_key(&key) {
             self.dirty.insert(key);

@@ -10,7 +10,6 @@ use super::{Caches, Object, history::REVISION_LABEL, pods};
 /// A pod and its state at one moment. A terminating or terminal pod is neither ready nor available.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// The pod.
     pub pod: Arc<Pod>,
     /// Its deletion has begun, even if the watch has not shown that yet.
     pub terminating: bool,
@@ -18,9 +17,9 @@ pub struct Replica {
     pub ready: bool,
     /// It has been ready for `minReadySeconds`.
     pub available: bool,
-    /// Like `ready`, but also while it terminates. Its owner's status counts these.
+    /// Like `ready`, but also true while the pod terminates. The owner's status counts these pods.
     pub counts_as_ready: bool,
-    /// Like `available`, but also while it terminates.
+    /// Like `available`, but also true while the pod terminates.
     pub counts_as_available: bool,
     /// The time until a ready pod becomes available.
     pub available_in: Option<Duration>,

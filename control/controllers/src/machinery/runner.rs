@@ -70,7 +70,8 @@ impl Worker {
         let error = match outcome {
             Ok(Ok(again)) => {
                 tracing::trace!(?elapsed, depth = queue.depth(), "reconciled");
-                return queue.done(key, again);
+                queue.done(key, again);
+                return;
             }
             Ok(Err(error)) => Some(error),
             Err(_) => None,

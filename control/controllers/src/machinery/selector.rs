@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
-/// Labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
 /// Whether `labels` match. An empty selector matches everything, and an unknown operator nothing.

@@ -26,8 +26,8 @@ pub struct Amounts {
     pub other: BTreeMap<String, i64>,
 }
 
-/// A pod counts as asking for no more, which is 256 TiB. The sum of a node's pods is then exact, even with pods that named the node
-/// and can never run there.
+/// The cap on a pod's request, 256 TiB. It keeps the sum of a node's pods exact, even with pods that named the node and can never run
+/// there.
 const MAX_REQUEST: i64 = 1 << 48;
 
 impl Amounts {
@@ -51,12 +51,10 @@ impl Amounts {
         amounts
     }
 
-    /// Adds `other`.
     pub fn add(&mut self, other: &Self) {
         self.combine(other, i64::saturating_add);
     }
 
-    /// Subtracts `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.combine(other, i64::saturating_sub);
     }

@@ -35,7 +35,8 @@ impl Work {
     /// Queues the pod's binding, or first reserves its volumes.
     pub fn start_binding(&mut self, pod: Arc<Pod>, Choice { node, assignments }: Choice, now: Instant) {
         if assignments.is_empty() {
-            return self.add_to_batch(pod, node);
+            self.add_to_batch(pod, node);
+            return;
         }
         let reservation = Reservation {
             pod,
@@ -82,7 +83,8 @@ impl Work {
             return;
         };
         let Err(error) = state else {
-            return self.add_to_batch(pod, node);
+            self.add_to_batch(pod, node);
+            return;
         };
         self.unassume(&pod, now);
         self.fail(Report {

@@ -14,21 +14,21 @@ use crate::{
 };
 
 pub const TOO_MANY_VOLUMES: &str = "node(s) exceed max volume count";
-/// Follows the driver's name.
+/// The end of a reason that starts with the driver's name.
 pub const NOT_INSTALLED: &str = "CSI driver is not installed on the node";
 
 /// Hypothetical changes to the volumes of a node.
 #[derive(Clone, Default)]
 pub struct VolumeDelta {
     users: BTreeMap<VolumeId, i64>,
-    /// Counts attachments without a pod as gone. Preemption waits for them, or it would take a new victim during each detach.
+    /// Whether attachments without a pod count as gone. Preemption waits for them, or it would take a new victim during each detach.
     pub after_detach: bool,
 }
 
 /// The CSI volumes of a pod to place.
 pub struct PodDrivers<'a> {
     caches: &'a Caches,
-    /// By driver.
+    /// The volumes, by the name of their driver.
     volumes: BTreeMap<String, BTreeSet<VolumeId>>,
 }
 
@@ -106,14 +106,14 @@ impl<'a> PodDrivers<'a> {
     }
 }
 
-/// Identifies the CSI volume of a claim. One that is yet to be provisioned goes by the claim's UID.
+/// Identifies the CSI volume of a claim. A volume that is yet to be provisioned is identified by the claim's UID.
 fn volume_id(caches: &Caches, namespace: &str, claim: &str) -> Option<VolumeId> {
     let claim = caches.claims.get(namespace, claim)?;
     if let Some(volume) = caches.volumes.get("", matching::volume_name(&claim)) {
         return VolumeId::of(&volume);
     }
     let class = caches.storage_classes.get("", matching::claim_class(&claim))?;
-    // Other provisioners, skiff's among them, have a slash in their name, which a driver cannot have.
+    // Provisioners that are not CSI drivers, skiff's among them, have a slash in their name, which a driver cannot have.
     (!class.provisioner.contains('/')).then(|| VolumeId {
         driver: class.provisioner.clone(),
         handle: claim.uid().into(),

@@ -49,7 +49,6 @@ const NAME: &str = "default-scheduler";
 /// The time that the pods of one namespace get in one pass.
 const NAMESPACE_SLICE: Duration = Duration::from_millis(250);
 
-/// The scheduler.
 pub struct Scheduler {
     client: Client,
     inbox: Arc<Inbox>,
@@ -109,7 +108,6 @@ impl machinery::Controller for Scheduler {
 }
 
 impl Scheduler {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let inbox = Arc::new(Inbox::default());
         let caches = &client.caches;

@@ -20,16 +20,15 @@ const BACKOFF_CAP: Duration = Duration::from_secs(10);
 /// A pod that does not fit is tried again after this time even if nothing seems to have changed.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// A waiting pod.
 struct Waiting {
     pod: Arc<Pod>,
     attempts: u32,
-    /// The end of its backoff.
+    /// The end of the pod's backoff.
     back_off: Instant,
-    /// If set, it is retried only after a change, or at this time.
+    /// If set, the pod is retried only after a change, or at this time.
     parked_until: Option<Instant>,
     arrival: u64,
-    /// When a pass first left the pod out, since its last attempt.
+    /// The time at which a pass first skipped the pod since its last attempt.
     deferred: Option<Instant>,
     /// Whether a new or changed volume or StorageClass may let it fit.
     awaits_storage: bool,
@@ -40,8 +39,8 @@ struct Waiting {
 pub struct Pending {
     pods: HashMap<String, Waiting>,
     arrivals: u64,
-    /// Parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one controller share a key, so a placement
-    /// checks few of them.
+    /// The parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one controller share a key, so a
+    /// placement checks few of them.
     by_prerequisite: HashMap<String, HashSet<String>>,
 }
 
@@ -136,7 +135,7 @@ impl Pending {
         });
     }
 
-    /// Notes that a pass has left out a pod that is due. The next pass takes it before the pods of its priority that were tried.
+    /// Records that a pass has skipped a pod that is due. The next pass takes it before the pods of its priority that were tried.
     pub fn defer(&mut self, uid: &str, now: Instant) {
         if let Some(waiting) = self.pods.get_mut(uid) {
             waiting.deferred.get_or_insert(now);

@@ -23,8 +23,10 @@ fn selectors(pod: &Pod) -> impl Iterator<Item = (&LabelSelector, bool)> {
 /// Returns a key that is equal for all pods with the same prerequisites, or `None` if the pod has none.
 pub fn key(pod: &Pod) -> Option<String> {
     let selectors: Vec<_> = selectors(pod).collect();
-    let key = || serde_json::to_string(&(pod.namespace(), &selectors)).ok();
-    (!selectors.is_empty()).then(key).flatten()
+    if selectors.is_empty() {
+        return None;
+    }
+    serde_json::to_string(&(pod.namespace(), &selectors)).ok()
 }
 
 /// Whether `other` may be a prerequisite of `pod`. The next scheduling attempt checks the remaining rules.

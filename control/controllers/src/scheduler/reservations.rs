@@ -133,7 +133,6 @@ impl Reservation {
     }
 }
 
-/// All reservations.
 #[derive(Default)]
 pub struct Reservations {
     /// By the pod's UID.
@@ -181,7 +180,6 @@ impl Reservations {
         self.pods.get_mut(uid)
     }
 
-    /// Lists all reservations.
     pub fn iter(&self) -> impl Iterator<Item = &Reservation> {
         self.pods.values()
     }

@@ -21,11 +21,11 @@ const TAINTS: i64 = 3;
 
 /// The group whose pods are spread over the nodes.
 pub enum Group<'a> {
-    /// The same controller: its pods by [`NodeState::number`].
+    /// The pods of the same controller, counted by [`NodeState::number`].
     Owner(&'a BTreeMap<u64, i64>),
-    /// The same Services, with all their selectors.
+    /// The pods that match the selectors of all of the pod's Services.
     Services(Vec<BTreeMap<String, String>>),
-    /// No group.
+    /// The pod belongs to no group.
     Alone,
 }
 

@@ -12,19 +12,18 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::amounts::{Amounts, requests};
 use crate::{
-    machinery::{Key, Object, selector::Labels},
+    machinery::{Key, Object, pods, selector::Labels},
     storage::volume::matching::pod_claims,
 };
 
 /// Protocol, address (`0.0.0.0` for all) and port on the host.
 pub type HostPort = (String, String, i32);
 
-/// A node and the pods on it.
 #[derive(Default)]
 pub struct NodeState {
     /// `None`: pods name it, but it does not exist (yet, or any more).
     pub node: Option<Arc<Node>>,
-    /// Whether it has a taint or is cordoned. Most pods need nothing else of the Node, which is slow to reach in memory.
+    /// Whether the node has a taint or is cordoned. Most pods need nothing else from the Node object, which is slow to reach in memory.
     pub is_tainted: bool,
     pub allocatable: Amounts,
     pub max_pods: i64,
@@ -34,7 +33,7 @@ pub struct NodeState {
     /// By uid. (Boxed: half of a large table is empty.)
     pub pods: HashMap<String, Box<Placed>>,
     pub ports: Vec<HostPort>,
-    /// Identifies it while it has pods, more cheaply than its name. 0 before the first.
+    /// Identifies the node while it has pods, more cheaply than its name. It is 0 before the first pod.
     pub number: u64,
 }
 
@@ -86,7 +85,6 @@ pub struct Placement {
     pub has_shrunk: bool,
 }
 
-/// All nodes.
 #[derive(Default)]
 pub struct Snapshot {
     pub nodes: BTreeMap<String, NodeState>,
@@ -141,7 +139,6 @@ impl Snapshot {
         }
     }
 
-    /// Puts a pod on a node.
     pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> Placement {
         let labels = match self.labels.get(pod.labels()) {
             Some(known) => known.clone(),
@@ -273,7 +270,6 @@ fn count<K: Ord>(counts: &mut BTreeMap<K, i64>, key: K, sign: i64) {
     }
 }
 
-/// Returns `spec.priority`.
 pub fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0)
 }
@@ -286,14 +282,7 @@ fn has_affinity(pod: &Pod) -> bool {
 /// The ports a pod takes on its host.
 pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let Some(spec) = &pod.spec else { return Vec::new() };
-    let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let ports = spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|c| c.ports.iter().flatten());
-    let host = ports.filter_map(|p| {
+    let host = pods::ports(spec).filter_map(|p| {
         let port = p.host_port.filter(|p| *p > 0)?;
         let ip = p
             .host_ip

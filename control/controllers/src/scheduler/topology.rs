@@ -95,7 +95,7 @@ impl<'a> Term<'a> {
             }
             None => {}
         }
-        // A `NotIn` may be the user's own, so it is always added.
+        // A `NotIn` requirement in the selector may be the user's own, so those of `mismatchLabelKeys` are always added.
         let merged = merged_keys(&term.label_selector, &term.match_label_keys);
         let keys = |list: &Option<Vec<String>>, operator: &str| {
             let values = list.iter().flatten().filter_map(|key| {

@@ -13,7 +13,7 @@ use crate::{
     storage::{record, volume::matching},
 };
 
-/// A pod does not fit.
+/// The error for a pod that would not fit on a node.
 #[derive(Debug, thiserror::Error)]
 #[error("pod {pod} could not run on node {node}: {reason}")]
 pub struct Misfit {
@@ -22,7 +22,7 @@ pub struct Misfit {
     reason: String,
 }
 
-/// The cluster without some pods, and their replacements.
+/// A simulation of the cluster in which some pods are removed, and their replacements must be placed.
 pub struct Trial<'a> {
     caches: &'a Caches,
     snapshot: Snapshot,
@@ -30,7 +30,7 @@ pub struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Takes out the pods `leaving`, whose `claims` move with them. Reads all pods of the cluster.
+    /// Builds a snapshot without the pods `leaving`, whose `claims` move with them. Reads all pods of the cluster.
     pub fn new(caches: &'a Caches, leaving: &[Arc<Pod>], claims: &[&str]) -> Self {
         let mut snapshot = Snapshot::default();
         for node in caches.nodes.all() {
@@ -41,7 +41,7 @@ impl<'a> Trial<'a> {
             .filter(|pod| !pods::is_terminal(pod) && !pod.is_terminating())
             .collect();
         if returning.is_empty() {
-            // A StatefulSet replaces its pod only once that is gone.
+            // A terminating pod needs room too, because a StatefulSet replaces its pod only once that is gone.
             returning.extend(
                 leaving
                     .iter()
@@ -107,13 +107,9 @@ impl<'a> Trial<'a> {
         };
         let nominations = Nominations::default();
         let context = PodContext::new(pod, volumes, &self.snapshot, &nominations, self.caches)?;
-        Some(
-            context
-                .fits(node, self.snapshot.node(node.name())?.1)
-                .err()?
-                .pop()?
-                .text,
-        )
+        let (_, state) = self.snapshot.node(node.name())?;
+        let mut reasons = context.fits(node, state).err()?;
+        Some(reasons.pop()?.text)
     }
 }
 

@@ -103,7 +103,7 @@ struct DelayedClaim {
     candidates: Vec<Arc<PersistentVolume>>,
     /// Whether its one candidate is reserved for it, which rules out provisioning.
     is_reserved: bool,
-    /// The pools with room for it, if its driver reports capacity.
+    /// The storage pools with room for the claim, if its driver reports capacity.
     pools: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 
@@ -247,9 +247,10 @@ impl DelayedClaim {
             volume: volume.cloned(),
         };
         if let Some(selected) = self.selected_node.as_ref().filter(|_| !self.is_reserved) {
-            return (selected == node.name())
-                .then(|| assignment(None))
-                .ok_or(NO_VOLUME);
+            if selected != node.name() {
+                return Err(NO_VOLUME);
+            }
+            return Ok(assignment(None));
         }
         let usable = |volume: &PersistentVolume| {
             let mut taken = other.iter().filter_map(|a| a.volume.as_ref());
@@ -276,17 +277,18 @@ impl DelayedClaim {
     }
 }
 
-/// Other claims in progress are not subtracted, because only the driver knows what they take. If it runs out, it asks for another node.
+/// Returns the storage pools with room for a claim, if its driver reports capacity. Other claims in progress are not subtracted, because
+/// only the driver knows their size. A driver that runs out asks for another node.
 fn pools_with_room(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     caches: &Caches,
 ) -> Option<Vec<Arc<CSIStorageCapacity>>> {
     let driver = caches.csi_drivers.get("", &class.provisioner)?;
-    let mut pools = driver
-        .spec
-        .storage_capacity?
-        .then(|| caches.csi_capacities.all())?;
+    if driver.spec.storage_capacity != Some(true) {
+        return None;
+    }
+    let mut pools = caches.csi_capacities.all();
     let requested = matching::requested(claim);
     pools.retain(|pool| {
         let largest = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());

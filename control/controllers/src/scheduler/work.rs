@@ -48,7 +48,8 @@ pub struct Work {
     pub reservations: Reservations,
     /// UIDs of preemption victims that are still on their nodes.
     pub evicted: HashSet<String>,
-    /// Pods and their nodes for the next calls of bind, by namespace, because a call waits for the webhooks of all its pods.
+    /// The pods and their nodes for the next calls of `bind`. Each namespace has its own batch, because a call waits for the webhooks of
+    /// all its pods.
     pub batches: HashMap<String, Vec<(Arc<Pod>, String)>>,
     pub tasks: JoinSet<Done>,
     /// The last node that the previous search looked at.
@@ -107,7 +108,7 @@ impl Work {
         match pod {
             Some(pod) if !pods::node_name(&pod).is_empty() => {
                 let node = pods::node_name(&pod);
-                // Another client has bound it to a different node, which frees the room that was assumed.
+                // If another client has bound the pod to a different node, the room that was assumed becomes free.
                 let moved = self.assumed.remove(uid).is_some_and(|ours| ours.node != node);
                 self.reservations.remove(uid);
                 self.place(&pod, node, now) || moved
@@ -144,8 +145,12 @@ impl Work {
         self.assumed.remove(uid);
         self.reservations.remove(uid);
         self.evicted.remove(uid);
-        let node = self.snapshot.remove(uid).or(self.nominations.remove(uid));
-        node.inspect(|node| self.activate_nominated(node, now)).is_some()
+        let (placed, nominated) = (self.snapshot.remove(uid), self.nominations.remove(uid));
+        let Some(node) = placed.or(nominated) else {
+            return false;
+        };
+        self.activate_nominated(&node, now);
+        true
     }
 
     /// Counts a pod on a node. Others may have waited for it. Returns whether room became free.
@@ -168,8 +173,8 @@ impl Work {
         }
     }
 
-    /// Tries the pods that are due, the highest priority first. A namespace whose pods have taken `slice` has the others left for the
-    /// next pass, so that its flood does not keep the scheduler from the pods that arrive meanwhile.
+    /// Tries the pods that are due, the highest priority first. Once the pods of a namespace have taken the time `slice`, its other pods
+    /// wait for the next pass, so that a flood does not delay the pods that arrive meanwhile.
     pub fn place_due(&mut self, slice: Duration) {
         let now = Instant::now();
         let mut spent: HashMap<&str, Duration> = HashMap::new();

@@ -18,7 +18,7 @@ pub struct VolumeId {
 }
 
 impl VolumeId {
-    /// Returns `None` for a volume of another type.
+    /// Returns the ID of a CSI volume, or `None` for a volume of another type.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         let source = volume.spec.as_ref()?.csi.as_ref()?;
         Some(Self {
@@ -36,12 +36,12 @@ impl VolumeId {
         })
     }
 
-    /// Returns its name in a Node's `volumesAttached` and `volumesInUse`.
+    /// Returns the volume's name in a Node's `volumesAttached` and `volumesInUse`.
     pub fn status_name(&self) -> String {
         format!("{STATUS_PREFIX}{}^{}", self.driver, self.handle)
     }
 
-    /// Returns the name of its VolumeAttachment on a node, which the node computes too.
+    /// Returns the name of the volume's VolumeAttachment on a node. The node computes the same name.
     pub fn attachment_name(&self, node: &str) -> String {
         let digest = Sha256::digest([&self.handle, &self.driver, node].concat());
         digest

@@ -27,13 +27,13 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 
 type Annotations = BTreeMap<String, String>;
 
-/// The facts that the next leader needs, and no node.
+/// The controller's own state of a volume, which the next leader needs and no node reads.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Notes {
     /// The node that a clone is to reach before its first pod starts.
     pub destination: Option<String>,
-    /// The group of the latest move. It outlasts the move, so that the others see how that ended.
+    /// The group of the latest move. It outlasts the move, so that the other members see how the move ended.
     pub group: Option<Id>,
     /// When the owner last changed.
     pub switched: Option<Timestamp>,
@@ -46,12 +46,12 @@ pub struct Notes {
     pub backed_up: Option<BackupOrder>,
     /// When the schedule of verifications was set.
     pub verify_scheduled: Option<Timestamp>,
-    /// The owner's `out-of-service` taint stems from a restored state.
+    /// Whether the owner's `out-of-service` taint comes from a restored state.
     pub is_taint_stale: bool,
 }
 
 impl Notes {
-    /// Brings the times that a clock has put in the future back to `now`, so that no wait outlasts its length.
+    /// Clamps times in the future to `now`, so that a wrong clock does not lengthen a wait.
     pub fn limit_times(&mut self, now: Timestamp) {
         let setback = self.setback.as_mut().map(|setback| &mut setback.time);
         let times = [
@@ -83,7 +83,6 @@ pub fn is_ours(volume: &PersistentVolume) -> bool {
         .is_some_and(|name| name == PROVISIONER)
 }
 
-/// Whether the volume has a placement.
 pub fn is_placed(volume: &PersistentVolume) -> bool {
     volume.annotations().contains_key(PLACEMENT)
 }
@@ -175,11 +174,8 @@ pub fn pin(volume: &mut PersistentVolume, node: &Node) -> Option<()> {
             node_selector_terms: vec![term],
         }),
     });
-    volume
-        .metadata
-        .labels
-        .get_or_insert_default()
-        .insert(NODE_LABEL.into(), node.name().into());
+    let labels = volume.metadata.labels.get_or_insert_default();
+    labels.insert(NODE_LABEL.into(), node.name().into());
     Some(())
 }
 
@@ -205,8 +201,8 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
     annotations.insert(NOTES.into(), encode(notes));
 }
 
-/// Withdraws the orders that were pending for a volume in a restored state, given its and its claim's annotations. They may have been
-/// carried out or revoked since. It also begins a survey of the volume's copies.
+/// Withdraws the orders that were pending for a volume in a restored state, because they may have been carried out or revoked since. Also
+/// starts a survey of the volume's copies. The arguments are the annotations of the volume and of its claim.
 pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
     let is_ours = volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER);

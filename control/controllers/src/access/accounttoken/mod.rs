@@ -27,7 +27,6 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -51,13 +50,12 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let secrets: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
         let (q, k) = (queue.clone(), secrets.clone());
         client.caches.service_accounts.listen(move |old, new| {
-            // The Secret may be older than its account.
+            // A token Secret may be older than its account.
             if let (None, Some(account)) = (old, new) {
                 let secrets = k.lock();
                 let near = secrets.iter().filter(|key| key.namespace == account.namespace());

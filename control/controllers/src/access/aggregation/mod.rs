@@ -6,7 +6,6 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, selector};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -21,11 +20,10 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
-        // Any role may aggregate any other, so one reconcile covers all.
+        // Any role may aggregate any other, so one reconcile covers all roles.
         client.caches.cluster_roles.listen(move |_, _| q.add(all()));
         Self { client, queue }
     }

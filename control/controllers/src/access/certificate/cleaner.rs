@@ -15,7 +15,6 @@ use crate::{
 const FINISHED_SECONDS: i64 = 3600;
 const PENDING_SECONDS: i64 = 24 * 3600;
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -31,7 +30,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);

@@ -11,7 +11,6 @@ use crate::{
 
 const LIFETIME_SECONDS: i64 = 30 * 60;
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -27,7 +26,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<PodCertificateRequest>(&client.caches, &queue);

@@ -6,7 +6,6 @@ use skiff_resources::kinds::certificate_signing_request::{
 
 use super::Usage;
 
-/// A built-in signer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signer {
     Client,
@@ -15,7 +14,7 @@ pub(super) enum Signer {
 }
 
 impl Signer {
-    /// `None` for a third-party signer.
+    /// Returns the built-in signer with this name, or `None` for a third-party signer.
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {
             CLIENT_SIGNER => Some(Self::Client),

@@ -16,7 +16,6 @@ use crate::machinery::{self, Client, Key, Outcome, Queue, Worker, listen};
 /// The default and longest lifetime, as `--cluster-signing-duration` in Kubernetes.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -33,7 +32,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, authority: Option<Arc<dyn CertificateAuthority>>) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);

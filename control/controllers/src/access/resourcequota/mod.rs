@@ -65,7 +65,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, graph: &Arc<Graph>) -> Self {
         let controller = Self {
             client,

@@ -14,7 +14,6 @@ const TEXT: &str = "Contains a CA bundle that can be used to verify the kube-api
                     such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
                     distributions of Kubernetes clusters.";
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -38,7 +37,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen::namespaces(&client.caches, &queue);

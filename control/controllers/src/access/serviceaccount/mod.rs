@@ -8,7 +8,6 @@ use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen
 
 const NAME: &str = "default";
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -24,7 +23,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen::namespaces(&client.caches, &queue);

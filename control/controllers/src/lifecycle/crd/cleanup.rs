@@ -13,7 +13,6 @@ use crate::machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker,
 /// How often remaining objects are listed again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -29,7 +28,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::default();
         listen::own_keys::<Definition>(&client.caches, &queue);
@@ -37,29 +35,17 @@ impl Controller {
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
-        let is_waiting = |crd: &Arc<Definition>| {
-            crd.is_terminating()
-                && crd
-                    .metadata
-                    .finalizers
-                    .iter()
-                    .flatten()
-                    .any(|name| name == CLEANUP_FINALIZER)
-        };
+        let is_waiting = |crd: &Arc<Definition>| crd.is_terminating() && crd.has_finalizer(CLEANUP_FINALIZER);
         let Some(crd) = self.client.caches.definitions.get_key(&key).filter(is_waiting) else {
             return Ok(None);
         };
         let outcome = self.delete_objects(&crd).await;
         let mut new = (*crd).clone();
         if let Ok(0) = outcome {
-            new.metadata
-                .finalizers
-                .iter_mut()
-                .for_each(|names| names.retain(|name| name != CLEANUP_FINALIZER));
-            return match self.client.patch(&*crd, &new, "").await {
-                Err(error) if !error.is_not_found() => Err(error),
-                _ => Ok(None),
-            };
+            let finalizers = new.metadata.finalizers.get_or_insert_default();
+            finalizers.retain(|name| name != CLEANUP_FINALIZER);
+            self.client.patch_if_exists(&*crd, &new, "").await?;
+            return Ok(None);
         }
         let (reason, message) = match &outcome {
             Ok(_) => (

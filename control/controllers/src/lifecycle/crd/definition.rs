@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Definition {
     /// The metadata.
     pub metadata: ObjectMeta,
-    /// The group and the names that it asks for.
+    /// The group and the requested names.
     pub spec: Spec,
     /// The accepted names and the conditions.
     pub status: Status,

@@ -34,7 +34,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<String>> = Arc::default();
         let changed = queue.clone();
@@ -161,23 +160,14 @@ fn set_approval(crd: &Definition, status: &mut Status, now: &Time) {
     const CONDITION: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = format!(".{}", crd.spec.group);
     let is_protected = group.ends_with(".k8s.io") || group.ends_with(".kubernetes.io");
-    match crd.annotations().get(APPROVAL).filter(|_| is_protected) {
-        Some(note) if note.starts_with("unapproved") => {
-            status.set(
-                CONDITION,
-                false,
-                "UnapprovedAnnotation",
-                &format!("not approved: {note:?}"),
-                now,
-            );
-        }
-        Some(url) => status.set(
-            CONDITION,
-            true,
-            "ApprovedAnnotation",
-            &format!("approved in {url}"),
-            now,
-        ),
-        None => {}
-    }
+    let Some(note) = crd.annotations().get(APPROVAL).filter(|_| is_protected) else {
+        return;
+    };
+    let is_approved = !note.starts_with("unapproved");
+    let (reason, message) = if is_approved {
+        ("ApprovedAnnotation", format!("approved in {note}"))
+    } else {
+        ("UnapprovedAnnotation", format!("not approved: {note:?}"))
+    };
+    status.set(CONDITION, is_approved, reason, &message, now);
 }

@@ -17,7 +17,6 @@ use crate::{
 use taints::Timer;
 pub use taints::tolerates;
 
-/// The controller.
 pub struct Controller {
     client: Client,
     /// Pods.
@@ -43,25 +42,24 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Arc<Key>>> = Arc::new(Queue::default());
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.nodes.listen(move |old, new| {
+        let q = queue.clone();
+        client.caches.listen::<Node>(move |caches, old, new| {
             let taints = |node: Option<&Arc<Node>>| -> Vec<_> {
                 node.into_iter()
                     .flat_map(|n| taints::taints(n))
                     .cloned()
                     .collect()
             };
-            if let Some((node, caches)) = new.zip(caches.upgrade())
+            if let Some(node) = new
                 && taints(old) != taints(new)
             {
-                of_node(&caches, node).into_iter().for_each(|pod| q.add(pod));
+                of_node(caches, node).into_iter().for_each(|pod| q.add(pod));
             }
         });
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.pods.listen(move |old, new| {
+        let q = queue.clone();
+        client.caches.listen::<Pod>(move |caches, old, new| {
             let Some(pod) = new.filter(|p| !pods::node_name(p).is_empty()) else {
                 return;
             };
@@ -69,7 +67,6 @@ impl Controller {
             let is_new =
                 |old: &Arc<Pod>| pods::node_name(old).is_empty() || tolerations(old) != tolerations(pod);
             if old.is_none_or(is_new)
-                && let Some(caches) = caches.upgrade()
                 && let Some(node) = caches.nodes.get("", pods::node_name(pod))
                 && taints::taints(&node).next().is_some()
             {
@@ -97,7 +94,7 @@ impl Controller {
             return Ok(None);
         };
         let left = timer.due.saturating_duration_since(Instant::now());
-        // Also when it is due, because the eviction may fail.
+        // The timer is kept even when it is due, because the eviction may fail.
         self.timers.lock().insert(key, timer);
         if left.is_zero() {
             self.evict(&pod).await?;
@@ -116,10 +113,7 @@ impl Controller {
             "Taint manager: deleting due to NoExecute taint",
         );
         pods::set_disruption_target(&mut new, reason, message, self.client.time());
-        match self.client.patch(pod, &new, "status").await {
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
-        }
+        self.client.patch_if_exists(pod, &new, "status").await?;
         self.client.delete(pod, DeleteOptions::default()).await
     }
 }

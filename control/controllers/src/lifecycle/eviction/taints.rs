@@ -16,7 +16,6 @@ pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
         .filter(|t| t.effect == "NoExecute")
 }
 
-/// Whether a toleration covers a taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let toleration = skiff_protocol::placement::Toleration {
         key: toleration.key.as_deref().unwrap_or_default(),
@@ -33,7 +32,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// The time of a pod's eviction on the monotonic clock, so that a step of the wall clock does not move it.
 pub struct Timer {
-    /// The periods that it was computed from.
+    /// The toleration periods that `due` was computed from.
     periods: Vec<Period>,
     pub due: Instant,
 }
@@ -66,7 +65,7 @@ fn periods(node: &Node, pod: &Pod) -> Vec<Period> {
 
 /// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it.
 fn time_until_eviction(periods: &[Period], now: Timestamp) -> Option<Duration> {
-    // A start in the future is from a clock that was ahead.
+    // A start in the future comes from a clock that was ahead, and counts as now.
     let left = periods
         .iter()
         .map(|&(since, length)| length - now.duration_since(since.unwrap_or(now).min(now)));

@@ -41,7 +41,6 @@ impl fmt::Display for Expired {
     }
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Queue<Arc<Expired>>,
@@ -92,12 +91,12 @@ impl Controller {
             if batch.iter().any(|event| matches!(event, WatchEvent::Synced)) {
                 return;
             }
-            // The sweep is not urgent.
+            // The sweep is not urgent, so it pauses between batches.
             tokio::time::sleep(COALESCE_DELAY).await;
         }
     }
 
-    /// Leaves an Event whose deletion fails to the next sweep.
+    /// Deletes an Event. If that fails, the next sweep tries again.
     async fn delete(&self, event: Arc<Expired>) -> Outcome {
         let options = DeleteOptions {
             uid: event.uid.clone(),

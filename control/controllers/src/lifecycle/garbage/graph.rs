@@ -22,17 +22,14 @@ use crate::{
 /// How long a kind is still watched after its definition is deleted, to receive the deletions that preceded that.
 const RETIRED_GRACE: Duration = Duration::from_secs(2);
 
-/// The UID of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Uid(Arc<str>);
 
 impl Uid {
-    /// Wraps a UID.
     pub fn new(text: &str) -> Self {
         Self(text.into())
     }
 
-    /// Returns the UID as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -78,7 +75,6 @@ impl fmt::Display for Due {
     }
 }
 
-/// An owner reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub uid: Uid,
@@ -98,18 +94,17 @@ pub struct Entry {
     pub name: String,
     pub uid: Uid,
     pub revision: u64,
-    /// Shared among objects with the same owners.
+    /// The owner references. Objects with the same owners share the list.
     pub owners: Arc<[Owner]>,
     pub deleting: bool,
     /// Has the finalizer `foregroundDeletion`.
     pub foreground: bool,
     /// Has the finalizer `orphan`.
     pub orphan: bool,
-    /// The number of the last list of its kind that included it.
+    /// The number of the last list of its kind that included the object.
     listing: u32,
 }
 
-/// A dependent of an object.
 #[derive(Clone, Debug)]
 pub struct Dependent {
     pub uid: Uid,
@@ -126,7 +121,6 @@ pub struct Subgraph {
 
 type OnRemoved = Box<dyn Fn(&str) + Send + Sync>;
 
-/// The graph.
 #[derive(Default)]
 pub struct Graph {
     /// The kinds that are stored now.
@@ -142,7 +136,8 @@ pub struct Graph {
 struct State {
     entries: HashMap<Uid, Arc<Entry>>,
     dependents: HashMap<Uid, HashSet<Uid>>,
-    /// Owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about one whose definition has gone too.
+    /// The owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about an owner whose definition is gone
+    /// too.
     deleted: HashMap<Uid, bool>,
 }
 
@@ -152,7 +147,7 @@ impl Graph {
         self.queue.clone()
     }
 
-    /// Queues those of these objects that are in the graph. The others need no decision.
+    /// Queues the given objects that are in the graph. The others need no decision.
     pub fn enqueue(&self, uids: &[Uid]) {
         for entry in uids.iter().filter_map(|uid| self.entry(uid)) {
             self.queue.add(Due::of(&entry));
@@ -441,7 +436,7 @@ impl State {
         waiting
     }
 
-    /// Whether an owner is known to exist, and to stay. Its deletion would queue the dependent.
+    /// Whether an owner is known to exist and is not being deleted. Its deletion would queue the dependent.
     fn keeps(&self, owner: &Owner, dependent: &Entry) -> bool {
         let owner = self.entries.get(&owner.uid);
         owner.is_some_and(|owner| !owner.deleting && owner.namespace == dependent.namespace)

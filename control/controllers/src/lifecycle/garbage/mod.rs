@@ -21,7 +21,6 @@ use crate::{
 use graph::{Entry, Uid};
 use plan::{Decision, OwnerState, decide};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     graph: Arc<Graph>,
@@ -111,7 +110,7 @@ impl Controller {
             Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::Exists),
             Ok(_) => Ok(OwnerState::Gone),
             Err(error) if error.code == 404 => Ok(OwnerState::Gone),
-            // This includes an unreadable owner: the dependent stays, and is retried with backoff.
+            // An unreadable owner is such an error too: the dependent stays, and is retried with backoff.
             Err(error) => Err(api_error("get", kind.name(), namespace, &owner.name)(error)),
         }
     }
@@ -125,16 +124,9 @@ impl Controller {
             propagation: Some(propagation),
             grace_seconds: None,
         };
-        let r = entry.kind.name();
-        match self
-            .client
-            .api
-            .delete(r, &entry.namespace, &entry.name, &options)
-            .await
-        {
-            Err(error) if error.code != 404 => {
-                Err(api_error("delete", r, &entry.namespace, &entry.name)(error))
-            }
+        let (r, namespace, name) = (entry.kind.name(), &entry.namespace, &entry.name);
+        match self.client.api.delete(r, namespace, name, &options).await {
+            Err(error) if error.code != 404 => Err(api_error("delete", r, namespace, name)(error)),
             _ => Ok(None),
         }
     }

@@ -2,16 +2,14 @@
 
 use super::graph::{Subgraph, Uid};
 
-/// The state of one owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
-    /// It exists.
     Exists,
-    /// It is in foreground deletion.
+    /// The owner is in foreground deletion.
     WaitsForDependents,
     /// The API says that it does not exist.
     Gone,
-    /// Its kind or version is unknown, or its scope does not fit the reference. The dependent is left alone.
+    /// The owner's kind or version is unknown, or its scope does not fit the reference. The dependent is left alone.
     Unknown,
 }
 
@@ -67,7 +65,7 @@ pub fn decide(subgraph: &Subgraph, owners: &[OwnerState]) -> Decision {
     if waits && !subgraph.dependents.is_empty() {
         return Decision::Delete("Foreground");
     }
-    // Its own finalizers choose the propagation policy.
+    // The object's own finalizers choose the propagation policy.
     Decision::Delete(if entry.orphan {
         "Orphan"
     } else if entry.foreground {

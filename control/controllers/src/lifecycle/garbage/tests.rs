@@ -107,7 +107,7 @@ async fn one_owner_left_is_enough_and_unknown_kinds_are_left_alone() {
     cluster
         .api
         .put::<Namespace>(json!({"metadata": {"name": "other"}}));
-    // Its owner exists, but in another namespace.
+    // This object's owner exists, but in another namespace.
     let mut across = owned("across", json!([there]));
     across["metadata"]["namespace"] = json!("other");
     cluster.api.put::<ConfigMap>(across);

@@ -25,7 +25,6 @@ const PARALLEL: usize = 16;
 /// The retry interval until the catalog has the new storage version.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -41,7 +40,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen::own_keys::<Migration>(&client.caches, &queue);

@@ -18,7 +18,6 @@ const FINALIZER: &str = "kubernetes";
 /// The polling interval while objects remain and no deletion is reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -34,22 +33,20 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, graph: &Graph) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.namespaces.listen(move |_, new| {
-            new.into_iter()
-                .filter(|n| n.is_terminating())
-                .for_each(|n| q.add(n.key()));
+            if let Some(namespace) = new.filter(|n| n.is_terminating()) {
+                q.add(namespace.key());
+            }
         });
         let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
         graph.on_removed(move |namespace| {
             let namespace = caches.upgrade().and_then(|c| c.namespaces.get("", namespace));
-            namespace
-                .filter(|n| n.is_terminating())
-                .into_iter()
-                .for_each(|n| q.add(n.key()));
+            if let Some(namespace) = namespace.filter(|n| n.is_terminating()) {
+                q.add(namespace.key());
+            }
         });
         Self { client, queue }
     }

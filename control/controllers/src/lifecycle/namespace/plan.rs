@@ -71,9 +71,19 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
         .map(|(f, n)| format!("{f} in {n} resource instances"))
         .collect();
 
+    let before = namespace.status.clone().unwrap_or_default();
+    let known = before.conditions.unwrap_or_default();
     let mut conditions = Vec::new();
     let mut say = |type_: &str, status: &str, reason: &str, message: String| {
-        conditions.push((type_.to_owned(), status.to_owned(), reason.to_owned(), message));
+        let same = known.iter().find(|c| c.type_ == type_ && c.status == status);
+        let since = same.and_then(|c| c.last_transition_time.clone());
+        conditions.push(NamespaceCondition {
+            type_: type_.to_owned(),
+            status: status.to_owned(),
+            reason: Some(reason.to_owned()),
+            message: Some(message),
+            last_transition_time: Some(since.unwrap_or_else(|| seconds(now))),
+        });
     };
     let text = "All resources successfully discovered".to_owned();
     say(
@@ -129,24 +139,9 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
         );
     }
 
-    let before = namespace.status.clone().unwrap_or_default();
-    let known = before.conditions.unwrap_or_default();
-    let conditions = conditions.into_iter().map(|(type_, status, reason, message)| {
-        let same = known.iter().find(|c| c.type_ == type_ && c.status == status);
-        let since = same
-            .and_then(|c| c.last_transition_time.clone())
-            .unwrap_or_else(|| seconds(now));
-        NamespaceCondition {
-            type_,
-            status,
-            reason: Some(reason),
-            message: Some(message),
-            last_transition_time: Some(since),
-        }
-    });
     let status = NamespaceStatus {
         phase: Some("Terminating".to_owned()),
-        conditions: Some(conditions.collect()),
+        conditions: Some(conditions),
     };
     Plan { delete, status, done }
 }

@@ -15,9 +15,10 @@ use crate::machinery::Object;
 #[derive(Default)]
 pub struct Allocator {
     given: HashMap<String, Vec<IpNet>>,
-    /// Nodes whose given podCIDRs overlap a user's choice. Those stay reserved until the node asks again: their write may be under way.
+    /// The nodes whose allocated podCIDRs overlap a user's choice. The podCIDRs stay reserved until the node asks again, because their
+    /// write may be under way.
     contested: HashSet<String>,
-    /// The given and the stored podCIDRs. Kept between allocations, because building it reads every Node.
+    /// The allocated and the stored podCIDRs. The set is kept between allocations, because building it reads every Node.
     used: Option<UsedNetworks>,
 }
 
@@ -52,7 +53,7 @@ impl Allocator {
         Some(texts(self.given.entry(node.to_owned()).or_insert(cidrs)))
     }
 
-    /// Takes note of a change of a Node in the cache.
+    /// Updates the allocator for a change of a Node in the cache.
     pub fn observe(&mut self, old: Option<&Node>, new: Option<&Node>) {
         let [before, after] = [old, new].map(|node| node.map(stored).unwrap_or_default());
         let is_ours = new.and_then(|node| self.given.get(node.name())) == Some(&after);

@@ -55,7 +55,6 @@ pub enum Verdict {
     Wait(Duration),
 }
 
-/// The limiter of all zones.
 pub struct Limiter {
     /// How long nodes have to report again after all were unhealthy.
     grace: Duration,

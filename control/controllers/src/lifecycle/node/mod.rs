@@ -38,7 +38,6 @@ pub struct Settings {
     pub grace: Duration,
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -58,7 +57,7 @@ struct Liveness {
     lease: Option<MicroTime>,
     heartbeat: Option<Time>,
     at: Instant,
-    /// Its pods have been queued for marking since it was last ready.
+    /// Whether the node's pods have been queued for marking since it was last ready.
     marked: bool,
     /// The rate limit has let it be tainted since it was last ready; the write may have failed.
     had_turn: bool,
@@ -77,14 +76,15 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, settings: Settings) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let allocator = Arc::new(Mutex::new(Allocator::default()));
         let (q, cidrs) = (queue.clone(), allocator.clone());
         client.caches.nodes.listen(move |old, new| {
             cidrs.lock().observe(old.map(Arc::as_ref), new.map(Arc::as_ref));
-            new.or(old).into_iter().for_each(|n| q.add(n.key()));
+            if let Some(object) = new.or(old) {
+                q.add(object.key());
+            }
         });
         let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
         client.caches.namespaces.listen(move |_, new| {
@@ -98,7 +98,9 @@ impl Controller {
         });
         let q = queue.clone();
         client.caches.leases.listen(move |_, new| {
-            new.into_iter().for_each(|l| q.add(Key::new("", l.name())));
+            if let Some(object) = new {
+                q.add(Key::new("", object.name()));
+            }
         });
         let first_range = PodRange::new(&settings.pod_cidr, settings.node_cidr_mask_size)
             .inspect_err(|error| tracing::error!(%error, "invalid pod range"));
@@ -138,8 +140,16 @@ impl Controller {
         let is_silent = silent_for >= self.grace;
         // A node without a Ready condition is new, and has no pods to evict.
         let is_unhealthy = is_silent || ready(&node).is_some_and(|status| status != "True");
-        let verdict = is_unhealthy.then(|| self.limit_eviction(&node));
-        let ranges = lacks_cidr(&node).then(|| self.allocate(&node)).flatten();
+        let verdict = if is_unhealthy {
+            Some(self.limit_eviction(&node))
+        } else {
+            None
+        };
+        let ranges = if lacks_cidr(&node) {
+            self.allocate(&node)
+        } else {
+            None
+        };
         let now = self.client.now();
         let Plan {
             spec,
@@ -265,8 +275,13 @@ impl Controller {
         let mut all = Vec::from_iter(self.first_range);
         let mut problems = Vec::new();
         let namespace = caches.namespaces.get("", ranges::NAMESPACE);
-        let added = namespace.map_or(Ok(Vec::new()), |namespace| ranges::added(&namespace));
-        for range in added.map_err(|error| problems.push(error)).unwrap_or_default() {
+        let mut added = Vec::new();
+        match namespace.map(|namespace| ranges::added(&namespace)) {
+            Some(Ok(ranges)) => added = ranges,
+            Some(Err(error)) => problems.push(error),
+            None => {}
+        }
+        for range in added {
             match range.check_beside(&all) {
                 Ok(()) => all.push(range),
                 Err(error) => problems.push(error),
@@ -299,7 +314,7 @@ impl Controller {
         None
     }
 
-    /// Marks a pod as not ready, if its node still is.
+    /// Marks a pod as not ready, unless its node has become ready again.
     async fn mark_pod(&self, key: Arc<Key>) -> Outcome {
         let caches = &self.client.caches;
         let Some(pod) = caches.pods.get_key(&key).filter(|pod| pods::is_ready(pod)) else {

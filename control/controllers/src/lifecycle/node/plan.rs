@@ -20,7 +20,7 @@ const PRESSURES: [(&str, &str); 4] = [
 /// The state that a plan is computed from.
 pub struct Observed<'a> {
     pub node: &'a Node,
-    /// No heartbeat for longer than the grace period.
+    /// Whether the node has sent no heartbeat for longer than the grace period.
     pub is_silent: bool,
     /// The eviction rate limit allows a NoExecute taint.
     pub may_evict: bool,
@@ -34,7 +34,7 @@ pub struct Plan {
     pub spec: NodeSpec,
     pub status: NodeStatus,
     pub is_ready: bool,
-    /// It was ready or had never reported, and has timed out.
+    /// Whether the node has just timed out, after it was ready or had never reported.
     pub went_silent: bool,
 }
 
@@ -49,7 +49,6 @@ pub fn is_evicting(node: &Node) -> bool {
     taints.any(|t| t.effect == "NoExecute" && (t.key == NOT_READY || t.key == UNREACHABLE))
 }
 
-/// The status of a condition.
 pub fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
     status
         .conditions

@@ -24,12 +24,11 @@ fn sweep_key() -> Key {
     Key::new("", "sweep")
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     candidates: Arc<Mutex<Candidates>>,
-    /// Nodes that have pods and do not exist, with the time since when.
+    /// The deleted nodes that still have pods, each with the time at which a sweep first missed it.
     missing: Mutex<HashMap<String, Instant>>,
     /// The pods that the last sweep found, each with its UID.
     due: Mutex<HashMap<Key, (String, Reason)>>,
@@ -51,12 +50,11 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.nodes.listen(move |old, new| {
-            // A node that comes back takes its pods out of those that are due.
+            // A node that comes back needs a sweep too, which takes its pods off the list to delete.
             if [old, new]
                 .into_iter()
                 .any(|node| node.is_none_or(|node| is_out_of_service(node)))
@@ -65,12 +63,12 @@ impl Controller {
             }
         });
         let candidates: Arc<Mutex<Candidates>> = Arc::default();
-        let (q, w, caches) = (queue.clone(), candidates.clone(), Arc::downgrade(&client.caches));
-        client.caches.pods.listen(move |old, new| {
+        let (q, w) = (queue.clone(), candidates.clone());
+        client.caches.listen::<Pod>(move |caches, old, new| {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
-            // Its replacement, and the detach of its volumes, should not wait for the next sweep.
+            // A terminating pod's replacement, and the detach of its volumes, should not wait for the next sweep.
             let terminating = new.filter(|pod| pod.is_terminating() && !pods::is_terminal(pod));
-            let node = terminating.and_then(|pod| caches.upgrade()?.nodes.get("", pods::node_name(pod)));
+            let node = terminating.and_then(|pod| caches.nodes.get("", pods::node_name(pod)));
             if node.is_some_and(|node| is_out_of_service(&node)) || new.is_some_and(|pod| is_never_bound(pod))
             {
                 q.add(sweep_key());
@@ -167,10 +165,7 @@ impl Controller {
                 let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
                 pods::set_disruption_target(&mut new, reason, message, self.client.time());
             }
-            match self.client.patch(&**pod, &new, "status").await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
-            }
+            self.client.patch_if_exists(&**pod, &new, "status").await?;
         }
         let at_once = DeleteOptions {
             grace_seconds: Some(0),

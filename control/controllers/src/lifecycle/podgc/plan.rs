@@ -20,11 +20,11 @@ const MAX_TERMINAL_PODS: usize = 12_500;
 pub enum Reason {
     /// Its node does not exist.
     NodeGone,
-    /// It is terminating, and its node [is out of service](is_out_of_service).
+    /// The pod is terminating, and its node [is out of service](is_out_of_service).
     OutOfService,
-    /// It is terminal, and there are too many terminal pods.
+    /// The pod is terminal, and there are too many terminal pods.
     Ended,
-    /// It is terminating, and has no node to finish the deletion.
+    /// The pod is terminating, and has no node to finish the deletion.
     NeverBound,
 }
 

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 
 use crate::machinery::{Meta, Object, pods::Summary, selector::Labels};
 
-/// The bytes of JSON whose objects stay decoded after a change. Most are read by the reconcile that follows, and then no more.
+/// How many bytes of JSON stay decoded after a change. Most objects are read only by the reconcile that follows.
 const CHANGED_BYTES: usize = 512 << 10;
-/// The same for objects that a reader had to decode again: about 1 500 pods. Decoded, they take three times as much.
+/// How many bytes of JSON stay decoded after a reader had to decode them again: about 1 500 pods. Decoded, they take three times as much.
 const READ_BYTES: usize = 4 << 20;
 
 /// Holds an object while it is decoded. A weak reference would keep its allocation, which is 1.4 KB for a pod.
@@ -19,9 +19,9 @@ type Slot<T> = Arc<Mutex<Option<Arc<T>>>>;
 pub struct Entry<T> {
     pub json: Bytes,
     pub revision: u64,
-    /// The number of the last list that included it.
+    /// The number of the last list that included the object.
     pub listing: u32,
-    /// Kept decoded, so that a label query need not decode the objects that it rejects.
+    /// The labels, which stay decoded so that a label query need not decode the objects that it rejects.
     pub labels: Arc<Labels>,
     pub uid: Box<str>,
     pub is_terminating: bool,
@@ -144,7 +144,7 @@ pub fn decode<T: Object>(json: &[u8], meta: &Meta<'_>) -> Result<Arc<T>, serde_j
     let cut = meta
         .managed_fields_in(json)
         .map(|at| [&json[..at.start], b"null", &json[at.end..]].concat());
-    // Checked at once, not string by string.
+    // UTF-8 is validated once for the whole text, not string by string.
     let text = str::from_utf8(cut.as_deref().unwrap_or(json)).map_err(serde::de::Error::custom)?;
     skiff_formats::decode::from_str(text).map(Arc::new)
 }

@@ -44,7 +44,6 @@ impl Index {
     }
 }
 
-/// All indexes of one cache.
 pub struct Indexes<T> {
     /// Returns the node of an object, for `by_node`.
     pub node: fn(&T) -> Option<&str>,

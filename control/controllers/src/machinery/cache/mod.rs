@@ -153,12 +153,10 @@ impl<T: Object> Cache<T> {
         let _ = synced.wait_for(|s| *s).await;
     }
 
-    /// Returns an object by namespace and name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<T>> {
         self.get_key(&Key::new(namespace, name))
     }
 
-    /// Returns an object by key.
     pub fn get_key(&self, key: &Key) -> Option<Arc<T>> {
         let state = self.state.read();
         state.objects.get(key).and_then(|entry| state.decoded(entry))
@@ -307,7 +305,7 @@ impl<T: Object> Cache<T> {
         self.written_json(value.to_string().into())
     }
 
-    /// [`Self::written`] for compact JSON.
+    /// Like [`Self::written`], for compact JSON.
     pub fn written_json(&self, json: Bytes) -> Result<Arc<T>, serde_json::Error> {
         let meta = Meta::of(&json)?;
         let (key, revision) = (Key::new(&*meta.namespace, &*meta.name), meta.revision());
@@ -335,7 +333,7 @@ impl<T: Object> Cache<T> {
         Ok(object)
     }
 
-    /// Stores an object of the watch. Returns it if it is skipped.
+    /// Stores an object from the watch. Returns the object if it cannot be decoded.
     fn applied(&self, json: Bytes) -> Option<Undecodable> {
         let error = self.try_apply(json.clone()).err()?;
         let object: Value = serde_json::from_slice(&json).unwrap_or_default();
@@ -366,7 +364,7 @@ impl<T: Object> Cache<T> {
                     entry.listing = listing;
                 }
                 if entry.revision == revision {
-                    // The event of our own write: share the store's bytes.
+                    // This is the event of our own write, so the entry only switches to the store's bytes.
                     entry.json = json;
                     return Ok(());
                 }
@@ -432,7 +430,7 @@ impl<T: Object> Cache<T> {
                     report_undecodable(api, skipped);
                 }
                 if !*self.synced.borrow() {
-                    // The batches of a list are always ready.
+                    // The batches of a list are always ready, so the loop must yield to other tasks.
                     tokio::task::yield_now().await;
                 } else if !self.coalesce_delay.is_zero() {
                     tokio::time::sleep(self.coalesce_delay).await;
@@ -444,7 +442,7 @@ impl<T: Object> Cache<T> {
         }
     }
 
-    /// Applies an event. Returns its object if that is skipped.
+    /// Applies an event. Returns its object if that cannot be decoded.
     fn take(&self, event: WatchEvent) -> Option<Undecodable> {
         match event {
             WatchEvent::Listing => self.state.write().listing += 1,
@@ -472,7 +470,7 @@ impl<T: Object> Cache<T> {
         for key in absent {
             let old = {
                 let mut state = self.state.write();
-                // It may have been recreated meanwhile.
+                // The object may have been recreated meanwhile.
                 if !is_absent(&state, &key) {
                     continue;
                 }
@@ -497,7 +495,7 @@ impl<T: Object> Cache<T> {
         };
         for (key, uid) in suspects {
             match api.get(resource_of::<T>(), &key.namespace, &key.name).await {
-                // The watch reports an object that is skipped.
+                // An undecodable object is ignored here, because the watch reports it.
                 Ok(value) => _ = self.applied(value.to_string().into()),
                 Err(error) if error.code == 404 => self.forget(&key, &uid),
                 Err(_) => continue,

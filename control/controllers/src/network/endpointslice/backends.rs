@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::{
-    api::core::v1::{Pod, Service, ServicePort},
+    api::core::v1::{ObjectReference, Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use skiff_resources::validate::{meta::NameRule, names};
@@ -13,7 +13,6 @@ use crate::machinery::{Object, pods};
 /// One pod behind a service.
 #[derive(Clone, Debug)]
 pub struct Backend {
-    /// The pod.
     pub pod: Arc<Pod>,
     /// `IPv4` or `IPv6`.
     pub family: &'static str,
@@ -25,26 +24,34 @@ pub struct Backend {
     pub serving: bool,
     /// The pod is being deleted.
     pub terminating: bool,
-    /// It may receive new connections.
+    /// Whether the backend may receive new connections.
     pub ready: bool,
-    /// Node.
     pub node: Option<String>,
-    /// Zone of the node.
     pub zone: Option<String>,
     /// Name within a headless service.
     pub hostname: Option<String>,
 }
 
-/// One port of a backend.
+impl Backend {
+    /// Returns the `targetRef` of the backend's endpoint.
+    pub fn target_ref(&self) -> ObjectReference {
+        ObjectReference {
+            kind: Some("Pod".into()),
+            namespace: self.pod.metadata.namespace.clone(),
+            name: self.pod.metadata.name.clone(),
+            uid: self.pod.metadata.uid.clone(),
+            ..ObjectReference::default()
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port {
     /// Name of the service port, maybe empty.
     pub name: String,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    /// Number.
     pub port: i32,
-    /// The port's `appProtocol`.
     pub app_protocol: Option<String>,
 }
 
@@ -83,7 +90,6 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
     backends
 }
 
-/// The address families of a service.
 pub fn families(service: &Service) -> Vec<&'static str> {
     let families = service.spec.iter().flat_map(|s| s.ip_families.iter().flatten());
     let known = families.filter_map(|f| ["IPv4", "IPv6"].into_iter().find(|k| k == f));
@@ -130,18 +136,10 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
         None | Some(IntOrString::Int(0)) => port.port,
         Some(IntOrString::Int(number)) => *number,
         Some(IntOrString::String(name)) => {
-            let spec = pod.spec.as_ref()?;
-            let sidecars = spec.init_containers.iter().flatten();
-            let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
-            let ports = spec
-                .containers
-                .iter()
-                .chain(sidecars)
-                .flat_map(|c| c.ports.iter().flatten());
             let named = |p: &&k8s_openapi::api::core::v1::ContainerPort| {
                 p.name.as_deref() == Some(name.as_str()) && p.protocol.as_deref().unwrap_or("TCP") == protocol
             };
-            ports.into_iter().find(named)?.container_port
+            pods::ports(pod.spec.as_ref()?).find(named)?.container_port
         }
     };
     Some(Port {

@@ -29,7 +29,6 @@ const UNMIRRORED: [&str; 2] = [LAST_CHANGE, "kubectl.kubernetes.io/last-applied-
 /// Most addresses of a subset that get into slices.
 const MAX_ADDRESSES: usize = 1000;
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -45,7 +44,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         own_keys::<Endpoints>(&client.caches, &queue);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_openapi::{
-    api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service},
+    api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use parking_lot::Mutex;
@@ -28,7 +28,6 @@ const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const MANAGER: &str = "endpoint-controller";
 const MAX_ADDRESSES: usize = 1000;
 
-/// The Endpoints controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -48,10 +47,9 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        // First, so that a deletion is recorded before its key is queued.
+        // This listener is registered first, so that a deletion is recorded before its key is queued.
         let abandoned = track_abandoned(&client.caches);
         listen(&client.caches, &queue);
         own_keys::<Endpoints>(&client.caches, &queue);
@@ -68,12 +66,13 @@ impl Controller {
         let existing = caches.endpoints.get_key(&key);
         let Some(service) = caches.services.get_key(&key) else {
             self.triggers.forget(&key);
-            // Endpoints have no owner reference; those that others created may exist before their Service.
+            // Endpoints have no owner reference. Those that other clients created may exist before their Service, and must stay.
             let is_due = |e: &Arc<Endpoints>| {
                 e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER)
                     || self.abandoned.lock().contains(e.uid())
             };
-            // The cache may not show yet that the Service was created again. Nothing could restore a user's Endpoints.
+            // The cache may not show yet that the Service was recreated. A live read checks, because nothing could restore a user's
+            // Endpoints.
             if let Some(endpoints) = existing.filter(is_due)
                 && self
                     .client
@@ -97,26 +96,23 @@ impl Controller {
         };
         annotate(&mut new.metadata, trigger);
         match existing {
-            Some(old) => self.client.patch(&*old, &new, "").await.map(|_| ())?,
-            None => self.client.create(&new).await.map(|_| ())?,
+            Some(old) => _ = self.client.patch(&*old, &new, "").await?,
+            None => _ = self.client.create(&new).await?,
         }
         Ok(None)
     }
 }
 
-/// Keeps the UID of each Endpoints object from the deletion of its Service until its own.
+/// Returns a set that holds the UID of each Endpoints object from the deletion of its Service until its own deletion.
 fn track_abandoned(caches: &Arc<Caches>) -> Arc<Mutex<HashSet<String>>> {
     let abandoned: Arc<Mutex<HashSet<String>>> = Arc::default();
-    let (uids, weak) = (abandoned.clone(), Arc::downgrade(caches));
-    caches.services.listen(move |old, new| {
-        if let (Some(service), None, Some(caches)) = (old, new, weak.upgrade()) {
+    let uids = abandoned.clone();
+    caches.listen::<Service>(move |caches, old, new| {
+        if let (Some(service), None) = (old, new) {
             let mut uids = uids.lock();
-            uids.extend(
-                caches
-                    .endpoints
-                    .get_key(&service.key())
-                    .map(|e| e.uid().to_owned()),
-            );
+            if let Some(endpoints) = caches.endpoints.get_key(&service.key()) {
+                uids.insert(endpoints.uid().to_owned());
+            }
         }
     });
     let uids = abandoned.clone();
@@ -154,7 +150,8 @@ fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -
     let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     for backend in by_address {
         let (ready, not_ready) = groups.entry(backend.ports.clone()).or_default();
-        if backend.ready { ready } else { not_ready }.push(address(backend));
+        let addresses = if backend.ready { ready } else { not_ready };
+        addresses.push(address(backend));
     }
     let some = |list: Vec<EndpointAddress>| Some(list).filter(|l| !l.is_empty());
     let subset = |(ports, (ready, not_ready)): (Vec<Port>, _)| EndpointSubset {
@@ -212,18 +209,11 @@ fn port(port: &Port) -> EndpointPort {
 }
 
 fn address(backend: &Backend) -> EndpointAddress {
-    let pod = &backend.pod;
     EndpointAddress {
         hostname: backend.hostname.clone(),
         ip: backend.address.clone(),
         node_name: backend.node.clone(),
-        target_ref: Some(ObjectReference {
-            kind: Some("Pod".into()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-            ..ObjectReference::default()
-        }),
+        target_ref: Some(backend.target_ref()),
     }
 }
 

@@ -29,7 +29,6 @@ use crate::{
 use slices::{MANAGED_BY, MANAGER, Plan};
 use trigger::{Triggers, annotate};
 
-/// The EndpointSlice controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -46,7 +45,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen(&client.caches, &queue);
@@ -83,7 +81,7 @@ impl Controller {
         self.queue.pace(&key, pods.len());
         let mut plan = withdrawal::plan(caches, &service, backends::of(&service, &pods, &zone), ours);
         if service.is_terminating() {
-            // The garbage collector may be deleting its slices.
+            // The garbage collector may be deleting the Service's slices.
             plan.create.clear();
         } else {
             plan.delete.extend(self.strays(&service).await?);
@@ -106,7 +104,7 @@ impl Controller {
                 && labels.get(MANAGED_BY).is_some_and(|m| m == MANAGER)
         });
         if !strays.is_empty() {
-            // The cache may not show yet that the Service is orphaning them.
+            // The cache may not show yet that the Service is orphaning these slices.
             let live = self.client.live::<Service>(namespace, name).await?;
             if live.is_none_or(|live| live.is_terminating()) {
                 return Err(Error::Wait("the service is being deleted"));
@@ -144,13 +142,9 @@ async fn carry_out(client: &Client, plan: &Plan) -> Result<(), Error> {
 
 /// Queues the services that a change of a service or a pod touches.
 fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
+    machinery::listen::own_keys::<Service>(caches, queue);
     let q = queue.clone();
-    caches.services.listen(move |old, new| {
-        new.or(old).into_iter().for_each(|s| q.add(s.key()));
-    });
-    let (q, weak) = (queue.clone(), Arc::downgrade(caches));
-    caches.pods.listen(move |old, new| {
-        let Some(caches) = weak.upgrade() else { return };
+    caches.listen::<Pod>(move |caches, old, new| {
         let Some(pod) = new.or(old) else { return };
         if let (Some(old), Some(new)) = (old, new)
             && !backends::differ(old, new)

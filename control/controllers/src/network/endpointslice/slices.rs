@@ -7,7 +7,7 @@ use std::{
 
 use k8s_openapi::{
     api::{
-        core::v1::{ObjectReference, Service},
+        core::v1::Service,
         discovery::v1::{
             Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
         },
@@ -251,7 +251,6 @@ fn hints(service: &Service, backend: &Backend) -> Option<EndpointHints> {
 }
 
 fn endpoint(service: &Service, backend: &Backend) -> Endpoint {
-    let pod = &backend.pod;
     Endpoint {
         addresses: vec![backend.address.clone()],
         conditions: Some(EndpointConditions {
@@ -261,13 +260,7 @@ fn endpoint(service: &Service, backend: &Backend) -> Endpoint {
         }),
         hostname: backend.hostname.clone(),
         node_name: backend.node.clone(),
-        target_ref: Some(ObjectReference {
-            kind: Some("Pod".into()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-            ..ObjectReference::default()
-        }),
+        target_ref: Some(backend.target_ref()),
         zone: backend.zone.clone(),
         hints: hints(service, backend),
         ..Endpoint::default()

@@ -14,7 +14,7 @@ use crate::{
     network::sleep,
 };
 
-/// Plans a Service's slices. During a withdrawal they are empty, and have its id.
+/// Plans a Service's slices. During a withdrawal they are empty, and are annotated with its id.
 pub fn plan(
     caches: &Caches,
     service: &Service,
@@ -25,7 +25,7 @@ pub fn plan(
     if id.is_some() {
         backends.clear();
     } else if sleep::service::holds_connections(service) {
-        // Proxies fall back to terminating pods that serve. These clients can wait for a new pod instead.
+        // Proxies fall back to terminating pods that still serve. This Service's clients can wait for a new pod instead.
         for backend in backends
             .iter_mut()
             .filter(|backend| caches.pods.is_deleting(&backend.pod))

@@ -45,7 +45,7 @@ pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output)
     }
 }
 
-/// Returns when a watch has fallen behind, so that everything must be listed again.
+/// Watches `kinds` and publishes their resolutions. Returns when a watch has fallen behind, so that everything must be listed again.
 async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolver, output: &Output) {
     if kinds.is_empty() {
         output.send_replace(Some(Arc::new(resolver.resolve(""))));
@@ -63,7 +63,7 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
     let mut batches = stream::select_all(kinds.iter().copied().map(watch)).ready_chunks(MAX_BATCHES);
     let (mut unlisted, mut objects, mut is_first) = (kinds.clone(), Vec::new(), true);
     loop {
-        // While regular expressions are left to check, only the events that have arrived are taken.
+        // While the resolver has regular expressions left to check, the loop does not wait for events.
         let next = if resolver.is_preparing() {
             batches.next().now_or_never().unwrap_or(Some(Vec::new()))
         } else {
@@ -77,7 +77,7 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
                     WatchEvent::Listing => return,
                     WatchEvent::Applied(json) => objects.push((kind, json, true)),
                     WatchEvent::Deleted(json) => objects.push((kind, json, false)),
-                    WatchEvent::Synced => drop(unlisted.remove(&kind)),
+                    WatchEvent::Synced => _ = unlisted.remove(&kind),
                 }
             }
         }
@@ -95,11 +95,17 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
             resolver.prepare();
             let is_due = is_listed && (is_first || resolver.has_changes());
             let now = seconds(Timestamp::now()).0.to_string();
-            (is_due.then(|| resolver.resolve(&now)), resolver)
+            let resolution = if is_due {
+                Some(resolver.resolve(&now))
+            } else {
+                None
+            };
+            (resolution, resolver)
         });
         let Ok((resolution, returned)) = work.await else {
             tracing::error!("resolving Gateways panicked and will be retried");
-            return tokio::time::sleep(RESTART_DELAY).await;
+            tokio::time::sleep(RESTART_DELAY).await;
+            return;
         };
         resolver = returned;
         if let Some(resolution) = resolution {

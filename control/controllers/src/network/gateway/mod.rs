@@ -1,6 +1,6 @@
 //! The leader's part of the Gateway API: the built-in class, the Services that hold addresses, and all statuses.
 //!
-//! `skiff-gateway` decides; `follow` feeds it, and this controller writes.
+//! `skiff-gateway` resolves the objects, `follow` feeds it, and this controller writes the results.
 
 mod decode;
 mod follow;
@@ -28,7 +28,7 @@ use crate::{
     network::loadbalancer,
 };
 
-/// The least time between two passes over the Gateways, because each new route and each node's report changes their statuses.
+/// The minimum time between two passes over the Gateways, because each new route and each node's report changes their statuses.
 const GATEWAY_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Task {
     Class,
-    /// Keeps the Service that tells nodes that there are Gateways.
+    /// Reconciles the marker Service, which tells nodes that there are Gateways.
     Marker,
     /// Queues the namespaces that have Gateways.
     Gateways,
@@ -65,7 +65,6 @@ impl fmt::Display for Task {
     }
 }
 
-/// The inputs of a [`Task::Namespace`].
 #[derive(Clone)]
 struct NamespaceInputs {
     resolution: Arc<Resolution>,
@@ -75,7 +74,7 @@ struct NamespaceInputs {
     unused_services: Vec<Arc<Service>>,
 }
 
-/// The version matters only for core kinds: controllers get custom resources in their storage version.
+/// Returns the resource of a kind. The version matters only for core kinds: controllers get custom resources in their storage version.
 fn resource(kind: Kind) -> ResourceName<'static> {
     ResourceName {
         group: kind.group(),
@@ -98,7 +97,6 @@ fn installed_kinds(api: &dyn Api) -> BTreeSet<Kind> {
     Kind::ALL.into_iter().filter(is_stored).collect()
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Task>>,
@@ -106,9 +104,9 @@ pub struct Controller {
     resolutions: Resolutions,
     pool: Option<Pool>,
     is_enabled: bool,
-    /// Has a group for each namespace with Gateways.
+    /// Writes the statuses of Gateways, with one group per namespace.
     gateway_writer: Writer,
-    /// Is separate, so that the statuses of many routes do not delay a Gateway's.
+    /// Writes the resolution's other statuses. It is separate, so that the statuses of many routes do not delay a Gateway's.
     route_writer: Writer,
 }
 
@@ -141,7 +139,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, config: &Config) -> Self {
         let queue: Arc<Queue<Task>> = Arc::new(Queue::default());
         let q = queue.clone();
@@ -179,9 +176,10 @@ impl Controller {
         };
         let is_done = match task {
             Task::Class => resolution.has_class || self.reconcile_class().await?,
-            Task::Marker => services::reconcile_marker(&self.client, &resolution)
-                .await
-                .map(|()| true)?,
+            Task::Marker => {
+                services::reconcile_marker(&self.client, &resolution).await?;
+                true
+            }
             Task::Gateways => {
                 self.queue_namespaces(&resolution);
                 true
@@ -220,9 +218,8 @@ impl Controller {
         match written {
             // The CRD is being deleted.
             Err(error) if error.code == 405 => Ok(false),
-            other => other
-                .map(|()| true)
-                .map_err(api_error(verb, classes, "", BUILT_IN_CLASS)),
+            Err(error) => Err(api_error(verb, classes, "", BUILT_IN_CLASS)(error)),
+            Ok(()) => Ok(true),
         }
     }
 
@@ -261,7 +258,7 @@ impl Controller {
         }
     }
 
-    /// Keeps the Services and the statuses of a namespace's Gateways. Returns false if something must be tried again.
+    /// Reconciles the Services and the statuses of a namespace's Gateways. Returns false if something must be retried.
     async fn reconcile_namespace(&self, name: &str) -> Result<bool, Error> {
         let Some(inputs) = self.namespaces.lock().get(name).cloned() else {
             return Ok(true);
@@ -291,11 +288,9 @@ impl Controller {
 
 /// Returns the report and the addresses of a node, unless it is not Ready or load balancers exclude it.
 fn node_inputs(node: &Node) -> Option<(&String, Vec<&str>)> {
-    Some((
-        node.annotations().get(REPORT_ANNOTATION)?,
-        loadbalancer::addresses(node),
-    ))
-    .filter(|(_, addresses)| !addresses.is_empty())
+    let report = node.annotations().get(REPORT_ANNOTATION)?;
+    let addresses = loadbalancer::addresses(node);
+    (!addresses.is_empty()).then_some((report, addresses))
 }
 
 fn node_state(node: &Node) -> Option<NodeState> {

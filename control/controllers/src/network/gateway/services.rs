@@ -23,12 +23,12 @@ use crate::{
 const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// Whether this controller has made a Service.
+/// Whether this controller created the Service.
 pub fn is_managed(service: &Service) -> bool {
     owner(service).is_some() || (service.namespace(), service.name()) == MARKER_SERVICE
 }
 
-/// Returns the UID of the Gateway that this controller has made a Service for.
+/// Returns the UID of the Gateway for which this controller created the Service.
 fn owner(service: &Service) -> Option<&str> {
     service.annotations().get(SERVICE_ANNOTATION)?;
     let owner = service.controller().filter(|owner| owner.kind == "Gateway")?;
@@ -68,9 +68,7 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
     }
     let mut new = old.as_deref().cloned().unwrap_or_default();
     (new.metadata.namespace, new.metadata.name) = (Some(namespace.to_owned()), Some(name.to_owned()));
-    new.metadata
-        .annotations
-        .get_or_insert_default()
+    new.annotations_mut()
         .insert(SERVICE_ANNOTATION.to_owned(), String::new());
     let served = resolution.gateways.iter().filter(|gateway| gateway.is_served);
     let spec = new.spec.get_or_insert_default();
@@ -84,8 +82,8 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
     write(client, old.as_deref(), &new).await
 }
 
-/// Returns the Services to delete: those of Gateways that another controller has taken over, or all if there is no pool.
-/// The garbage collector deletes those of deleted Gateways. One whose class is only missing keeps its address.
+/// Returns the Services to delete: those of Gateways that another controller has taken over, or all if there is no pool. The garbage
+/// collector deletes the Services of deleted Gateways. A Gateway whose class is only missing keeps its address.
 pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<Arc<Service>> {
     let services = &client.caches.services;
     let mut unused: Vec<_> = match has_pool {
@@ -104,7 +102,7 @@ pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<A
     unused
 }
 
-/// Creates or updates the Service of a Gateway. An address that cannot be had is not asked for, so the Gateway keeps the one it has.
+/// Creates or updates the Service of a Gateway. An unavailable address is not requested, so the Gateway keeps the one that it has.
 pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result<(), Fault> {
     let meta = gateway.meta();
     let mut owned = client
@@ -125,24 +123,25 @@ pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result
         outcome = request(&mut new, requested, pool, &client.caches.services.all());
     }
     if old.is_some() || may_allocate && outcome.is_ok() {
-        // The cache is about to show the other writer's change, which causes another reconcile.
-        let failure = write(client, old.as_deref(), &new)
-            .await
-            .err()
-            .filter(|error| !error.is_conflict());
-        outcome = failure.map_or(outcome, |error| Err(Fault::new("NoResources", chain(&error))));
+        // A conflict is no fault: the cache is about to show the other writer's change, which causes another reconcile.
+        if let Err(error) = write(client, old.as_deref(), &new).await
+            && !error.is_conflict()
+        {
+            return Err(Fault::new("NoResources", chain(&error)));
+        }
     }
+    outcome?;
     let mut conditions = new
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    let refused = conditions.find(|known| known.type_ == FROM_POOL && known.status == "False");
-    outcome.and(refused.map_or(Ok(()), |known| {
-        Err(Fault::new("AddressNotAssigned", &known.message))
-    }))
+    match conditions.find(|known| known.type_ == FROM_POOL && known.status == "False") {
+        Some(refused) => Err(Fault::new("AddressNotAssigned", &refused.message)),
+        None => Ok(()),
+    }
 }
 
-/// Sets the address that a Service asks for, unless the pool would refuse it.
+/// Sets the address that a Service requests, unless the pool would refuse it.
 fn request(
     service: &mut Service,
     address: Option<String>,
@@ -165,7 +164,9 @@ fn request(
             Ok(_) | Err(Refusal::Taken(..)) => Some(format!("{ip} is in use")),
             Err(_) => Some(format!("{ip} is not in the pool {pool}")),
         };
-        problem.map_or(Ok(()), |message| Err(Fault::new("AddressNotUsable", message)))?;
+        if let Some(message) = problem {
+            return Err(Fault::new("AddressNotUsable", message));
+        }
     }
     *service = asking;
     Ok(())
@@ -174,7 +175,7 @@ fn request(
 fn empty_service(gateway: &Meta) -> Service {
     let mut service = Service::default();
     service.metadata.namespace = Some(gateway.namespace.clone());
-    // With a part of the UID, so that no user's Service has this name.
+    // The name includes a part of the UID, so that no user's Service has it.
     service.metadata.name = Some(format!(
         "gateway-{:.46}-{:.8}",
         gateway.name.replace('.', "-"),
@@ -191,14 +192,16 @@ fn empty_service(gateway: &Meta) -> Service {
     service
 }
 
-/// Copies `spec.infrastructure` once for each generation, so as not to fight with others that label Services.
+/// Copies `spec.infrastructure` to the Service once per generation, so as not to fight with other clients that label Services.
 fn set_metadata(service: &mut Service, gateway: &Gateway) {
     let (meta, generation) = (gateway.meta(), gateway.meta().generation.to_string());
     if service.annotations().get(SERVICE_ANNOTATION) == Some(&generation) {
         return;
     }
     let [mut labels, mut annotations] = gateway.infrastructure().map(Clone::clone);
-    labels.extend((meta.name.len() <= MAX_LABEL_LENGTH).then(|| (NAME_LABEL.to_owned(), meta.name.clone())));
+    if meta.name.len() <= MAX_LABEL_LENGTH {
+        labels.insert(NAME_LABEL.to_owned(), meta.name.clone());
+    }
     annotations.insert(SERVICE_ANNOTATION.to_owned(), generation);
     (service.metadata.labels, service.metadata.annotations) = (Some(labels), Some(annotations));
 }

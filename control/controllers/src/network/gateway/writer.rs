@@ -1,4 +1,4 @@
-//! Writes statuses, each once. Namespaces take turns.
+//! Writes the statuses of Gateway API objects, each update once. Namespaces take turns.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
@@ -38,13 +38,12 @@ impl fmt::Display for Target {
 #[derive(Default)]
 pub struct Writer {
     queue: Queue<Target>,
-    /// The updates by group and UID. One stays in the resolution until the watch shows its result, and for ever if an older CRD prunes
-    /// one of its fields, so only a changed one is written again.
+    /// The updates by group and UID. An update stays in the resolution until the watch shows its result, and forever if an older CRD prunes
+    /// one of its fields. Therefore only a changed update is written again.
     groups: Mutex<HashMap<String, HashMap<String, Arc<Update>>>>,
 }
 
 impl Writer {
-    /// Replaces the updates of a group.
     pub fn set(&self, group: &str, updates: impl IntoIterator<Item = Arc<Update>>) {
         let mut groups = self.groups.lock();
         let (before, mut after) = (groups.remove(group).unwrap_or_default(), HashMap::new());
@@ -91,7 +90,7 @@ impl Writer {
             .patch(resource, namespace, name, "status", PatchKind::Merge, &patch)
             .await
         {
-            // After a conflict or a deletion, the next resolution is on its way.
+            // After a conflict or a deletion, a new resolution follows, so no retry is needed.
             Err(error) if !matches!(error.code, 404 | 409) => {
                 Err(api_error("patch", resource, namespace, name)(error))
             }

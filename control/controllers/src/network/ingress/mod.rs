@@ -30,7 +30,7 @@ use crate::{
 
 /// Every node receives every status, so its size must not grow with the cluster.
 const MAX_ADDRESSES: usize = 64;
-/// The least time between two writes of one status, so that nodes which start to listen together cause few writes.
+/// The minimum time between two writes of one status, so that nodes which start to listen together cause few writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 type Addresses = Arc<[IngressLoadBalancerIngress]>;
@@ -42,13 +42,12 @@ struct Listeners {
     https: Option<SocketAddr>,
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
-    /// The list of addresses, from its first use until a node or a class changes.
+    /// The cached list of addresses. A change of a node or a class clears it.
     addresses: Mutex<Option<Addresses>>,
-    /// The status last given to each Ingress, with its UID, to tell it from another controller's when the class changes.
+    /// The UID and the last written status of each Ingress. They tell our status from another controller's when the class changes.
     written: Mutex<HashMap<Key, (String, Addresses)>>,
 }
 
@@ -71,7 +70,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();

@@ -40,7 +40,6 @@ impl fmt::Display for Claim {
     }
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Claim>>,
@@ -65,7 +64,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Claim>> = Arc::new(Queue::default());
         let q = queue.clone();

@@ -31,7 +31,6 @@ use skiff_protocol::names::{
 use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker};
 pub use pool::{Pool, Refusal};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -43,7 +42,7 @@ pub struct Controller {
 #[derive(Default)]
 struct Choices {
     addresses: BTreeMap<Key, Ipv4Addr>,
-    /// The Services that were refused meanwhile. They try again if one of the addresses is not written.
+    /// The Services that were refused while `addresses` had entries. They try again if one of those addresses is not written.
     refused: BTreeSet<Key>,
 }
 
@@ -60,30 +59,30 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client, pool: Option<Pool>) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let caches = &client.caches;
-        let (q, weak) = (queue.clone(), Arc::downgrade(caches));
+        let q = queue.clone();
         let has_pool = pool.is_some();
-        // The Services whose status depends on the Nodes: with a pool, only those that wait for an address.
+        // `dependents` holds the Services whose status depends on the Nodes: with a pool, only those that wait for an address.
         let dependents: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
         let keys = dependents.clone();
-        caches.services.listen(move |old, new| {
+        caches.listen::<Service>(move |caches, old, new| {
             let ours = |service: &&Arc<Service>| is_ours(service);
-            if let (Some(service), Some(caches)) = (new.filter(ours).or(old.filter(ours)), weak.upgrade()) {
-                // By the cache, because the listeners of two changes may run out of order.
+            if let Some(service) = new.filter(ours).or(old.filter(ours)) {
+                // The cached Service decides, not `new`, because the listeners of two changes may run out of order.
                 let (key, mut keys) = (service.key(), keys.lock());
                 let depends =
                     |now: Arc<Service>| is_ours(&now) && !(has_pool && pool::address(&now).is_some());
-                match caches.services.get_key(&key).is_some_and(depends) {
-                    true => keys.insert(key),
-                    false => keys.remove(&key),
-                };
+                if caches.services.get_key(&key).is_some_and(depends) {
+                    keys.insert(key);
+                } else {
+                    keys.remove(&key);
+                }
             }
-            new.filter(|s| is_ours(s) || has_condition(s))
-                .into_iter()
-                .for_each(|s| q.add(s.key()));
+            if let Some(service) = new.filter(|s| is_ours(s) || has_condition(s)) {
+                q.add(service.key());
+            }
             let address =
                 |service: Option<&Arc<Service>>| service.filter(ours).and_then(|s| pool::address(s));
             let is_freed = address(old).is_some() && address(old) != address(new);
@@ -97,9 +96,8 @@ impl Controller {
                 dependents.lock().iter().for_each(|key| q.add(key.clone()));
             }
         });
-        let (q, weak) = (queue.clone(), Arc::downgrade(caches));
-        caches.endpoint_slices.listen(move |old, new| {
-            let Some(caches) = weak.upgrade() else { return };
+        let q = queue.clone();
+        caches.listen::<EndpointSlice>(move |caches, old, new| {
             for slice in [old, new].into_iter().flatten() {
                 let service = slice
                     .labels()
@@ -128,7 +126,7 @@ impl Controller {
         }
         let mut status = service.status.clone().unwrap_or_default();
         match &self.pool {
-            // It is no longer a LoadBalancer. The API server cleared its address when the type changed.
+            // The Service is no longer a LoadBalancer. The API server cleared its address when the type changed.
             _ if !is_ours(&service) => set_condition(&mut status, None),
             Some(pool) => {
                 let choice = match privileged_port(&service, &caches.nodes.all()) {
@@ -165,7 +163,7 @@ impl Controller {
 
     /// Chooses an address that no other Service has or is being given.
     fn choose(&self, pool: &Pool, service: &Service) -> Result<Ipv4Addr, Refusal> {
-        // A write enters the cache before its choice ends, so under this lock one of the two shows each address.
+        // A write enters the cache before its choice ends, so under this lock each address is in the cache or in `choices`.
         let mut choices = self.choices.lock();
         let choice = pool.choose_beside(service, &self.client.caches.services.all(), &choices.addresses);
         if let Ok(address) = choice {
@@ -234,7 +232,7 @@ fn has_condition(service: &Service) -> bool {
     conditions.any(|known| known.type_ == FROM_POOL)
 }
 
-/// Sets or removes the condition.
+/// Sets or removes the [`FROM_POOL`] condition.
 fn set_condition(status: &mut ServiceStatus, condition: Option<Condition>) {
     let mut conditions = status.conditions.take().unwrap_or_default();
     conditions.retain(|known| known.type_ != FROM_POOL);

@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(pool.choose(&b, &all), Ok(ip("192.0.2.1")));
         let all = [a.clone(), service("b", "", "192.0.2.1"), c.clone()];
         assert_eq!(pool.choose(&c, &all), Err(Refusal::Exhausted(pool.clone())));
-        // An address from an earlier pool, or that of a node.
+        // This Service has an address from an earlier pool, or that of a node.
         let old = service("old", "", "203.0.113.1");
         assert_eq!(pool.choose(&old, &[a, old.clone()]), Ok(ip("192.0.2.1")));
     }

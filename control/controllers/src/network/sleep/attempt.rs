@@ -16,7 +16,7 @@ use crate::{
     machinery::{Client, EventType, Object},
 };
 
-/// The reason for which an attempt ended awake. The next reconcile gives the endpoints back.
+/// The reason why an attempt left its group awake. The next reconcile restores the endpoints.
 pub enum Setback {
     /// The group cannot be idle before this time has passed.
     Busy(Duration),
@@ -59,7 +59,7 @@ impl Attempt<'_> {
             return Err(Setback::Changed);
         }
         self.confirm_idle(&group, None).await?;
-        // No other drain can start from this revision.
+        // The revision is a unique id, because no other drain can start from it.
         let id = group.members[self.service.name()].service.revision().to_string();
         let revisions = self.enter(&group, Reason::Draining, &id).await?;
         let confirmed = self.confirm_idle(&group, Some(&id)).await;
@@ -99,7 +99,7 @@ impl Attempt<'_> {
             .map(|member| (member.service.uid().into(), withdrawal.map(Into::into)))
             .collect();
         let answers = self.survey.ask(questions).await;
-        // Listed afterwards, so that a node that has joined meanwhile counts as silent.
+        // The nodes are listed after the survey, so that a node that has joined meanwhile counts as silent.
         let nodes = self.client.caches.nodes.keys();
         group.members.values().try_for_each(|member| {
             let report = |node: &str| answers.get(node)?.get(member.service.uid());

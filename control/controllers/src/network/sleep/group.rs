@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_protocol::sleep::{Footprint, Reason, SLEEP_AFTER};
 use skiff_resources::value::text;
@@ -21,7 +21,7 @@ use crate::network::endpointslice::slices::{MANAGED_BY, MANAGER};
 
 /// The most Services and workloads in one transaction.
 const MAX_OBJECTS: usize = 32;
-/// On a custom workload: `true` states that its operator keeps the data when it scales to zero.
+/// The annotation with which a custom workload states (`true`) that its operator keeps the data when it scales to zero.
 const KEEPS_DATA: &str = "skiff.dev/keeps-data-at-zero";
 
 /// A reason other than traffic to stay awake. Its text is the condition's message.
@@ -60,16 +60,16 @@ pub enum Blocker {
 pub struct Member {
     pub service: Arc<Service>,
     pub sleep_after: Duration,
-    /// Without a withdrawal.
+    /// The record to store in the Service; its `withdrawal` is not set yet.
     pub record: Record,
     pub footprint: String,
 }
 
 #[derive(Default)]
 pub struct Group {
-    /// By name.
+    /// The Services, by name.
     pub members: BTreeMap<String, Member>,
-    /// With their resourceVersions.
+    /// The workloads, with their resourceVersions.
     pub workloads: BTreeMap<WorkloadRef, String>,
 }
 
@@ -121,10 +121,10 @@ impl Group {
             ..Record::default()
         };
         let (mut all, mut owners) = (selected.clone(), BTreeSet::new());
-        for pod in selected
-            .iter()
-            .filter(|pod| owners.insert(pod.controller().map(|owner| owner.uid.clone())))
-        {
+        for pod in &selected {
+            if !owners.insert(pod.controller().map(|owner| owner.uid.clone())) {
+                continue;
+            }
             let (reference, top) =
                 workload::topmost(client, pod).ok_or_else(|| Blocker::Unscalable(pod.name().into()))?;
             if record.workloads.contains(&reference) {
@@ -176,14 +176,6 @@ impl Group {
     }
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(|spec| {
-        spec.containers
-            .iter()
-            .chain(spec.init_containers.iter().flatten())
-    })
-}
-
 fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
     for claim in claims::of(pod) {
         if claims::is_owned_by(&client.caches, claim, pod) {
@@ -193,15 +185,16 @@ fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
             return Err(Blocker::Moving(claim.clone()));
         }
     }
-    let mut ports = containers(pod).flat_map(|container| container.ports.iter().flatten());
+    let mut ports = pods::containers(pod).flat_map(|container| container.ports.iter().flatten());
     if ports.any(|port| port.host_port > Some(0))
         || pod.spec.iter().any(|spec| spec.host_network == Some(true))
     {
         return Err(Blocker::OnHost(pod.name().into()));
     }
-    pods::is_ready(pod)
-        .then_some(())
-        .ok_or_else(|| Blocker::NotReady(pod.name().into()))
+    if !pods::is_ready(pod) {
+        return Err(Blocker::NotReady(pod.name().into()));
+    }
+    Ok(())
 }
 
 fn footprint(all: &[Arc<Pod>]) -> String {
@@ -212,7 +205,7 @@ fn footprint(all: &[Arc<Pod>]) -> String {
     let mounted = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
     let images = all
         .iter()
-        .flat_map(|pod| containers(pod))
+        .flat_map(|pod| pods::containers(pod))
         .filter_map(|container| container.image.clone());
     Footprint::new(
         all.iter().map(|pod| pods::node_name(pod).into()),

@@ -1,7 +1,8 @@
 //! Scale to zero: puts idle Services to sleep, and follows their wakes. `docs/internals/sleep.md` has the protocol.
 //!
 //! A reconcile gives the facts from `observe` to the state machine of `skiff-sleep-plan`, and commits its step. Once the idle time has
-//! passed, it runs an `attempt` for the Service's `group`.
+//! passed, it runs an `attempt` for the Service's `group`: the Services and workloads that share its pods. A *withdrawal* empties the
+//! group's EndpointSlices before its pods are deleted, and a *survey* asks all nodes for their activity.
 
 mod attempt;
 mod claims;
@@ -30,16 +31,15 @@ use observe::Observed;
 use survey::Survey;
 use tracker::{Memory, Tracker, Work};
 
-/// An attempt mostly waits for nodes.
+/// The most concurrent reconciles. The number is high because an attempt mostly waits for nodes.
 const PARALLEL: usize = 256;
-/// Limits the requests to nodes that a short idle time can cause.
+/// The minimum delay between attempts. It limits the requests to nodes that a short idle time can cause.
 const MIN_RETRY: Duration = Duration::from_millis(100);
 const MAX_BUSY_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BLOCKED_RETRY: Duration = Duration::from_secs(30);
 /// The pause between searches for abandoned workloads, which read a whole namespace.
 const SEARCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     tracker: Arc<Tracker>,
@@ -66,7 +66,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         Self {
             tracker: Tracker::listening(&client.caches),
@@ -80,7 +79,7 @@ impl Controller {
         let Some(service) = client.caches.services.get_key(&key) else {
             return Ok(None);
         };
-        // The listener queues the key again once it has seen this state.
+        // A key whose memory lags the cache is skipped: the listener queues it again once it has seen this state.
         let is_current = |memory: &Memory| !memory.is_claimed && memory.reason == service::reason(&service);
         let Some(memory) = self.tracker.get(&key).filter(is_current) else {
             return Ok(None);
@@ -169,7 +168,7 @@ impl Controller {
         Ok(None)
     }
 
-    /// Wakes all Services for an agent of an earlier release, which would refuse their clients.
+    /// Wakes all Services if the node has an agent of an earlier release, which would refuse their clients.
     async fn check_node(&self, name: String) -> Outcome {
         let node = self.client.caches.nodes.get("", &name);
         if self.tracker.is_empty() || node.as_deref().and_then(tracker::ready_version).is_none() {
@@ -182,7 +181,7 @@ impl Controller {
                     self.tracker.update(&key, |memory| memory.must_wake = true);
                 }
             }
-            // Its tunnel is not open yet.
+            // The node's tunnel is not open yet.
             Err(_) => return Ok(Some(Duration::from_secs(1))),
         }
         Ok(None)

@@ -14,7 +14,7 @@ use super::{
 use crate::machinery::{Client, Object, pods};
 
 const MAX_MESSAGE_BYTES: usize = 1024;
-/// A first crash may only mean that a dependency is waking too.
+/// The restarts after which a wake counts as failed. A first crash may only mean that a dependency is waking too.
 const FATAL_RESTARTS: i32 = 2;
 
 pub struct Observed<'a> {
@@ -57,7 +57,7 @@ impl<'a> Observed<'a> {
             pods,
             ..
         } = self;
-        // A server of an earlier release lets clients remove the condition.
+        // A record without a condition counts as waking, because a server of an earlier release lets clients remove the condition.
         let reason = service::reason(service).or(record.as_ref().map(|_| Reason::Waking));
         let is_withdrawn = record.as_ref().is_some_and(|record| record.withdrawal.is_some());
         let has_replicas = self.workloads.iter().any(|workload| workload.replicas > Some(0));
@@ -111,7 +111,7 @@ impl<'a> Observed<'a> {
             Reason::Blocked => self.memory.blocker.clone()?,
             Reason::Unsupported => service::why_unsupported(self.service)?,
             Reason::WakeFailed => {
-                // The cause of a crash loop stays during its short runs. That of a slow start ends with it.
+                // The recorded cause of a crash loop stays during its short runs. The cause of a slow start ends with that start.
                 let is_lasting = self.pods.iter().all(|pod| has_restarted(pod));
                 let known = service::condition(self.service)
                     .filter(|known| is_lasting && known.reason == reason.as_str());
@@ -153,7 +153,7 @@ fn has_restarted(pod: &Pod) -> bool {
     container_statuses(pod).any(|container| container.restart_count > 0)
 }
 
-/// Returns whether waiting for a pod that does not run is futile, and the cause.
+/// Returns the obstacle that keeps a pod from running: whether it is fatal, and its description.
 fn obstacle(pod: &Pod) -> Option<(bool, String)> {
     let describe = |reason: &Option<String>, message: &Option<String>| {
         [reason, message]

@@ -32,7 +32,7 @@ pub fn record(service: &Service) -> Option<Record> {
     serde_json::from_str(service.annotations().get(RECORD)?).ok()
 }
 
-/// Whether the Service has opted in, or still has state from that.
+/// Whether the Service has opted in to sleep, or still has sleep state.
 pub fn is_involved(service: &Service) -> bool {
     condition(service).is_some()
         || [SLEEP_AFTER, RECORD]

@@ -9,9 +9,9 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::machinery::{Client, Key};
 
-/// A node may take a second to answer one round.
+/// The most concurrent rounds. A node may take a second to answer one round.
 const PARALLEL_ROUNDS: usize = 4;
-/// Limits each node to 40 requests a second, whatever the Services are.
+/// The pause after a round. It limits each node to 40 requests a second, however many Services there are.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const PARALLEL_NODES: usize = 64;
 
@@ -63,9 +63,9 @@ impl Survey {
                     .collect()
                     .await,
             );
-            senders
-                .into_iter()
-                .for_each(|sender| drop(sender.send(answers.clone())));
+            for sender in senders {
+                let _ = sender.send(answers.clone());
+            }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }

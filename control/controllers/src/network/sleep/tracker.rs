@@ -11,8 +11,8 @@ use skiff_protocol::sleep::{Reason, SAVED_REPLICAS};
 use skiff_sleep_plan::RECORD;
 use tokio::time::Instant;
 
-use super::{claims, service, workload::Scalable};
-use crate::machinery::{Cached, Caches, Key, Object, Queue, pods, selector::Labels};
+use super::{claims, service};
+use crate::machinery::{Cached, Caches, Key, Object, Queue, Scalable, pods, selector::Labels};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
@@ -46,18 +46,18 @@ impl fmt::Display for Work {
 #[derive(Clone)]
 pub struct Memory {
     pub reason: Option<Reason>,
-    /// The last change of `reason`.
+    /// The time of the last change of `reason`.
     pub entered: Instant,
-    /// The last change of its pods or settings, from which the idle time counts at the earliest.
+    /// The time of the last change of the Service's pods or settings. The idle time counts from then at the earliest.
     pub changed: Instant,
     /// The time of the next attempt, after one that failed.
     pub retry: Option<Instant>,
     pub blocker: Option<String>,
-    /// An attempt is in progress, perhaps under another Service's key.
+    /// Whether an attempt is in progress, perhaps under another Service's key.
     pub is_claimed: bool,
-    /// Since `entered`, a node has appeared that cannot hold connections.
+    /// Whether a node that cannot hold connections has appeared since `entered`.
     pub must_wake: bool,
-    /// The labels of its recorded pods.
+    /// The labels of the pods in the Service's record.
     labels: Vec<Vec<(String, String)>>,
 }
 
@@ -126,9 +126,11 @@ impl Tracker {
 
     /// Changes the memory of a tracked Service, and queues it.
     pub fn update(&self, key: &Key, change: impl FnOnce(&mut Memory)) {
-        if self.services.lock().get_mut(key).map(change).is_some() {
-            self.queue.add(Work::Service(key.clone()));
+        match self.services.lock().get_mut(key) {
+            Some(memory) => change(memory),
+            None => return,
         }
+        self.queue.add(Work::Service(key.clone()));
     }
 
     /// Claims Services that have been unchanged for their idle times, or returns the time to wait.
@@ -139,10 +141,10 @@ impl Tracker {
                 .get(key)
                 .filter(|memory| !memory.is_claimed)
                 .ok_or(Duration::ZERO)?;
-            sleep_after
-                .checked_sub(memory.changed.elapsed())
-                .filter(|left| !left.is_zero())
-                .map_or(Ok(()), Err)?;
+            let left = sleep_after.saturating_sub(memory.changed.elapsed());
+            if !left.is_zero() {
+                return Err(left);
+            }
         }
         for (key, _) in &members {
             services
@@ -157,11 +159,9 @@ impl Tracker {
         caches: &Arc<Caches>,
         changed: fn(&Self, &Caches, Option<&T>, Option<&T>),
     ) {
-        let (tracker, weak) = (self.clone(), Arc::downgrade(caches));
-        T::cache(caches).listen(move |old, new| {
-            if let Some(caches) = weak.upgrade() {
-                changed(&tracker, &caches, old.map(Arc::as_ref), new.map(Arc::as_ref));
-            }
+        let tracker = self.clone();
+        caches.listen::<T>(move |caches, old, new| {
+            changed(&tracker, caches, old.map(Arc::as_ref), new.map(Arc::as_ref));
         });
     }
 
@@ -189,7 +189,7 @@ impl Tracker {
             });
             shared.for_each(|(other, _)| self.queue.add(Work::Service(other.clone())));
         }
-        // Listeners of a write and of the watch can run in either order.
+        // The cached Service decides, because the listeners of a write and of the watch can run in either order.
         let Some(current) = caches
             .services
             .get_key(&key)
@@ -222,13 +222,17 @@ impl Tracker {
             [old, new].map(|pod| pod.filter(|pod| service::is_live(pod)).map(pods::is_ready));
         let relabelled = old.filter(|old| new.is_none_or(|new| new.labels() != old.labels()));
         for pod in relabelled.into_iter().chain(new) {
-            self.update_selecting(caches, pod.namespace(), pod.labels(), before != after);
+            self.update_selecting(caches, pod.namespace(), pod.labels(), |memory| {
+                if before != after {
+                    memory.restart_idle_time();
+                }
+            });
         }
     }
 
     fn workload_changed<T: Scalable>(&self, caches: &Caches, old: Option<&T>, new: Option<&T>) {
         let Some(workload) = new.or(old) else { return };
-        // Such as a manifest that was exported during sleep.
+        // A workload can have saved replicas without a sleeping Service, for example from a manifest that was exported during sleep.
         let is_saved = |workload: &T| workload.annotations().contains_key(SAVED_REPLICAS);
         let is_recorded = |labels| service::has_record_for(caches, workload.namespace(), labels);
         if is_saved(workload)
@@ -237,20 +241,22 @@ impl Tracker {
             self.queue.add(Work::Abandoned(workload.namespace().into()));
         }
         if let Some(labels) = workload.pod_labels() {
-            self.update_selecting(caches, workload.namespace(), labels, false);
+            self.update_selecting(caches, workload.namespace(), labels, |_| {});
         }
     }
 
-    fn update_selecting(&self, caches: &Caches, namespace: &str, labels: &Labels, restarts_idle_time: bool) {
+    fn update_selecting(
+        &self,
+        caches: &Caches,
+        namespace: &str,
+        labels: &Labels,
+        change: impl Fn(&mut Memory),
+    ) {
         if self.is_empty() {
             return;
         }
         for service in service::selecting(caches, namespace, labels) {
-            self.update(&service.key(), |memory| {
-                if restarts_idle_time {
-                    memory.restart_idle_time();
-                }
-            });
+            self.update(&service.key(), &change);
         }
     }
 

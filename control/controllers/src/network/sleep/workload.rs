@@ -1,10 +1,10 @@
-//! Finds the workloads of pods, and tells how far their controllers have got.
+//! Finds the workloads of pods, and reports the progress of their controllers.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
-    core::v1::{Pod, PodTemplateSpec, ReplicationController, Service},
+    core::v1::{Pod, ReplicationController, Service},
 };
 use serde_json::json;
 use skiff_protocol::sleep::SAVED_REPLICAS;
@@ -12,44 +12,11 @@ use skiff_resources::value::{int, list, text};
 use skiff_sleep_plan::{Workload, WorkloadRef};
 
 use super::service;
-use crate::machinery::{Cached, Caches, Client, Object, selector::Labels};
+use crate::machinery::{Caches, Client, Object, Scalable};
 
-/// Owner references can form a cycle.
+/// The most owners to follow upwards, because owner references can form a cycle.
 const MAX_DEPTH: usize = 6;
 const MAX_DEPENDENTS: usize = 1024;
-
-/// A built-in kind with replicas.
-pub trait Scalable: Cached {
-    fn replicas(&self) -> Option<i32>;
-    fn template(&self) -> Option<&PodTemplateSpec>;
-
-    fn pod_labels(&self) -> Option<&Labels> {
-        self.template()?.metadata.as_ref()?.labels.as_ref()
-    }
-}
-
-macro_rules! scalable {
-    ($($kind:ty: $object:ident => $replicas:expr, $template:expr;)*) => {$(
-        impl Scalable for $kind {
-            fn replicas(&self) -> Option<i32> {
-                let $object = self;
-                $replicas
-            }
-
-            fn template(&self) -> Option<&PodTemplateSpec> {
-                let $object = self;
-                $template
-            }
-        }
-    )*};
-}
-
-scalable! {
-    Deployment: it => it.spec.replicas, Some(&it.spec.template);
-    StatefulSet: it => it.spec.replicas, Some(&it.spec.template);
-    ReplicaSet: it => it.spec.replicas, it.spec.template.as_ref();
-    ReplicationController: it => it.spec.as_ref()?.replicas, it.spec.as_ref()?.template.as_ref();
-}
 
 /// Returns whether a user has scaled all built-in workloads of a Service to zero, or `None` if it has none.
 pub fn are_stopped(caches: &Caches, service: &Service) -> Option<bool> {
@@ -143,7 +110,7 @@ impl Tree {
         pods.filter(|pod| service::is_live(pod)).collect()
     }
 
-    /// Whether every controller that reports it has acted on the current spec.
+    /// Whether every controller that reports an `observedGeneration` has acted on the current spec.
     pub fn is_observed(&self) -> bool {
         self.0.iter().all(|Workload { object, .. }| {
             int(object, "status.observedGeneration")

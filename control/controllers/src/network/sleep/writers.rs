@@ -8,11 +8,11 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::Pod};
 
 use super::service;
-use crate::machinery::{Caches, Client, Error, Object};
+use crate::machinery::{Caches, Client, Error, Object, pods};
 
-/// On a pod that sleep deletes: its workload creates no pod until this one has ended.
+/// The annotation of a pod that sleep deletes. Its workload creates no pod until the marked one has ended.
 const EXCLUSIVE: &str = "skiff.dev/sleep-exclusive";
-/// The end of another set's pod does not queue a set.
+/// The polling interval of a ReplicaSet that [`must_wait`], because the end of another set's pod does not queue it.
 pub const RECHECK: Duration = Duration::from_millis(250);
 
 /// Marks the pods that a set is about to delete for sleep, if they write a shared volume or their strategy is `Recreate`.
@@ -24,14 +24,13 @@ pub async fn mark(client: &Client, set: &ReplicaSet, victims: &[Arc<Pod>]) -> Re
             .get(set.namespace(), &set.controller()?.name)?;
         Some(deployment.spec.strategy.as_ref()?.type_.as_deref()? == "Recreate")
     };
-    for pod in victims.iter().filter(|_| set.spec.replicas == Some(0)) {
+    if set.spec.replicas != Some(0) {
+        return Ok(());
+    }
+    for pod in victims {
         if (is_writer(pod) || is_recreate() == Some(true)) && service::is_sleeping(&client.caches, pod) {
             let mut marked = Pod::clone(pod);
-            marked
-                .metadata
-                .annotations
-                .get_or_insert_default()
-                .insert(EXCLUSIVE.into(), "true".into());
+            marked.annotations_mut().insert(EXCLUSIVE.into(), "true".into());
             client.patch(&**pod, &marked, "").await?;
         }
     }
@@ -60,18 +59,14 @@ pub fn must_wait(caches: &Caches, set: &ReplicaSet) -> bool {
 fn is_writer(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     spec.volumes.iter().flatten().any(|volume| {
-        let containers = spec
-            .containers
-            .iter()
-            .chain(spec.init_containers.iter().flatten());
-        let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+        let mounts = pods::containers(pod).flat_map(|container| container.volume_mounts.iter().flatten());
         let is_read_only = mounts
             .filter(|mount| mount.name == volume.name)
             .map(|mount| mount.read_only == Some(true))
             .min();
         let outlives_pod =
             volume.persistent_volume_claim.is_some() || volume.host_path.is_some() || volume.nfs.is_some();
-        // A block device has no mount.
+        // A block device has no mount, and counts as written.
         outlives_pod && is_read_only != Some(true)
     })
 }

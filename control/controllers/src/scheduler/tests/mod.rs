@@ -304,7 +304,7 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
     }
     let started = std::time::Instant::now();
     cluster.start();
-    // Their owner's kind is unknown, so the garbage collector leaves them alone.
+    // The kind of the pods' owner is unknown, so the garbage collector leaves them alone.
     cluster
         .until("all bound", Duration::from_secs(30), |api| {
             api.all::<Pod>().iter().all(|p| !pods::node_name(p).is_empty())

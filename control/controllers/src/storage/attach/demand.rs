@@ -31,10 +31,10 @@ impl Need {
     }
 }
 
-/// The needs of some pods of one node.
+/// The volumes that some pods of one node need attached.
 #[derive(Default)]
 pub struct Demand {
-    /// By the name of the VolumeAttachment.
+    /// The needs, by the name of their VolumeAttachment.
     pub needs: BTreeMap<String, Need>,
     /// Whether a claim has no volume yet, and may thus add a need.
     pub has_unbound: bool,

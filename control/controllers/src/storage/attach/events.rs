@@ -1,4 +1,4 @@
-//! Tells pods how their attachments fare, with the reasons and messages that Kubernetes uses.
+//! Records events about attachments on pods, with the reasons and messages that Kubernetes uses.
 
 use k8s_openapi::api::{core::v1::Node, storage::v1::VolumeAttachment};
 
@@ -12,7 +12,7 @@ use crate::machinery::{Client, EventType, Object, remaining};
 pub const ATTACH_TIMEOUT_SECONDS: u32 = 120;
 const FAILED: &str = "FailedAttachVolume";
 
-/// Reports success, unless the node's status had the volume `before`.
+/// Reports a successful attach, unless the Node `before` already listed the volume.
 pub fn announce(client: &Client, need: &Need, before: &Node) {
     let name = need.id.status_name();
     if plan::attached(before).iter().all(|volume| volume.name != name) {

@@ -47,7 +47,7 @@ const LATE_WRITES: Duration = Duration::from_secs(120);
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Task {
     Node(String),
-    /// Queues the waiting nodes. As a task it runs after the current reconcile, which may be about to add one.
+    /// Queues the waiting nodes. As a task it runs after the current reconcile, which may be about to add a waiting node.
     Wake,
 }
 
@@ -66,15 +66,14 @@ impl fmt::Display for Task {
     }
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Task>>,
     /// Nodes that wait for a claim to be bound, or for another node to lose a volume.
     waiting: Mutex<BTreeSet<String>>,
-    /// By node.
+    /// The unmount deadlines of each node.
     deadlines: Mutex<HashMap<String, Deadlines>>,
-    /// The start, or the last failed create. All other creates enter the cache at once.
+    /// The time of the controller's start, or of the last failed create. All other creates enter the cache at once.
     uncertain_since: Mutex<Instant>,
 }
 
@@ -109,7 +108,6 @@ fn all_tasks(caches: &Caches) -> Vec<Task> {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let this = Self {
             client,
@@ -177,12 +175,11 @@ impl Controller {
     }
 
     fn follow<T: Cached>(&self, tasks: Listener<T>) {
-        let (queue, weak) = (self.queue.clone(), Arc::downgrade(&self.client.caches));
-        T::cache(&self.client.caches).listen(move |old, new| {
-            let Some(caches) = weak.upgrade() else { return };
-            tasks(&caches, old, new)
-                .into_iter()
-                .for_each(|task| queue.add(task));
+        let queue = self.queue.clone();
+        self.client.caches.listen::<T>(move |caches, old, new| {
+            for task in tasks(caches, old, new) {
+                queue.add(task);
+            }
         });
     }
 
@@ -197,7 +194,7 @@ impl Controller {
             self.deadlines.lock().remove(name);
             return Ok(None);
         }
-        // A stale Node could hide that a volume is mounted.
+        // The Node is read live, because a stale one could hide that a volume is mounted.
         let node = client.live::<Node>("", name).await?;
         let keys = caches.attachments.on_node(name);
         let mut attachments: Vec<_> = keys
@@ -277,18 +274,19 @@ impl Controller {
         attachment.spec.attacher.clone_from(&need.id.driver);
         attachment.spec.node_name = node.into();
         attachment.spec.source.persistent_volume_name = Some(need.volume.name().into());
-        let created = self.client.create(&attachment).await;
-        created.map(drop).inspect_err(|error| {
+        if let Err(error) = self.client.create(&attachment).await {
             *self.uncertain_since.lock() = Instant::now();
-            events::report_failure(&self.client, need, &api_message(error));
-        })
+            events::report_failure(&self.client, need, &api_message(&error));
+            return Err(error);
+        }
+        Ok(())
     }
 }
 
 /// Maps an object before and after a change to tasks.
 type Listener<T> = fn(&Caches, Option<&Arc<T>>, Option<&Arc<T>>) -> Vec<Task>;
 
-/// Whether a node has VolumeAttachments, or its status says so.
+/// Whether a node has VolumeAttachments, or its status lists attached volumes.
 fn has_attachments(caches: &Caches, node: &str) -> bool {
     !caches.attachments.on_node(node).is_empty()
         || caches

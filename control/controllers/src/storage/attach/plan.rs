@@ -28,14 +28,15 @@ pub type Deadlines = HashMap<String, Instant>;
 /// The changes for one node.
 #[derive(Default)]
 pub struct Plan<'a> {
-    /// The CSI volumes of `status.volumesAttached`.
+    /// The CSI volumes to list in `status.volumesAttached`.
     pub reported: BTreeSet<VolumeId>,
-    /// The attachments to delete once that is written, each with whether it may still be mounted.
+    /// The attachments to delete once the status is written, each with whether it may still be mounted.
     pub detach: Vec<(&'a VolumeAttachment, bool)>,
     pub deadlines: Deadlines,
 }
 
-/// Plans for a node's `attachments` that are not being deleted. A `node` that was deleted may still run, with any volume mounted.
+/// Plans the changes to a node's `attachments`, none of which is being deleted. `node` is `None` if the Node was deleted; the machine may
+/// still run, with any volume mounted.
 pub fn plan<'a>(
     node: Option<&Node>,
     demand: &Demand,
@@ -84,7 +85,6 @@ pub fn in_use(node: &Node) -> &[String] {
         .unwrap_or_default()
 }
 
-/// Returns `status.volumesAttached`.
 pub fn attached(node: &Node) -> &[AttachedVolume] {
     node.status
         .as_ref()

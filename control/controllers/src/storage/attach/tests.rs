@@ -1,4 +1,4 @@
-//! The tests play attacher and nodes.
+//! Tests of the attach/detach controller, which act as the attacher and the nodes.
 
 use k8s_openapi::api::core::v1::Event;
 use serde_json::{Value, json};

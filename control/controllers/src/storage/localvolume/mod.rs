@@ -33,7 +33,7 @@ use crate::{
 /// Annotation of a PersistentVolume that a restore gave the policy `Retain`: the UID of its claim at that time.
 pub const RETAINED_BY_RESTORE: &str = "skiff.dev/retained-by-restore";
 
-/// The pauses of a clone whose source is being moved or filled, and of one whose source is unusable.
+/// The retry delay of a clone whose source is being moved or filled. `SOURCE_RETRY` applies to an unusable source.
 const BUSY_SOURCE_RETRY: Duration = Duration::from_millis(500);
 const SOURCE_RETRY: Duration = Duration::from_secs(5);
 
@@ -57,7 +57,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = super::volume::queue(&client.caches);
         let caches = &client.caches;
@@ -151,10 +150,7 @@ impl Controller {
                 if matches!(refusal, Refusal::NodeGone(_)) {
                     // Tells the scheduler to choose again.
                     let mut new = claim.clone();
-                    new.metadata
-                        .annotations
-                        .get_or_insert_default()
-                        .remove(SELECTED_NODE);
+                    new.annotations_mut().remove(SELECTED_NODE);
                     client.patch(claim, &new, "").await?;
                 }
             }

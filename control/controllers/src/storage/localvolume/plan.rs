@@ -8,7 +8,7 @@ use k8s_openapi::api::{
 };
 use skiff_protocol::volume::{
     BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, INVENTORY_PENDING, InvalidSetting, NODE_LINEAGE, NODE_VERSION,
-    Origin, RESTORE_FROM, SETTING_KEYS, SNAPSHOT, STANDBY, STANDBY_NODE, SURVEY, Status, VERIFY_SCHEDULE,
+    Origin, RESTORE_FROM, SETTING_KEYS, STANDBY, STANDBY_NODE, SURVEY, Status, VERIFY_SCHEDULE,
 };
 use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
 
@@ -23,7 +23,7 @@ use crate::{
 /// Why a claim gets no volume.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Not a failure: the claim waits for its first pod, or for its source to arrive.
+    /// The claim waits for its first pod, or for its source to be moved or filled. This is not a failure.
     #[error("no node is selected yet")]
     NoNodeYet,
     #[error("{PROVISIONER} does not support {0}")]
@@ -56,11 +56,7 @@ pub enum Reclaim {
 }
 
 fn is_snapshot(claim: &PersistentVolumeClaim) -> bool {
-    claim
-        .annotations()
-        .get(SNAPSHOT)
-        .is_some_and(|value| value == "true")
-        && source_name(claim).is_some()
+    matching::asks_for_snapshot(claim) && source_name(claim).is_some()
 }
 
 /// Returns the name in a claim's data source, if that is a claim.
@@ -83,7 +79,7 @@ pub fn source(
         .claims
         .get(claim.namespace(), name)
         .ok_or_else(|| refuse("does not exist"))?;
-    // Anybody can write a `volumeName`; only the volume's own reference shows whose data it is.
+    // Any tenant can write a `volumeName`; only the volume's `claimRef` shows whose data it is.
     let volume = caches.volumes.get("", matching::volume_name(&source));
     match volume
         .filter(|volume| matching::claim_ref(volume).is_some_and(|bound| bound.uid == source.metadata.uid))
@@ -99,7 +95,7 @@ pub fn source(
     }
 }
 
-/// Returns the volume that this one still needs for its fill.
+/// Returns the name of the source volume from which `volume` has yet to be filled.
 pub fn needed_source(volume: &PersistentVolume) -> Option<String> {
     record::fill_source(&record::placement(volume)?)
         .filter(|_| !matching::is_released(volume))
@@ -119,7 +115,7 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
 
-/// Builds the volume for a claim. `node` is that of [`node_name`], if it exists.
+/// Builds the volume for a claim. `node` is the Node that [`node_name`] names, if it exists.
 pub fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -170,18 +166,15 @@ pub fn volume(
     Ok(volume)
 }
 
-/// Makes pods wait for the nodes' reports, if a node may have the volume already. A restore can take a claim back to before its volume.
+/// Starts a survey if a node may have the volume already, so that pods wait for the nodes' reports. That happens when a restore takes a
+/// claim back to before its volume was provisioned.
 pub fn surveyed(mut volume: PersistentVolume, caches: &Caches) -> PersistentVolume {
     let may_have_copy = |node: &Arc<Node>| {
         node.annotations().contains_key(NODE_LINEAGE)
             && record::inventory(node).any(|name| [volume.name(), INVENTORY_PENDING].contains(&name))
     };
     if caches.nodes.all().iter().any(may_have_copy) {
-        volume
-            .metadata
-            .annotations
-            .get_or_insert_default()
-            .insert(SURVEY.into(), String::new());
+        volume.annotations_mut().insert(SURVEY.into(), String::new());
     }
     volume
 }
@@ -212,7 +205,7 @@ fn place(
         ),
         None => source.map(|source| Origin::Volume(source.name().into())),
     };
-    // An earlier agent would give the pod an empty directory.
+    // An agent of an earlier release would give the pod an empty directory.
     if origin.is_some() && !node.annotations().contains_key(NODE_VERSION) {
         return Err(Refusal::OldAgent(node.name().into(), NODE_VERSION));
     }
@@ -291,7 +284,7 @@ pub fn expand(
     Some((new_volume, new_claim))
 }
 
-/// Explains a volume that a restore has retained, until its policy or its claim is changed.
+/// Returns the warning for a volume that a restore has retained, until its policy or its claim is changed.
 pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
     let (claim, uid) = (
         matching::claim_ref(volume)?,
@@ -312,19 +305,13 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
     })
 }
 
-/// Decides on a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
+/// Decides how to reclaim a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
     let (phase, is_due) = (matching::volume_phase(volume), record::is_due(volume));
     if !volume.is_terminating() {
         return if is_due { Reclaim::Delete } else { Reclaim::Wait };
     }
-    let is_held = volume
-        .metadata
-        .finalizers
-        .iter()
-        .flatten()
-        .any(|name| name == FINALIZER);
-    if !is_held || phase == "Bound" || (is_due && has_node) {
+    if !volume.has_finalizer(FINALIZER) || phase == "Bound" || (is_due && has_node) {
         Reclaim::Wait
     } else {
         Reclaim::KeepData

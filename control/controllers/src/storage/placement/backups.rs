@@ -9,13 +9,13 @@ use skiff_resources::kinds::cron_job::Schedule;
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::storage::record::new_id;
 
-/// A backup is late once the next is due, within these limits.
+/// The lower limit of a backup's grace period. A backup is late once the next is due, but within `MIN_GRACE` and `MAX_GRACE`.
 const MIN_GRACE: SignedDuration = SignedDuration::from_mins(1);
 const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
-/// A stored time that is further in the future is from a clock that has since been set back.
+/// The tolerated clock skew. A stored time that is further in the future comes from a clock that has since been set back.
 const MAX_SKEW: SignedDuration = SignedDuration::from_secs(10);
 
-/// Returns when a schedule that last ran at `last` is due. A time in the future says nothing of that, so the schedule is due at once.
+/// Returns when a schedule that last ran at `last` is due. If `last` is in the future, the schedule is due at once.
 fn next_due(schedule: &Schedule, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
     if last.duration_since(now) > MAX_SKEW {
         return Some(now);
@@ -24,7 +24,7 @@ fn next_due(schedule: &Schedule, last: Timestamp, now: Timestamp) -> Option<Time
 }
 
 impl Pass<'_> {
-    /// Records the success of the current order. The report may go with its node.
+    /// Records the success of the current backup order, because the report may be lost with its node.
     pub fn note_backup(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         if let (Some(order), Some(backup)) = (&volume.status.placement.backup, volume.status.last_backup())
@@ -35,7 +35,7 @@ impl Pass<'_> {
                 .as_ref()
                 .is_none_or(|known| known.id != order.id)
         {
-            // The node's clock may be wrong.
+            // The reported time is clamped, because the node's clock may be wrong.
             volume.notes.backed_up = Some(BackupOrder {
                 id: order.id,
                 time: backup.time.max(order.time).min(self.now),
@@ -65,13 +65,14 @@ impl Pass<'_> {
         };
         let schedule = match Schedule::new(text, None, since) {
             Ok(schedule) if has_repository => schedule,
-            Ok(_) => return self.warn(index, "BackupFailed", Obstacle::NoRepository.to_string()),
+            Ok(_) => {
+                self.warn(index, "BackupFailed", Obstacle::NoRepository.to_string());
+                return;
+            }
             Err(error) => {
-                return self.warn(
-                    index,
-                    "InvalidVolumeSetting",
-                    format!("{BACKUP_SCHEDULE}: {error}"),
-                );
+                let message = format!("{BACKUP_SCHEDULE}: {error}");
+                self.warn(index, "InvalidVolumeSetting", message);
+                return;
             }
         };
         notes.scheduled = Some(since);
@@ -90,7 +91,8 @@ impl Pass<'_> {
                 time: self.now,
             });
         }
-        // A deadline that counted from now would move on with each pass.
+        // If the last backup is dated in the future, the deadline counts from the order. One that counted from now would move with each
+        // pass.
         let due = match &mut placement.backup {
             Some(order) if last > due => {
                 order.time = order.time.min(self.now);
@@ -106,11 +108,8 @@ impl Pass<'_> {
             .unwrap_or(Timestamp::MAX);
         placement.backup_deadline = Some(deadline);
         if self.timers.has_passed(deadline, Duration::ZERO) {
-            self.warn(
-                index,
-                "BackupLate",
-                format!("The backup that was due at {due} has not succeeded"),
-            );
+            let message = format!("The backup that was due at {due} has not succeeded");
+            self.warn(index, "BackupLate", message);
         }
     }
 
@@ -137,21 +136,20 @@ impl Pass<'_> {
             None => return,
             Some(Ok(_)) if !knows_verification => {
                 let obstacle = Obstacle::OldAgent(volume.status.owner.clone());
-                return self.warn(index, "BackupVerifyFailed", obstacle.to_string());
+                self.warn(index, "BackupVerifyFailed", obstacle.to_string());
+                return;
             }
             Some(Ok(schedule)) => schedule,
             Some(Err(error)) => {
-                return self.warn(
-                    index,
-                    "InvalidVolumeSetting",
-                    format!("{VERIFY_SCHEDULE}: {error}"),
-                );
+                let message = format!("{VERIFY_SCHEDULE}: {error}");
+                self.warn(index, "InvalidVolumeSetting", message);
+                return;
             }
         };
         notes.verify_scheduled = Some(since);
         let done = placement.verified.as_ref().map(|verified| verified.order);
         let is_running = order.as_ref().is_some_and(|order| Some(order.id) != done) && !has_failed;
-        // The first backup may be still to come.
+        // A verification waits for the first scheduled backup.
         let has_backup = notes.backed_up.is_some() || placement.settings.backup_schedule.is_none();
         if let Some(due) = next_due(&schedule, order.map_or(since, |order| order.time), self.now)
             && self.timers.has_passed(due, Duration::ZERO)
@@ -165,7 +163,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Records the success of the current verification. The report may go with its node.
+    /// Records the success of the current verification, because the report may be lost with its node.
     fn note_verification(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let (status, placement) = (&volume.status, &volume.status.placement);

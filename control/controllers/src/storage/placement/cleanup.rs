@@ -4,13 +4,13 @@ use skiff_protocol::names::local_volume::FINALIZER;
 use skiff_protocol::volume::{Cause, Id, Retired};
 use skiff_volume_plan::controller;
 
-use super::{nodes::LONG_GONE, pass::Pass, volume::has_finalizer};
+use super::{nodes::LONG_GONE, pass::Pass};
 use crate::{
     machinery::Object,
     storage::record::{self, COPIES_FINALIZER},
 };
 
-/// The most former owners that are remembered in case they return. One that is forgotten keeps its data, and still cannot mount it.
+/// The most former owners that are remembered in case they return. A forgotten owner keeps its data, and still cannot mount it.
 const MAX_FORMER_OWNERS: usize = 8;
 
 impl Pass<'_> {
@@ -40,11 +40,13 @@ impl Pass<'_> {
         if !stored.is_terminating() {
             return;
         }
-        if record::is_due(&stored) && volume.status.placement.fill.take().is_some() {
+        if record::is_due(&stored) && volume.status.placement.fill.is_some() {
+            volume.status.placement.fill = None;
             volume.is_created = true;
         }
-        // The provisioner removes both finalizers at once when data is to stay. So this state proves that the owner has deleted its own.
-        if has_finalizer(&*stored, FINALIZER) || !has_finalizer(&*stored, COPIES_FINALIZER) {
+        // The provisioner removes both finalizers at once when the data is to stay. So `COPIES_FINALIZER` alone proves that the owner has
+        // deleted its data.
+        if stored.has_finalizer(FINALIZER) || !stored.has_finalizer(COPIES_FINALIZER) {
             return;
         }
         if !record::is_due(&stored) {

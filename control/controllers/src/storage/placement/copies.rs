@@ -12,15 +12,14 @@ use crate::{
     storage::record::inventory,
 };
 
-/// How long pods wait after a restore for a node that is ready and does not report, as with a disk that hangs.
+/// How long pods wait after a restore for a node that is ready but does not report, for example because its disk hangs.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The inventories of all nodes.
 #[derive(Default)]
 pub struct Inventories {
-    /// Volume name → nodes.
+    /// The nodes that have a copy, by volume name.
     holders: HashMap<String, Vec<String>>,
-    /// A node that is ready has not taken its inventory since the restore.
+    /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
 }
 
@@ -64,7 +63,7 @@ impl Pass<'_> {
         status.placement.holders.retain(is_kept);
     }
 
-    /// Adds the nodes whose inventories name the volume, and ends a survey once all that are ready have reported.
+    /// Adds the nodes whose inventories name the volume to its holders, and ends a survey once all ready nodes have reported.
     pub fn survey(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         for node in self
@@ -99,7 +98,7 @@ impl Pass<'_> {
             &volume.status,
             format!("{}/{}", self.namespace, volume.claim_name()),
         );
-        // The message has ages, so the condition names only the copies.
+        // The timer's condition names only the copies, because the message has ages that change.
         let condition = || {
             let names = Vec::from_iter(
                 status
@@ -121,11 +120,8 @@ impl Pass<'_> {
             ));
         }
         if let Some(problem) = skiff_volume_plan::summary::left_out(&self.volumes[index].status) {
-            self.warn(
-                index,
-                problem.reason,
-                format!("A copy is incomplete: {}", problem.message),
-            );
+            let message = format!("A copy is incomplete: {}", problem.message);
+            self.warn(index, problem.reason, message);
         }
     }
 }

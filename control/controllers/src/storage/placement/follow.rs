@@ -1,4 +1,4 @@
-//! Moves a volume whose pod is being drained, or cannot run on its node. The API server's `registry/drain.rs` has the other half.
+//! Moves a volume whose pod is being drained, or cannot run on its node. The API server's part of a drain is in `registry/drain.rs`.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -7,18 +7,18 @@ use skiff_protocol::volume::Phase;
 use skiff_resources::local_volume::{DRAIN_FINALIZER, DRAIN_SEEN};
 use skiff_volume_plan::controller::Step;
 
-use super::{obstacle::Obstacle, pass::Pass, volume::has_finalizer};
+use super::{obstacle::Obstacle, pass::Pass};
 use crate::machinery::{EventType, Object, pods};
 
 /// How long a pod is unschedulable before its volume leaves a node that is not cordoned.
 const PENDING_DELAY: Duration = Duration::from_secs(30);
-/// How long a volume stays on a new node, unless that is cordoned.
+/// How long a volume stays on a new node, unless that node is cordoned.
 const MIN_STAY: Duration = Duration::from_secs(5 * 60);
 /// The time between two searches for a node, each of which reads all pods.
 const SEARCH_PERIOD: Duration = Duration::from_secs(15);
 const FIRST_RETRY: Duration = Duration::from_secs(30);
 const LONGEST_RETRY: Duration = Duration::from_secs(30 * 60);
-/// A drain that has not evicted the pod this long after the copy is taken to be interrupted.
+/// How long a drain may take to evict the pod after the copy. After that it counts as interrupted.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl Pass<'_> {
@@ -29,13 +29,13 @@ impl Pass<'_> {
             .any(|volume| volume.drain.is_some() && self.is_cordoned(&volume.status.owner))
     }
 
-    /// Whether pods run, and no drain has evicted one. A move that nobody requested does not stop them.
+    /// Whether the group's pods run, and no drain has evicted one. A move that nobody requested does not stop them.
     pub fn awaits_eviction(&self, group: &[usize]) -> bool {
         !self.running_pods(group).is_empty()
             && !self
                 .pods_of(group)
                 .iter()
-                .any(|pod| pod.is_terminating() && has_finalizer(&**pod, DRAIN_FINALIZER))
+                .any(|pod| pod.is_terminating() && pod.has_finalizer(DRAIN_FINALIZER))
     }
 
     /// Returns the UIDs of the pods that are to have [`DRAIN_FINALIZER`].
@@ -72,13 +72,14 @@ impl Pass<'_> {
         let volume = &mut self.volumes[index];
         volume.drain = is_drained.then(|| DRAIN_SEEN.into());
         if volume.handover().is_some() {
-            return self.withdraw_if_needless(index);
+            self.withdraw_if_needless(index);
+            return;
         }
         if !follows || volume.status.placement.fill.is_some() {
             return;
         }
         let group = self.with_peers(index);
-        // A drain looks like a cordon where there is no pod to evict, as between the runs of a CronJob.
+        // Where there is no pod to evict, as between the runs of a CronJob, a drain cannot be told from a cordon.
         let owner = self.volumes[index].status.owner.clone();
         if !is_drained
             && self.is_cordoned(&owner)
@@ -120,7 +121,7 @@ impl Pass<'_> {
                     .is_none_or(|time| self.timers.has_passed(time, MIN_STAY)))
     }
 
-    /// The second attempt follows at once, so that a drain goes on waiting while another node is tried.
+    /// Whether a search for a node is due. The second attempt follows at once, so that a drain keeps waiting while another node is tried.
     fn may_search(&mut self, group: &[usize]) -> bool {
         let volume = &self.volumes[group[0]];
         // A relaxed budget lets the drain's next eviction pass, so the search must not wait for its period then.
@@ -130,15 +131,14 @@ impl Pass<'_> {
             self.candidates(group).len(),
         );
         let setback = volume.notes.setback.as_ref().filter(|setback| setback.count > 1);
-        setback.is_none_or(|setback| {
-            self.timers.has_passed(
-                setback.time,
-                skiff_support::backoff::delay(FIRST_RETRY, LONGEST_RETRY, setback.count - 2),
-            )
-        }) && self.timers.every(
-            format!("{} needs a node in {situation:?}", volume.stored.name()),
-            SEARCH_PERIOD,
-        )
+        if let Some(setback) = setback {
+            let delay = skiff_support::backoff::delay(FIRST_RETRY, LONGEST_RETRY, setback.count - 2);
+            if !self.timers.has_passed(setback.time, delay) {
+                return false;
+            }
+        }
+        let condition = format!("{} needs a node in {situation:?}", volume.stored.name());
+        self.timers.every(condition, SEARCH_PERIOD)
     }
 
     fn find_node(&mut self, group: &[usize], is_drained: bool) -> Result<(), Obstacle> {

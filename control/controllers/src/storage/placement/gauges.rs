@@ -65,7 +65,7 @@ const GAUGES: [(&str, &str, Reading); 7] = [
     ),
 ];
 
-/// The collector.
+/// Collects the gauges from the caches.
 pub struct Gauges(pub Client);
 
 impl fmt::Debug for Gauges {
@@ -86,7 +86,10 @@ impl Collector for Gauges {
             .filter_map(|volume| Volume::read(volume, caches).ok())
             .filter(|volume| volume.claim.is_some())
             .collect();
-        for (name, help, read) in GAUGES.into_iter().filter(|_| !volumes.is_empty()) {
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        for (name, help, read) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for volume in &volumes {
                 if let Some(value) = read(volume, now) {

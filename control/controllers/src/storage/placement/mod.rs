@@ -1,7 +1,12 @@
 //! Keeps the placement of provisioned volumes: moves, standby copies, failover, recovery and backup orders.
 //!
-//! A key is a namespace, because pods and clones tie its volumes together. [`Pass::plan`] decides; this file writes. Each volume gets
-//! at most one write in a pass, conditional on the version that was read, and its pods are stopped only after that.
+//! A key is a namespace, because pods and clones tie its volumes together. [`Pass::plan`] decides; this file writes. Each volume gets at
+//! most one write in a pass, conditional on the version that was read, and its pods are stopped only after that.
+//!
+//! `skiff-volume-plan` has the rules for a single volume. This module's own terms:
+//! - A *pass* is one reconcile of a namespace.
+//! - *Peers* are volumes that share a pod, and a *group* is the set of volumes that move together.
+//! - A *setback* is a handover that failed, and a *survey* is the wait for the nodes' reports after a restore.
 
 mod backups;
 mod cleanup;
@@ -40,7 +45,7 @@ use self::{
     pass::Pass,
     timers::Timers,
     users::Removal,
-    volume::{Event, Volume, has_finalizer, set_finalizer},
+    volume::{Event, Volume, set_finalizer},
 };
 use super::{record, volume::matching};
 use crate::{
@@ -54,7 +59,6 @@ use crate::{
 /// The pause after an eviction that a budget has refused.
 const EVICTION_RETRY: Duration = Duration::from_secs(1);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -100,7 +104,10 @@ fn pod_key(caches: &Caches, pod: &Pod) -> Option<Key> {
     let by_claim = matching::claim_keys(pod)
         .iter()
         .find_map(|key| claim_key(&*caches.claims.get_key(key)?));
-    by_claim.or_else(|| has_finalizer(pod, DRAIN_FINALIZER).then(|| Key::new("", pod.namespace())))
+    by_claim.or_else(|| {
+        pod.has_finalizer(DRAIN_FINALIZER)
+            .then(|| Key::new("", pod.namespace()))
+    })
 }
 
 fn all_keys(caches: &Caches) -> Vec<Key> {
@@ -119,7 +126,7 @@ fn all_keys(caches: &Caches) -> Vec<Key> {
 }
 
 impl Controller {
-    /// Registers its listeners. They queue nothing for volumes that use none of the features.
+    /// Registers the listeners, which queue nothing for volumes that use no placement feature.
     pub fn new(client: Client, metrics: Metrics) -> Self {
         let (queue, caches) = (Arc::new(Queue::default()), &client.caches);
         listen::related::<PersistentVolume>(caches, &queue, |_, old, new| {
@@ -188,11 +195,11 @@ impl Controller {
             }
         }
         results.extend(join_all(written.iter().map(|&index| self.show(&pass.volumes[index]))).await);
-        results
-            .into_iter()
-            .filter_map(Result::err)
-            .find(|error| !error.is_not_found())
-            .map_or(Ok(wake), Err)
+        let mut errors = results.into_iter().filter_map(Result::err);
+        match errors.find(|error| !error.is_not_found()) {
+            Some(error) => Err(error),
+            None => Ok(wake),
+        }
     }
 
     async fn write(&self, volume: &Volume) -> Result<(), Error> {
@@ -235,7 +242,7 @@ impl Controller {
     }
 
     async fn hold(&self, pod: &Pod, is_held: bool) -> Result<(), Error> {
-        if has_finalizer(pod, DRAIN_FINALIZER) != is_held && !(is_held && pod.is_terminating()) {
+        if pod.has_finalizer(DRAIN_FINALIZER) != is_held && !(is_held && pod.is_terminating()) {
             let mut new = pod.clone();
             set_finalizer(&mut new, DRAIN_FINALIZER, is_held);
             self.client.patch(pod, &new, "").await?;
@@ -265,20 +272,16 @@ impl Controller {
             };
             pods::set_disruption_target(&mut new, reason, message, client.time());
         } else if !pods::is_terminal(pod) {
-            // Its node will not report the end, which a Job waits for.
+            // The pod's node will not report a terminal phase, which a Job waits for.
             new.status.get_or_insert_default().phase = Some("Failed".into());
         }
         client.patch(pod, &new, "status").await?;
-        // In two passes, so that a crash leaves no failed pod that is not being deleted.
+        // A forced deletion takes two passes, so that a crash leaves no failed pod that is not being deleted.
         let grace_seconds = (removal == Removal::Force && pod.is_terminating()).then_some(0);
-        client
-            .delete(
-                pod,
-                DeleteOptions {
-                    grace_seconds,
-                    ..DeleteOptions::default()
-                },
-            )
-            .await
+        let options = DeleteOptions {
+            grace_seconds,
+            ..DeleteOptions::default()
+        };
+        client.delete(pod, options).await
     }
 }

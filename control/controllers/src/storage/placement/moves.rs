@@ -1,7 +1,7 @@
 //! Starts, advances and cancels moves.
 //!
-//! The volumes of a group are written one by one, so a pass may find only some of them started or cancelled. It completes either:
-//! until the pods stop, peers join; and a member that has ended elsewhere than on the target cancels the rest.
+//! The volumes of a group are written one by one, so a pass may find only some of them started or cancelled. The pass completes the change:
+//! peers join the move until the pods stop, and a member whose move ended anywhere but on the target cancels the rest.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// How long pods or a drain wait for a target that is not ready, or for a copy that fails without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
-/// How long stopped pods wait for nodes that report neither progress nor a failure. A sync shows no progress.
+/// How long stopped pods wait for nodes that report neither progress nor a failure. It is long because a disk sync shows no progress.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long an eviction is retried. Other pods of the volume may be down meanwhile.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,17 +38,16 @@ impl Pass<'_> {
         Ok(self.trial(group).check(&*self.in_service(to)?)?)
     }
 
-    /// Returns those of the volumes that have yet to start moving to node `to`, if all can.
+    /// Checks that all volumes of the group can move to node `to`, and returns the ones that have yet to start.
     pub fn check_start(&self, group: &[usize], to: &str) -> Result<Vec<usize>, Obstacle> {
         let mut starting = Vec::new();
         for &index in group {
             let volume = &self.volumes[index];
-            if volume
-                .handover()
-                .map_or(index != group[0] && volume.status.owner == to, |handover| {
-                    handover.to == to
-                })
-            {
+            let needs_no_start = match volume.handover() {
+                Some(handover) => handover.to == to,
+                None => index != group[0] && volume.status.owner == to,
+            };
+            if needs_no_start {
                 continue;
             }
             self.check_volume(index, to).map_err(|obstacle| {
@@ -74,28 +73,27 @@ impl Pass<'_> {
         self.is_source(index).map(drop)
     }
 
-    /// Whether a clone or snapshot is being filled from the volume. One that fails would make a move wait for ever.
+    /// Whether a clone or snapshot is being filled from the volume. A failing fill is an obstacle, because it would make a move wait
+    /// forever.
     fn is_source(&self, index: usize) -> Result<bool, Obstacle> {
         let name = Some(self.volumes[index].stored.name());
-        let mut clones = self
+        let clones = self
             .volumes
             .iter()
             .filter(|clone| clone.claim.is_some() && record::fill_source(&clone.status.placement) == name);
-        clones.try_fold(false, |_, clone| {
-            match clone
-                .status
-                .placement
-                .fill
-                .as_ref()
-                .and_then(|fill| clone.failure(Task::Fill, fill.id))
+        let mut is_source = false;
+        for clone in clones {
+            if let Some(fill) = &clone.status.placement.fill
+                && clone.failure(Task::Fill, fill.id).is_some()
             {
-                Some(_) => Err(Obstacle::Source(clone.claim_name().into())),
-                None => Ok(true),
+                return Err(Obstacle::Source(clone.claim_name().into()));
             }
-        })
+            is_source = true;
+        }
+        Ok(is_source)
     }
 
-    /// Moves all of these volumes to node `to`, or none. They join one that is on its way already.
+    /// Starts to move all of these volumes to node `to`, or none. If one is already moving, the others join its group.
     pub fn start_moves(&mut self, group: &[usize], to: &str) -> Result<(), Obstacle> {
         let id = group
             .iter()
@@ -143,12 +141,13 @@ impl Pass<'_> {
         };
         let now = self.now;
         if handover.standby.is_some() || self.depends_on_target(&self.volumes[index]) {
-            return match self.working(&handover.to) {
+            match self.working(&handover.to) {
                 Ok(_) => self.volumes[index].transit(now, |status| controller::advance(status, Step::Switch)),
                 Err(obstacle) => self.warn(index, "VolumeMoveWaiting", obstacle.to_string()),
-            };
+            }
+            return;
         }
-        // One step for each write, so that every member is checked in every phase.
+        // A move takes one step per write, so that every member is checked in every phase.
         if record::placement(&self.volumes[index].stored)
             .and_then(|stored| stored.handover)
             .is_none_or(|stored| stored.phase != handover.phase)
@@ -165,7 +164,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns how far the group of a move may go now, or why it must end.
+    /// Returns the step to which the group of a move may advance now, or why the move must be cancelled.
     fn next_step(&mut self, index: usize, handover: &Handover) -> Result<Step, Obstacle> {
         let to = &handover.to;
         let is_cancelled = |peer: &&Volume| {
@@ -186,7 +185,7 @@ impl Pass<'_> {
         for &member in &group {
             self.check_progress(member, to, handover.phase != Phase::Copy || !is_requested)?;
         }
-        // The old copy is deleted after the switch, so that too needs a live target.
+        // Even the switch needs a live target, because the old copy is deleted after it.
         if let Err(obstacle) = self
             .working(to)
             .and(self.working(&self.volumes[index].status.owner))
@@ -202,7 +201,10 @@ impl Pass<'_> {
             });
         }
         let step = self.common_step(&group);
-        for pod in self.running_pods(&group).iter().filter(|_| step == Step::Stop) {
+        if step != Step::Stop {
+            return Ok(step);
+        }
+        for pod in &self.running_pods(&group) {
             self.check_replaceable(pod)?;
             if self
                 .timers
@@ -214,7 +216,7 @@ impl Pass<'_> {
         Ok(step)
     }
 
-    /// Checks that a move can still end, and soon enough if pods or a drain wait for it.
+    /// Checks that a move can still finish. If it `is_urgent`, because pods or a drain wait for it, it must also make progress.
     fn check_progress(&mut self, index: usize, to: &str, is_urgent: bool) -> Result<(), Obstacle> {
         self.in_service(to)?;
         if is_urgent && self.is_gone(to, STALL_TIMEOUT) {
@@ -255,7 +257,7 @@ impl Pass<'_> {
         {
             return Err(Obstacle::Stalled(failure.message.clone()));
         }
-        // Neither a pod's grace period nor the wait for a peer counts.
+        // Neither a pod's grace period nor the wait for a peer counts as silence.
         let is_working = matches!(
             (phase, reachable_step(&volume.status)),
             (Phase::Stop, Some(Step::Stop)) | (Phase::Install, Some(Step::Install))
@@ -283,7 +285,7 @@ impl Pass<'_> {
             }
             target => target?,
         };
-        // A new clone travels alone: the scheduler has chosen the node, and holds the pod back.
+        // A new clone moves without peers: the scheduler has chosen the node, and holds the pod back.
         if self.volumes[index].notes.destination.is_some() {
             return Ok(!self.is_source(index)?);
         }
@@ -300,14 +302,12 @@ impl Pass<'_> {
         }
         self.check_stoppable(&group)?;
         if let Some(budget) = self.exhausted_budget(&group) {
-            self.warn(
-                index,
-                "VolumeMoveWaiting",
-                format!("The PodDisruptionBudget {budget} does not let the pods stop yet"),
-            );
+            let message = format!("The PodDisruptionBudget {budget} does not let the pods stop yet");
+            self.warn(index, "VolumeMoveWaiting", message);
             return Ok(false);
         }
-        self.check_pods(&[group, peers].concat(), to).map(|()| true)
+        self.check_pods(&[group, peers].concat(), to)?;
+        Ok(true)
     }
 
     /// Keeps a clone with its source until it is filled, and then sends it to the node of its first pod.
@@ -337,11 +337,8 @@ impl Pass<'_> {
             && let Err(obstacle) = self.start_moves(&[index], &to)
         {
             self.volumes[index].notes.destination = None;
-            self.warn(
-                index,
-                "VolumeNotMoved",
-                format!("The clone stays on the node of its source: {obstacle}"),
-            );
+            let message = format!("The clone stays on the node of its source: {obstacle}");
+            self.warn(index, "VolumeNotMoved", message);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Judges nodes as places for a volume.
+//! Checks and ranks nodes as locations for a volume.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     storage::volume::matching,
 };
 
-/// A node that is not ready for this long is not just restarting: its standby copies are replaced, and deletions do not wait for it.
+/// The time after which an unready node is not just restarting: its standby copies are replaced, and deletions do not wait for it.
 pub const LONG_GONE: Duration = Duration::from_secs(10 * 60);
 
 /// Whether a change of a node may change a plan. Heartbeats do not.
@@ -48,7 +48,7 @@ impl Pass<'_> {
             == Some(true)
     }
 
-    /// Returns a node, unless an administrator has given it up.
+    /// Returns a node, unless it is deleted or marked as out of service.
     pub fn in_service(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
         match self.caches.nodes.get("", name) {
             None => Err(Obstacle::NoNode(name.into())),
@@ -57,7 +57,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether a node is given up, or has not been ready for `limit`.
+    /// Whether a node is deleted or out of service, or has not been ready for `limit`.
     pub fn is_gone(&mut self, name: &str, limit: Duration) -> bool {
         self.in_service(name).is_err()
             || (!self.is_ready(name) && self.timers.has_lasted(format!("{name} is down"), limit))
@@ -66,7 +66,7 @@ impl Pass<'_> {
     /// Returns a node whose agent can work on volumes now.
     pub fn working(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
         let node = self.in_service(name)?;
-        // These outlast the condition by a moment, in which no pod would fit.
+        // The taints outlast the node's condition by a moment, in which no pod would fit.
         let is_tainted = node
             .spec
             .iter()
@@ -112,7 +112,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Lists the targets for all of these volumes, except the first one's owner. The best come first; equals are spread by a hash.
+    /// Lists the nodes that may get all of these volumes, except the first volume's owner. The best come first; a hash breaks ties.
     pub fn candidates(&self, group: &[usize]) -> Vec<Arc<Node>> {
         let (first, pods) = (&self.volumes[group[0]], self.live_pods(group));
         let mut nodes = self.caches.nodes.all();

@@ -18,10 +18,10 @@ use crate::{
     storage::{record, volume::matching},
 };
 
-/// A lasting problem is reported again before its event expires.
+/// The interval at which a lasting problem is reported again, so that its event does not expire.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 60);
 
-/// One pass. Its methods name volumes by their index.
+/// One planning pass over a namespace. Its methods name volumes by their index.
 pub struct Pass<'a> {
     pub caches: &'a Caches,
     pub namespace: &'a str,
@@ -29,7 +29,7 @@ pub struct Pass<'a> {
     pub timers: Timers,
     pub volumes: Vec<Volume>,
     pub inventories: Inventories,
-    /// Claim name → volume.
+    /// The index of each claim's volume, by claim name.
     by_claim: HashMap<String, usize>,
 }
 
@@ -78,7 +78,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Takes each step for all volumes before the next, because volumes that share a pod depend on each other.
+    /// Runs each planning step for all volumes before the next step, because volumes that share a pod depend on each other.
     pub fn plan(&mut self) {
         let steps = [
             Self::read_settings,
@@ -107,11 +107,9 @@ impl<'a> Pass<'a> {
         let settings = match record::settings(claim, &volume.stored, &volume.status.placement) {
             Ok(settings) => settings,
             Err(error) => {
-                return self.warn(
-                    index,
-                    "InvalidVolumeSetting",
-                    format!("{error}; the previous settings stay"),
-                );
+                let message = format!("{error}; the previous settings stay");
+                self.warn(index, "InvalidVolumeSetting", message);
+                return;
             }
         };
         if settings.backup_schedule != volume.status.placement.settings.backup_schedule {
@@ -126,11 +124,8 @@ impl<'a> Pass<'a> {
             && needs_agent
             && !node.annotations().contains_key(NODE_VERSION)
         {
-            self.warn(
-                index,
-                "VolumeSettingsIgnored",
-                Obstacle::OldAgent(node.name().into()).to_string(),
-            );
+            let message = Obstacle::OldAgent(node.name().into()).to_string();
+            self.warn(index, "VolumeSettingsIgnored", message);
         }
     }
 
@@ -160,7 +155,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Reports a problem when it begins, and now and then while it lasts.
+    /// Reports a problem when it begins, and every [`WARNING_PERIOD`] while it lasts.
     pub fn warn(&mut self, index: usize, reason: &'static str, message: String) {
         let volume = &mut self.volumes[index];
         if self.timers.every(
@@ -171,7 +166,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Returns a volume, and then all that pods tie to it, directly or through others.
+    /// Returns a volume, followed by its peers: the volumes that share a pod with it, directly or through other peers.
     pub fn with_peers(&self, index: usize) -> Vec<usize> {
         let (mut found, mut next) = (vec![index], 0);
         while let Some(&index) = found.get(next) {
@@ -201,14 +196,14 @@ impl<'a> Pass<'a> {
             .collect()
     }
 
-    /// Like [`Self::pods_of`], without those that have ended or are being deleted.
+    /// Like [`Self::pods_of`], without the pods that have ended or are being deleted.
     pub fn live_pods(&self, group: &[usize]) -> Vec<Arc<Pod>> {
         let mut found = self.pods_of(group);
         found.retain(|pod| !pods::is_terminal(pod) && !self.caches.pods.is_deleting(pod));
         found
     }
 
-    /// Like [`Self::live_pods`], but only those on the node of one of the volumes.
+    /// Like [`Self::live_pods`], but only the pods that are on the owner of one of the volumes.
     pub fn running_pods(&self, group: &[usize]) -> Vec<Arc<Pod>> {
         let mut found = self.live_pods(group);
         found.retain(|pod| {

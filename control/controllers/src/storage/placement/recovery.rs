@@ -5,12 +5,12 @@ use skiff_volume_plan::controller::{self, Refusal};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{
-    machinery::{EventType, Object},
+    machinery::Object,
     storage::record::new_id,
 };
 
 impl Pass<'_> {
-    /// Makes a copy on a node the volume.
+    /// Starts a takeover, in which a chosen copy on a node becomes the volume.
     pub fn take_over(
         &mut self,
         index: usize,
@@ -27,13 +27,11 @@ impl Pass<'_> {
         );
         let volume = &mut self.volumes[index];
         (volume.status, volume.is_created) = (status, true);
-        volume
-            .events
-            .push((EventType::Warning, "VolumeFailingOver", message));
+        volume.alert("VolumeFailingOver", message);
         Ok(())
     }
 
-    /// Fills a volume from its latest backup, unless that may lose more than the writes on an owner that is out of reach.
+    /// Fills a volume from its latest backup, unless that may lose more than the writes on an unreachable owner.
     pub fn recover_latest(&mut self, index: usize, node: Option<&str>) -> Result<String, Obstacle> {
         let volume = &self.volumes[index];
         let (status, owner) = (&volume.status, &volume.status.owner);
@@ -52,7 +50,7 @@ impl Pass<'_> {
             }
             None => {
                 controller::check_backup_is_newest(status)?;
-                // An owner that has not said what it has keeps that.
+                // A ready owner that has not reported its copies keeps its data.
                 let replaces = !is_ready || status.reports_copies(owner);
                 (
                     Origin::Backup {
@@ -83,7 +81,7 @@ impl Pass<'_> {
         node: Option<&str>,
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
-        // Such an agent would keep the volume that it has.
+        // An agent that does not know lineages would keep the volume that it has.
         let owner = &self.volumes[index].status.owner;
         if self.is_ready(owner) && !self.knows_lineage(owner) {
             return Err(Obstacle::OldAgent(owner.clone()));
@@ -112,14 +110,11 @@ impl Pass<'_> {
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
         let mut status = self.without_dead_handover(index);
-        status
-            .placement
-            .settings
-            .backup_repository
-            .as_ref()
-            .ok_or(Obstacle::NoRepository)?;
+        if status.placement.settings.backup_repository.is_none() {
+            return Err(Obstacle::NoRepository);
+        }
         let (to, id) = (self.recovery_node(index, node)?, fill.id);
-        // An agent of release 0.3.0 deletes what is retired without comparing it, so the copies in the way are only forgotten.
+        // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are only forgotten.
         let placement = &mut status.placement;
         placement.standbys.retain(|standby| {
             self.knows_lineage(&standby.node)
@@ -144,12 +139,10 @@ impl Pass<'_> {
     /// Returns the volume's status, without a handover whose target is not ready.
     fn without_dead_handover(&self, index: usize) -> Status {
         let mut status = self.volumes[index].status.clone();
-        if status
-            .placement
-            .handover
-            .take_if(|handover| !self.is_ready(&handover.to))
-            .is_some()
+        if let Some(handover) = &status.placement.handover
+            && !self.is_ready(&handover.to)
         {
+            status.placement.handover = None;
             status.placement.abandoning.clear();
         }
         status
@@ -166,7 +159,8 @@ impl Pass<'_> {
             None => {
                 let group = self.with_peers(index);
                 let (mut nodes, mut trial) = (self.candidates(&group), self.trial(&group));
-                // Pods may not exist yet to show which volumes belong together, or apart. Those of one lost node have fitted together.
+                // Pods may not exist yet to show which volumes fit together. The volumes of one lost node did, so its successors are
+                // preferred.
                 let successors = self.successors(owner);
                 nodes.sort_by_cached_key(|node| {
                     let is_here = |other: &usize| {

@@ -1,11 +1,11 @@
-//! Carries out the request on a claim. `handled` is set in the same write as the effect, so that happens once.
+//! Carries out the request on a claim. `handled` is set in the same write as the effect, so that a request takes effect once.
 
 use skiff_protocol::volume::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
 use skiff_volume_plan::controller::Refusal;
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{
-    machinery::{EventType, Object},
+    machinery::Object,
     network::sleep::service::sleeping_user,
 };
 
@@ -21,7 +21,7 @@ impl Pass<'_> {
             return;
         }
         placement.handled = Some(request.id);
-        // A handover is answered at its end.
+        // `None` means that a handover has started, which is answered at its end.
         let outcome = match &request.action {
             _ if request.epoch != placement.epoch => Err(Obstacle::Outdated),
             Action::Move(to) => self.request_move(index, to, request.id).map(|()| None),
@@ -48,9 +48,7 @@ impl Pass<'_> {
         let message = outcome.unwrap_or_else(|obstacle| obstacle.to_string());
         let volume = &mut self.volumes[index];
         if !is_success {
-            volume
-                .events
-                .push((EventType::Warning, "VolumeRequestRefused", message.clone()));
+            volume.alert("VolumeRequestRefused", message.clone());
         }
         volume.status.placement.answer = Some(Answer {
             request: Some(request.id),
@@ -60,7 +58,7 @@ impl Pass<'_> {
         });
     }
 
-    /// Starts a move, or takes over one to the same node that has no request.
+    /// Starts a move, or adopts a running move to the same node that nobody requested.
     fn request_move(&mut self, index: usize, to: &str, request: Id) -> Result<(), Obstacle> {
         let volume = &self.volumes[index];
         if let Some(handover) = volume
@@ -72,7 +70,7 @@ impl Pass<'_> {
         if volume.is_ephemeral() {
             return Err(Obstacle::Ephemeral);
         }
-        // Only a pod tells which volumes move together, and where they fit.
+        // A sleeping pod blocks the move, because only a pod tells which volumes move together, and where they fit.
         if let Some(service) = sleeping_user(self.caches, self.namespace, volume.claim_name()) {
             return Err(Obstacle::Asleep(service.name().into()));
         }
@@ -88,14 +86,11 @@ impl Pass<'_> {
 
     fn request_cancel(&mut self, index: usize) -> Result<String, Obstacle> {
         let volume = &mut self.volumes[index];
-        // A recovered volume counts as created, so no pod gets an empty directory instead.
-        if volume
-            .status
-            .placement
-            .fill
-            .take_if(|fill| Some(fill.id) == volume.notes.recovery)
-            .is_some()
+        // A recovered volume counts as created, so no pod gets an empty directory after the cancellation.
+        if let Some(fill) = &volume.status.placement.fill
+            && Some(fill.id) == volume.notes.recovery
         {
+            volume.status.placement.fill = None;
             volume.status.placement.abandoning.clear();
             let message = "The recovery was cancelled";
             volume.announce("VolumeRecoveryCancelled", message.into());
@@ -109,12 +104,10 @@ impl Pass<'_> {
             if member == index || !self.depends_on_target(&self.volumes[member]) {
                 let volume = &mut self.volumes[member];
                 volume.cancel(self.now, "cancelled by request");
-                // Skips the immediate retry of a volume that follows its pod.
-                volume
-                    .notes
-                    .setback
-                    .iter_mut()
-                    .for_each(|setback| setback.count = setback.count.max(2));
+                // A count of 2 skips the immediate retry of a volume that follows its pod.
+                if let Some(setback) = &mut volume.notes.setback {
+                    setback.count = setback.count.max(2);
+                }
             }
         }
         Ok(format!(

@@ -7,11 +7,11 @@ use skiff_volume_plan::controller::{self, Refusal};
 
 use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
 use crate::{
-    machinery::{EventType, Object},
+    machinery::Object,
     storage::record::new_id,
 };
 
-/// A copy is stale after three intervals, but not before this age.
+/// The minimum age of a stale copy. Otherwise a copy is stale after three intervals.
 const MIN_STALE_AGE: Duration = Duration::from_secs(60);
 /// The pause after a failover that did not succeed.
 const FAILOVER_RETRY: Duration = Duration::from_secs(30);
@@ -36,14 +36,11 @@ impl Pass<'_> {
         if let Some((standby, seal)) = volume.status.newest_standby()
             && self.timers.has_passed(seal.time, MIN_STALE_AGE.max(interval * 3))
         {
-            self.warn(
-                index,
-                "StandbyStale",
-                format!(
-                    "The standby copy on node {} has the data of {:.0}",
-                    standby.node, seal.time
-                ),
+            let message = format!(
+                "The standby copy on node {} has the data of {:.0}",
+                standby.node, seal.time
             );
+            self.warn(index, "StandbyStale", message);
         }
         if !may_change {
             return;
@@ -69,8 +66,8 @@ impl Pass<'_> {
         }
     }
 
-    /// An owner that cannot update the copy may have lost its own data. A copy on an agent of release 0.3.0, which does not compare
-    /// before it deletes, is then forgotten.
+    /// Retires the standby copy. If its last update failed, the owner may have lost its own data. A copy on an agent of release 0.3.0,
+    /// which does not compare before it deletes, is then only forgotten.
     fn end_standby(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let failure = volume
@@ -95,12 +92,13 @@ impl Pass<'_> {
                 kept.id,
                 kept.node
             );
-            volume.events.push((EventType::Warning, "StandbyKept", message));
+            volume.alert("StandbyKept", message);
         }
         controller::set_standby(&mut volume.status, None, Id::default());
     }
 
-    /// Chooses the node that the settings name, or else the same for all volumes that share a pod, and keeps to it.
+    /// Chooses the node for the standby copy: the one that the settings name, or else one node for all volumes that share a pod. A usable
+    /// current node is kept.
     fn standby_node(&mut self, index: usize) -> Result<String, Obstacle> {
         let owner = self.volumes[index].status.owner.clone();
         let mut group = self.with_peers(index);
@@ -148,7 +146,7 @@ impl Pass<'_> {
             .into())
     }
 
-    /// Starts the failover of one volume. It loses writes, so the volumes that share its pod need a request each.
+    /// Starts the failover of one volume. A failover loses writes, so the volumes that share its pod need a request each.
     pub fn fail_over(&mut self, index: usize, request: Option<Id>) -> Result<(), Obstacle> {
         let (standby, seal) = self.volumes[index]
             .status
@@ -165,9 +163,7 @@ impl Pass<'_> {
         volume.transit(self.now, |status| {
             controller::start_failover(status, new_id(), request)
         })?;
-        volume
-            .events
-            .push((EventType::Warning, "VolumeFailingOver", message));
+        volume.alert("VolumeFailingOver", message);
         Ok(())
     }
 
@@ -202,7 +198,8 @@ impl Pass<'_> {
         }
         if volume.notes.is_taint_stale {
             let message = "The out-of-service taint dates from before a restore; set it again, or run `skiff volume failover`";
-            return self.warn(index, "VolumeNotFailedOver", message.into());
+            self.warn(index, "VolumeNotFailedOver", message.into());
+            return;
         }
         if volume
             .notes
@@ -211,11 +208,8 @@ impl Pass<'_> {
             .is_none_or(|setback| self.timers.has_passed(setback.time, FAILOVER_RETRY))
             && let Err(obstacle) = self.fail_over(index, None)
         {
-            self.warn(
-                index,
-                "VolumeNotFailedOver",
-                format!("The volume's node is out of service, but {obstacle}"),
-            );
+            let message = format!("The volume's node is out of service, but {obstacle}");
+            self.warn(index, "VolumeNotFailedOver", message);
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Measures how long conditions have held, and when the next pass is due. A new leader starts again from zero, which only delays.
+//! Measures how long conditions have held, and when the next pass is due. A new leader starts again from zero, which only delays actions.
 
 use std::{collections::HashMap, time::Duration};
 
 use jiff::Timestamp;
 
-/// The start and furthest progress of each condition, by a text that names it. A condition that a pass does not ask about has ended.
+/// The start and furthest progress of each condition, by a text that names it. A condition that a pass does not query has ended.
 #[derive(Default)]
 pub struct Timers {
     now: Timestamp,
     previous: HashMap<String, (Timestamp, u64)>,
     current: HashMap<String, (Timestamp, u64)>,
-    /// The delay until a question of this pass gets another answer.
+    /// The delay until the result of one of this pass's queries changes.
     pub wake: Option<Duration>,
 }
 
@@ -28,7 +28,6 @@ impl Timers {
         self.current.is_empty()
     }
 
-    /// Whether `limit` has passed since `since`.
     pub fn has_passed(&mut self, since: Timestamp, limit: Duration) -> bool {
         let end = since.checked_add(limit).unwrap_or(Timestamp::MAX);
         if self.now < end {
@@ -38,7 +37,6 @@ impl Timers {
         self.now >= end
     }
 
-    /// Whether a condition has held for `limit`.
     pub fn has_lasted(&mut self, condition: String, limit: Duration) -> bool {
         self.has_stalled(condition, 0, limit)
     }

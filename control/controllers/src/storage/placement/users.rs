@@ -12,19 +12,19 @@ use skiff_protocol::volume::Phase;
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::machinery::{Object, pods, selector};
 
-/// Allows for the clocks of the servers that date a pod and a switch.
+/// The tolerated difference between the clocks of the servers that date a pod and a switch.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(2);
 
 /// A way to stop a pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Removal {
-    /// Subject to its disruption budget.
+    /// An eviction, which is subject to the pod's disruption budget.
     Evict,
-    /// Its node no longer has the volume.
+    /// A deletion, because the pod's node no longer has the volume.
     Delete,
-    /// Nor can that node confirm the deletion.
+    /// A forced deletion: the pod's node no longer has the volume, and cannot confirm the deletion.
     Force,
-    /// The volume is disputed, or is being replaced. Each further write would be one more to lose.
+    /// A deletion, because the volume is disputed or is being replaced. Each further write would be lost.
     Outdated,
 }
 
@@ -133,7 +133,7 @@ impl Pass<'_> {
                 return (self.is_stopping(index) && !is_deleting && self.check_replaceable(pod).is_ok())
                     .then_some(Removal::Evict);
             }
-            // A later pod has named the wrong node itself, and so would its replacement.
+            // A pod that was created after the switch has named the wrong node itself, and so would its replacement.
             if pod
                 .metadata
                 .creation_timestamp

@@ -29,13 +29,13 @@ pub struct Volume {
     pub notes: Notes,
     /// The value of [`DRAIN`].
     pub drain: Option<String>,
-    /// Whether it has [`CREATED`], so that no node creates it empty.
+    /// Whether the volume has [`CREATED`], so that no node creates it empty.
     pub is_created: bool,
-    /// Whether it keeps [`COPIES_FINALIZER`].
+    /// Whether the volume keeps [`COPIES_FINALIZER`].
     pub awaits_copies: bool,
-    /// To be recorded once the volume is written.
+    /// The events to record once the volume is written.
     pub events: Vec<Event>,
-    /// To be recorded in any case.
+    /// The events to record even if the write fails.
     pub warnings: Vec<Event>,
 }
 
@@ -75,7 +75,7 @@ impl Volume {
         record::store(&mut new, &self.status, &self.notes);
         let annotations = new.metadata.annotations.get_or_insert_default();
         if self.is_created || is_switch {
-            // An existing value is the agent's serial number.
+            // An existing value is kept, because it is the agent's serial number.
             annotations.entry(CREATED.into()).or_insert_with(|| "true".into());
         }
         if !self.status.is_surveying {
@@ -93,12 +93,12 @@ impl Volume {
         self.claim.as_ref().map_or("", |claim| claim.name())
     }
 
-    /// Whether it has a claim that is not being deleted.
+    /// Whether the volume has a claim that is not being deleted.
     pub fn is_claimed(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| !claim.is_terminating())
     }
 
-    /// Whether the claim goes with its pod, as that of a generic ephemeral volume does.
+    /// Whether the claim is deleted with its pod, as that of a generic ephemeral volume is.
     pub fn is_ephemeral(&self) -> bool {
         self.claim
             .as_ref()
@@ -129,12 +129,17 @@ impl Volume {
         self.events.push((EventType::Normal, reason, message));
     }
 
+    /// Like [`Self::announce`], for a warning.
+    pub fn alert(&mut self, reason: &'static str, message: String) {
+        self.events.push((EventType::Warning, reason, message));
+    }
+
     /// Abandons the handover, if there is one.
     pub fn cancel(&mut self, now: Timestamp, reason: &str) {
         self.transit(now, |status| controller::cancel(status, reason).ok());
     }
 
-    /// Runs a transition, and takes note of the handover or fill that it ends.
+    /// Applies a transition to the status, and records the handover or fill that it ends.
     pub fn transit<T>(&mut self, now: Timestamp, transition: impl FnOnce(&mut Status) -> T) -> T {
         let before = self.status.placement.clone();
         let result = transition(&mut self.status);
@@ -219,19 +224,12 @@ pub fn age(time: Timestamp, now: Timestamp) -> String {
     )
 }
 
-pub fn has_finalizer(object: &impl Object, name: &str) -> bool {
-    object
-        .metadata()
-        .finalizers
-        .iter()
-        .flatten()
-        .any(|finalizer| finalizer == name)
-}
-
 pub fn set_finalizer(object: &mut impl Object, name: &str, is_wanted: bool) {
-    if has_finalizer(object, name) != is_wanted {
+    if object.has_finalizer(name) != is_wanted {
         let finalizers = object.metadata_mut().finalizers.get_or_insert_default();
         finalizers.retain(|finalizer| finalizer != name);
-        finalizers.extend(is_wanted.then(|| name.into()));
+        if is_wanted {
+            finalizers.push(name.into());
+        }
     }
 }

@@ -8,7 +8,7 @@ use skiff_resources::kinds::persistent_volume::ATTRIBUTES_CLASS_FINALIZER;
 use super::finalizer;
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
 
-/// How often a terminating class looks for its users. Listeners would cost every write of a claim.
+/// How often a terminating class is checked for users. Listeners would add a cost to every write of a claim.
 const RECHECK: Duration = Duration::from_secs(5);
 
 /// The controller of the `kubernetes.io/vac-protection` finalizer.
@@ -27,7 +27,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<VolumeAttributesClass>(&client.caches, &queue);

@@ -27,7 +27,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<PersistentVolumeClaim>(&client.caches, &queue);

@@ -17,8 +17,6 @@ pub async fn reconcile<T: Cached>(
         (true, true) if !in_use.await? => finalizers.retain(|f| f != finalizer),
         _ => return Ok(None),
     }
-    match client.patch(object, &new, "").await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(None),
-    }
+    client.patch_if_exists(object, &new, "").await?;
+    Ok(None)
 }

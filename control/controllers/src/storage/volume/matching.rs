@@ -93,7 +93,6 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     storage(volume.spec.as_ref().and_then(|s| s.capacity.as_ref()))
 }
 
-/// Returns a volume's `spec.claimRef`.
 pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
@@ -207,12 +206,8 @@ pub fn best_match<'a>(
     if let Some(volume) = reserved_match(claim, volumes) {
         return usable(volume).then_some(volume);
     }
-    // No existing volume has the content that such a claim asks for.
-    let is_snapshot = claim
-        .annotations()
-        .get(skiff_protocol::volume::SNAPSHOT)
-        .is_some_and(|value| value == "true");
-    if is_snapshot || is_restore(claim) {
+    // No existing volume has the content that a snapshot or a restore asks for.
+    if asks_for_snapshot(claim) || is_restore(claim) {
         return None;
     }
     let wanted = claim.spec.as_ref().and_then(|s| s.selector.as_ref());
@@ -260,7 +255,6 @@ pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
         })
 }
 
-/// Lists the keys of a pod's claims.
 pub fn claim_keys(pod: &Pod) -> Vec<Key> {
     let claims = pod_claims(pod);
     claims
@@ -273,4 +267,9 @@ pub fn is_restore(claim: &PersistentVolumeClaim) -> bool {
     claim
         .annotations()
         .contains_key(skiff_protocol::volume::RESTORE_FROM)
+}
+
+pub fn asks_for_snapshot(claim: &PersistentVolumeClaim) -> bool {
+    let value = claim.annotations().get(skiff_protocol::volume::SNAPSHOT);
+    value.is_some_and(|value| value == "true")
 }

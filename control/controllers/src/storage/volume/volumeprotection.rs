@@ -24,7 +24,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = super::queue(&client.caches);
         listen::own_keys::<PersistentVolume>(&client.caches, &queue);

@@ -57,7 +57,7 @@ impl<'a> Source<'a> {
         source.ok_or_else(|| format!("the metric of type {:?} has no source", spec.type_))
     }
 
-    /// Prefixes the reason why the metric has no value.
+    /// Adds the metric's name to the reason why it has no value.
     pub fn explain(self, error: &str) -> String {
         match self {
             Self::Resource { name, target, .. } => {

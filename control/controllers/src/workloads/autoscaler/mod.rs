@@ -28,7 +28,7 @@ use crate::{
     machinery::{
         self, Client, Error, Key, Object, Outcome, Queue, Worker,
         cache::Cache,
-        client::{api_error, difference},
+        client::{api_error, conversion, difference},
         resource_of,
     },
     network::sleep,
@@ -41,10 +41,9 @@ use target::{Scale, Target};
 const PERIOD: Duration = Duration::from_secs(15);
 /// A reconcile mostly waits for metrics.
 const PARALLEL: usize = 128;
-/// A metrics adapter that hangs holds a worker until the request times out.
+/// The most concurrent reconciles of one namespace, because a metrics adapter that hangs holds a worker until the request times out.
 const PARALLEL_PER_NAMESPACE: usize = 8;
 
-/// The controller.
 pub struct Controller {
     client: Client,
     /// Not among the shared caches, so that nothing is watched while this controller is disabled.
@@ -59,7 +58,6 @@ pub struct Controller {
 struct State {
     uid: String,
     history: History,
-    /// The selector of its target.
     selector: Option<LabelSelector>,
 }
 
@@ -77,7 +75,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::<Key>::with_namespace_limit(PARALLEL_PER_NAMESPACE));
         let changed = queue.clone();
@@ -134,14 +131,10 @@ impl Controller {
             .api
             .patch(resource, namespace, name, "status", PatchKind::Merge, &patch);
         match patched.await {
-            Ok(written) => self
-                .autoscalers
-                .written_json(written)
-                .map(drop)
-                .map_err(|source| Error::Conversion {
-                    resource: resource.plural,
-                    source,
-                }),
+            Ok(written) => {
+                let cached = self.autoscalers.written_json(written);
+                cached.map(drop).map_err(conversion::<HorizontalPodAutoscaler>)
+            }
             Err(error) if error.code == 404 => Ok(()),
             Err(error) => Err(api_error("patch", resource, namespace, name)(error)),
         }
@@ -186,7 +179,8 @@ impl Controller {
         plan.report
     }
 
-    /// Raises `minReplicas: 0` for the pods of a Service that sleeps, because connections only wake what sleep has scaled to zero.
+    /// Returns the autoscaler with `minReplicas: 0` raised to 1 if a Service of its pods can sleep, because connections only wake what
+    /// sleep has scaled to zero.
     fn leaving_zero_to_sleep(
         &self,
         autoscaler: &HorizontalPodAutoscaler,

@@ -25,7 +25,6 @@ pub struct Observed<'a> {
 
 #[derive(Default)]
 pub struct Measured {
-    /// The target's pods.
     pub pods: Vec<Arc<Pod>>,
     /// One for each entry of `spec.metrics`.
     pub readings: Vec<Result<Reading, String>>,

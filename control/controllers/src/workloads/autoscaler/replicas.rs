@@ -247,10 +247,8 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, String>
     if let (None, Some(of_pod)) = (only, requested(&spec.resources)) {
         return Ok(of_pod);
     }
-    let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let mut total = None;
-    for container in spec.containers.iter().chain(sidecars) {
+    for container in pods::with_sidecars(spec) {
         if only.is_none_or(|name| name == container.name) {
             let missing = || {
                 format!(

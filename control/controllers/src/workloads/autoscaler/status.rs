@@ -41,7 +41,6 @@ impl Failure {
 pub struct Report {
     pub status: HorizontalPodAutoscalerStatus,
     pub events: Vec<(EventType, &'static str, String)>,
-    /// The conditions of the previous period.
     previous: Vec<HorizontalPodAutoscalerCondition>,
     now: Time,
 }

@@ -14,7 +14,6 @@ use crate::{
 /// The status of a workload changes often during a rollout, and each change is a conflict.
 const UPDATE_ATTEMPTS: usize = 5;
 
-/// The fields of a Scale.
 #[derive(Clone, Debug, Default)]
 pub struct Scale {
     /// `spec.replicas`.

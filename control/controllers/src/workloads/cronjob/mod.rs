@@ -20,7 +20,6 @@ use crate::{
 };
 use plan::{Notice, Plan, plan};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -38,7 +37,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<CronJob>(&client.caches, &queue);

@@ -163,20 +163,26 @@ impl Plan {
         let schedule = match Schedule::new(&spec.schedule, spec.time_zone.as_deref(), since) {
             Ok(schedule) => schedule,
             Err(error @ ScheduleError::TimeZone(_)) => {
-                return self.warn("UnknownTimeZone", error.to_string(), None);
+                self.warn("UnknownTimeZone", error.to_string(), None);
+                return;
             }
-            Err(error) => return self.warn("UnparseableSchedule", error.to_string(), None),
+            Err(error) => {
+                self.warn("UnparseableSchedule", error.to_string(), None);
+                return;
+            }
         };
         let Some(next) = schedule.next_after(now) else {
             let message = format!("schedule {:?} has no future run", spec.schedule);
-            return self.warn("InvalidSchedule", message, None);
+            self.warn("InvalidSchedule", message, None);
+            return;
         };
         self.again = remaining(next, 0, now).map(|wait| wait.min(MAX_WAIT));
         // Either clock may be the wrong one, and starting over could repeat runs.
         if since.duration_since(now).as_secs() > MAX_SKEW_SECONDS {
             let message =
                 format!("No job starts until after {since}: correct the clock, or recreate the CronJob");
-            return self.warn("ClockSkew", message, None);
+            self.warn("ClockSkew", message, None);
+            return;
         }
         let Some(run) = schedule.latest(now) else {
             return;
@@ -187,17 +193,19 @@ impl Plan {
             .is_some_and(|deadline| now.as_second() - run.as_second() > deadline)
         {
             let time = run.strftime("%a, %d %b %Y %H:%M:%S +0000");
-            return self.warn(
+            self.warn(
                 "MissSchedule",
                 format!("Missed scheduled time to start a job: {time}"),
                 Some(run),
             );
+            return;
         }
         match spec.concurrency_policy.as_deref() {
             Some("Forbid") if self.status.active.is_some() => {
                 let message =
                     "Not starting job because prior execution is running and concurrency policy is Forbid";
-                return self.notify(EventType::Normal, "JobAlreadyActive", message.into(), Some(run));
+                self.notify(EventType::Normal, "JobAlreadyActive", message.into(), Some(run));
+                return;
             }
             Some("Replace") => {
                 self.replace = jobs

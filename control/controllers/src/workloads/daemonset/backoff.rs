@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 const INITIAL: Duration = Duration::from_secs(1);
 const MAX: Duration = Duration::from_mins(15);
-/// Twice the longest delay.
+/// The time after which a node's backoff starts over: twice the longest delay.
 const RESET_AFTER: SignedDuration = SignedDuration::from_secs(2 * MAX.as_secs().cast_signed());
 
 /// The recent replacements for one generation of one DaemonSet.

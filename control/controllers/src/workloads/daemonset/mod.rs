@@ -35,7 +35,6 @@ use plan::{Observed, Slot};
 /// A backoff, after the uid and generation of the set that it applies to.
 type ScopedBackoff = (String, Option<i64>, Backoff);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -70,7 +69,6 @@ impl Revisioned for DaemonSet {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::default();
         listen::own_keys::<DaemonSet>(&client.caches, &queue);

@@ -13,7 +13,7 @@ use k8s_openapi::{
 
 use super::{backoff::Backoff, placement::Placement};
 use crate::machinery::{
-    amounts::scaled,
+    amounts::{Round, scaled},
     pods,
     replica::{Replica, count, non_zero},
 };
@@ -112,7 +112,7 @@ fn strategy(observed: &Observed<'_>) -> Strategy {
         .and_then(|s| s.rolling_update.clone())
         .unwrap_or_default();
     let nodes = count(desired(observed));
-    let resolve = |value: Option<IntOrString>| value.map_or(0, |value| scaled(&value, nodes, true));
+    let resolve = |value: Option<IntOrString>| value.map_or(0, |value| scaled(&value, nodes, Round::Up));
     match resolve(rolling.max_surge) {
         0 => Strategy::Replace(resolve(rolling.max_unavailable).max(1)),
         surge => Strategy::Surge(surge),

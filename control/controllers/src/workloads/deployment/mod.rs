@@ -9,8 +9,10 @@ mod tests;
 
 use std::{collections::HashSet, sync::Arc};
 
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use skiff_support::chain;
+use k8s_openapi::api::{
+    apps::v1::{Deployment, ReplicaSet},
+    core::v1::Pod,
+};
 
 use crate::{
     DeleteOptions,
@@ -21,7 +23,6 @@ use crate::{
 };
 use plan::{Action, Observed, Plan, plan};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -37,18 +38,15 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen::own_keys::<Deployment>(&client.caches, &queue);
         listen::keys_of_parents::<Deployment, ReplicaSet>(&client.caches, &queue, |d| &d.spec.selector);
         // `Recreate` waits for the last old pod to be gone, which no ReplicaSet shows.
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.pods.listen(move |old, new| {
+        let q = queue.clone();
+        client.caches.listen::<Pod>(move |caches, old, new| {
             let (Some(pod), None) = (old, new) else { return };
-            let (Some(owner), Some(caches)) = (pod.controller(), caches.upgrade()) else {
-                return;
-            };
+            let Some(owner) = pod.controller() else { return };
             let set = caches.replica_sets.get(pod.namespace(), &owner.name);
             if let Some(owner) = set.as_ref().and_then(|s| s.controller()) {
                 q.add(Key::new(pod.namespace(), &owner.name));
@@ -100,7 +98,7 @@ impl Controller {
         for action in plan.actions {
             match action {
                 Action::Annotate(new) => {
-                    // Written to the status, so that it does not count as a change of the spec.
+                    // The annotations are written through the status, so that they do not count as a change of the spec.
                     if let Some(written) = self.client.patch(&*deployment, &new, "status").await? {
                         deployment = written;
                     }
@@ -162,7 +160,7 @@ impl Controller {
         } else if error.is_namespace_terminating() {
             return Ok(None);
         } else {
-            let cause = error.api().map_or_else(|| chain(&error), |e| e.message.clone());
+            let cause = machinery::podcontrol::api_message(&error);
             let message = format!("Failed to create new replica set {:?}: {cause}", set.name());
             let reason = "ReplicaSetCreateError";
             if status::has_deadline(deployment) {

@@ -14,18 +14,14 @@ use crate::machinery::Object;
 /// The state that a plan is computed from.
 pub struct Observed {
     pub deployment: Arc<Deployment>,
-    /// Its ReplicaSets.
     pub sets: Vec<Arc<ReplicaSet>>,
     /// uids of the sets with pods that have not ended, those being deleted included.
     pub with_pods: HashSet<String>,
 }
 
-/// One step.
 #[derive(Debug)]
 pub enum Action {
-    /// Change the Deployment's annotations.
     Annotate(Box<Deployment>),
-    /// Create a set.
     Create(Box<ReplicaSet>),
     /// Change a set, with the message of the event.
     Update {
@@ -46,6 +42,13 @@ pub struct Plan {
     pub again: Option<Duration>,
 }
 
+/// Whether to create the set of the current template if there is none.
+#[derive(PartialEq)]
+enum IfMissing {
+    Create,
+    Skip,
+}
+
 struct Work {
     /// `None`: to be created.
     old: Option<Arc<ReplicaSet>>,
@@ -63,7 +66,7 @@ struct Planner<'a> {
     /// Changed sets, in order.
     changed: Vec<usize>,
     delete: Vec<Arc<ReplicaSet>>,
-    /// Holds the conditions that were set while planning.
+    /// The status, with the conditions that were set while planning.
     status: DeploymentStatus,
 }
 
@@ -91,7 +94,7 @@ pub fn plan(observed: &Observed, now: Timestamp) -> Plan {
         status::pause(&planner.deployment, &mut planner.status, now);
         let scaled = planner.is_scaling();
         if planner.deployment.spec.paused == Some(true) || scaled {
-            planner.sync_revision(false);
+            planner.sync_revision(IfMissing::Skip);
             planner.scale_all();
             if planner.deployment.spec.paused == Some(true) {
                 planner.clean_up();
@@ -158,7 +161,7 @@ impl Planner<'_> {
     }
 
     /// Finds or creates the set of the current template, and copies its revision to the Deployment.
-    fn sync_revision(&mut self, create: bool) {
+    fn sync_revision(&mut self, if_missing: IfMissing) {
         let newest = self.newest;
         let others = self.work.iter().enumerate().filter(|(i, _)| Some(*i) != newest);
         let next = others.map(|(_, w)| revision::of(&w.new)).max().unwrap_or(0) + 1;
@@ -171,7 +174,7 @@ impl Planner<'_> {
                 let known = status::get(&self.status, "Progressing").is_some();
                 (!known).then_some(("FoundNewReplicaSet", "Found new replica set"))
             }
-            None if create => {
+            None if if_missing == IfMissing::Create => {
                 let mut set = revision::new_set(&self.deployment, next);
                 let size = rollout::new_size(&self.deployment, self.total(), 0);
                 set.spec.replicas = Some(size);
@@ -201,9 +204,7 @@ impl Planner<'_> {
             .cloned()
             .unwrap_or_default();
         self.deployment
-            .metadata
-            .annotations
-            .get_or_insert_default()
+            .annotations_mut()
             .insert(revision::REVISION.into(), revision);
     }
 
@@ -220,7 +221,8 @@ impl Planner<'_> {
         };
         let wanted = self.wanted();
         if let Some(index) = only {
-            return self.resize(index, wanted);
+            self.resize(index, wanted);
+            return;
         }
         if active.is_empty() {
             return;
@@ -245,7 +247,7 @@ impl Planner<'_> {
     }
 
     fn roll(&mut self) {
-        self.sync_revision(true);
+        self.sync_revision(IfMissing::Create);
         let Some(newest) = self.newest else { return };
         if self.work[newest].old.is_none() {
             return;
@@ -257,7 +259,8 @@ impl Planner<'_> {
             rollout::new_size(&self.deployment, self.total(), current)
         };
         if size != current {
-            return self.resize(newest, size);
+            self.resize(newest, size);
+            return;
         }
         if self.shrink_old(newest) {
             return;
@@ -301,7 +304,7 @@ impl Planner<'_> {
     }
 
     fn recreate(&mut self) {
-        self.sync_revision(false);
+        self.sync_revision(IfMissing::Skip);
         let old = self.active_old();
         if !old.is_empty() {
             for index in old {
@@ -323,7 +326,8 @@ impl Planner<'_> {
             return;
         }
         if newest.is_none() {
-            return self.sync_revision(true);
+            self.sync_revision(IfMissing::Create);
+            return;
         }
         if let Some(index) = newest
             && self.size(index) != self.wanted()

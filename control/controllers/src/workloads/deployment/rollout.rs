@@ -8,7 +8,10 @@ use k8s_openapi::{
 };
 
 use super::revision;
-use crate::machinery::{Object, amounts::scaled};
+use crate::machinery::{
+    Object,
+    amounts::{Round, scaled},
+};
 
 /// Returns the desired replicas.
 pub fn replicas(deployment: &Deployment) -> i32 {
@@ -29,9 +32,9 @@ fn bounds(deployment: &Deployment) -> (i32, i32) {
         .and_then(|s| s.rolling_update.as_ref());
     let total = replicas(deployment);
     let quarter = IntOrString::String("25%".to_owned());
-    let resolve = |value: Option<&IntOrString>, up| scaled(value.unwrap_or(&quarter), total, up);
-    let surge = resolve(rolling.and_then(|r| r.max_surge.as_ref()), true);
-    let unavailable = resolve(rolling.and_then(|r| r.max_unavailable.as_ref()), false);
+    let resolve = |value: Option<&IntOrString>, round| scaled(value.unwrap_or(&quarter), total, round);
+    let surge = resolve(rolling.and_then(|r| r.max_surge.as_ref()), Round::Up);
+    let unavailable = resolve(rolling.and_then(|r| r.max_unavailable.as_ref()), Round::Down);
     if surge == 0 && unavailable == 0 {
         (0, 1)
     } else {
@@ -62,7 +65,6 @@ pub fn size(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// Returns the available replicas of a set.
 pub fn available(set: &ReplicaSet) -> i32 {
     set.status
         .as_ref()

@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 
 use super::rollout;
+use crate::machinery::replica::non_zero;
 use crate::machinery::{Object, seconds};
 
 /// The new template is fully rolled out.
@@ -13,7 +14,6 @@ pub const DONE: &str = "NewReplicaSetAvailable";
 /// The progress deadline has passed.
 pub const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
-/// Returns the condition of this type.
 pub fn get<'a>(status: &'a DeploymentStatus, type_: &str) -> Option<&'a DeploymentCondition> {
     status
         .conditions
@@ -86,17 +86,16 @@ pub fn calculate(
     };
     let available = sum(&of(|s| s.available_replicas));
     let planned: i32 = sets.iter().map(|s| rollout::size(s)).sum();
-    let shown = |n: i32| Some(n).filter(|n| *n != 0);
     let before = deployment.status.clone().unwrap_or_default();
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: shown(sum(&of(|s| Some(s.replicas)))),
+        replicas: non_zero(sum(&of(|s| Some(s.replicas)))),
         updated_replicas: newest
             .and_then(|s| s.status.as_ref())
-            .and_then(|s| shown(s.replicas)),
-        ready_replicas: shown(sum(&of(|s| s.ready_replicas))),
-        available_replicas: shown(available),
-        unavailable_replicas: shown((planned - available).max(0)),
+            .and_then(|s| non_zero(s.replicas)),
+        ready_replicas: non_zero(sum(&of(|s| s.ready_replicas))),
+        available_replicas: non_zero(available),
+        unavailable_replicas: non_zero((planned - available).max(0)),
         terminating_replicas: Some(sum(&of(|s| s.terminating_replicas))),
         collision_count: before.collision_count,
         conditions: before.conditions,
@@ -125,7 +124,6 @@ pub fn calculate(
     status
 }
 
-/// Whether the rollout is complete.
 pub fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let wanted = rollout::replicas(deployment);
     status.updated_replicas.unwrap_or(0) == wanted
@@ -241,24 +239,10 @@ pub fn pause(deployment: &Deployment, status: &mut DeploymentStatus, now: Timest
         return;
     }
     let paused = deployment.spec.paused == Some(true);
-    let said = reason.as_deref() == Some("DeploymentPaused");
-    if paused && !said {
-        set(
-            status,
-            "Progressing",
-            "Unknown",
-            "DeploymentPaused",
-            "Deployment is paused",
-            now,
-        );
-    } else if !paused && said {
-        set(
-            status,
-            "Progressing",
-            "Unknown",
-            "DeploymentResumed",
-            "Deployment is resumed",
-            now,
-        );
-    }
+    let (reason, message) = match (paused, reason.as_deref() == Some("DeploymentPaused")) {
+        (true, false) => ("DeploymentPaused", "Deployment is paused"),
+        (false, true) => ("DeploymentResumed", "Deployment is resumed"),
+        _ => return,
+    };
+    set(status, "Progressing", "Unknown", reason, message, now);
 }

@@ -11,18 +11,16 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
-    core::v1::ReplicationController,
+    core::v1::{Pod, ReplicationController},
     policy::v1::PodDisruptionBudget,
 };
 
 use crate::machinery::{
-    self, Client, Key, Object, Outcome, Queue, Worker, listen,
+    self, Client, Key, Object, Outcome, Queue, Scalable, Worker, listen,
     selector::{self, Labels},
 };
-use owners::Scalable;
 use plan::{Observed, plan};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -38,13 +36,11 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         listen::own_keys::<PodDisruptionBudget>(&client.caches, &queue);
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.pods.listen(move |old, new| {
-            let Some(caches) = caches.upgrade() else { return };
+        let q = queue.clone();
+        client.caches.listen::<Pod>(move |caches, old, new| {
             for pod in [old, new].into_iter().flatten() {
                 let budgets = caches.disruption_budgets.in_namespace(pod.namespace());
                 budgets
@@ -94,7 +90,7 @@ impl Controller {
     }
 }
 
-/// Whether a budget selects pods with these labels. No selector matches none, and an empty one all.
+/// Whether a budget selects pods with these labels. A missing selector matches no pod, and an empty one matches all.
 fn selects(budget: &PodDisruptionBudget, labels: &Labels) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
     selector.is_some_and(|s| selector::matches(s, labels))
@@ -102,11 +98,9 @@ fn selects(budget: &PodDisruptionBudget, labels: &Labels) -> bool {
 
 /// Queues all budgets of a namespace when the desired replicas of an object in it change.
 fn queue_all_when<T: Scalable>(client: &Client, queue: &Arc<Queue<Key>>) {
-    let (queue, weak) = (queue.clone(), Arc::downgrade(&client.caches));
-    T::cache(&client.caches).listen(move |old, new| {
-        let (Some(caches), Some(object)) = (weak.upgrade(), new.or(old)) else {
-            return;
-        };
+    let queue = queue.clone();
+    client.caches.listen::<T>(move |caches, old, new| {
+        let Some(object) = new.or(old) else { return };
         if old.map(|o| o.replicas()) != new.map(|o| o.replicas()) {
             let budgets = caches.disruption_budgets.in_namespace(object.namespace());
             budgets.iter().for_each(|b| queue.add(b.key()));

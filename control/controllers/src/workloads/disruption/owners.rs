@@ -12,38 +12,8 @@ use k8s_openapi::{
 
 use crate::{
     ResourceKind,
-    machinery::{Cached, Caches, Client, Object},
+    machinery::{Cached, Caches, Client, Object, Scalable},
 };
-
-/// A kind that owns pods and has a scale subresource.
-pub trait Scalable: Cached {
-    /// `spec.replicas`.
-    fn replicas(&self) -> Option<i32>;
-}
-
-impl Scalable for Deployment {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.replicas
-    }
-}
-
-impl Scalable for ReplicaSet {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.replicas
-    }
-}
-
-impl Scalable for StatefulSet {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.replicas
-    }
-}
-
-impl Scalable for ReplicationController {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.as_ref()?.replicas
-    }
-}
 
 /// Sums the desired replicas of the controllers of `pods`. Unmanaged pods add nothing, as in Kubernetes.
 ///

@@ -14,7 +14,11 @@ use k8s_openapi::{
     },
 };
 
-use crate::machinery::{EventType, Object, amounts::scaled, pods};
+use crate::machinery::{
+    EventType, Object,
+    amounts::{Round, scaled},
+    pods,
+};
 
 /// An evicted pod that is not terminating after this time is assumed to stay. Kubernetes: `DeletionTimeout`.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -25,7 +29,7 @@ pub struct Observed<'a> {
     pub budget: &'a PodDisruptionBudget,
     /// Pods its selector selects.
     pub pods: Vec<Arc<Pod>>,
-    /// The sum of the desired replicas of those pods' controllers; an error if a controller is unknown.
+    /// The sum of the desired replicas of the pods' controllers; an error if a controller is unknown.
     pub wanted: Result<i32, String>,
 }
 
@@ -140,12 +144,12 @@ fn expectations(
 ) -> Result<(i32, i32), String> {
     if let Some(most) = &spec.max_unavailable {
         let wanted = wanted.clone()?;
-        return Ok((wanted, (wanted - scaled(most, wanted, true)).max(0)));
+        return Ok((wanted, (wanted - scaled(most, wanted, Round::Up)).max(0)));
     }
     match &spec.min_available {
         Some(least @ IntOrString::String(_)) => {
             let wanted = wanted.clone()?;
-            Ok((wanted, scaled(least, wanted, true)))
+            Ok((wanted, scaled(least, wanted, Round::Up)))
         }
         Some(IntOrString::Int(least)) => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), *least)),
         // A budget that expects no pods allows no disruption.

@@ -12,7 +12,6 @@ const CONDITION: &str = "DisruptionTarget";
 /// How long a marked pod may stay undeleted, as in Kubernetes.
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -28,7 +27,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();

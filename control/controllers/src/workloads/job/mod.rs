@@ -60,7 +60,6 @@ impl fmt::Display for Orphan {
     }
 }
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -79,7 +78,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let (queue, orphans) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let tracker = Arc::new(Tracker::default());

@@ -27,7 +27,6 @@ pub trait Replicated: Cached {
     fn selects(&self, labels: &Labels) -> bool;
     /// Its metadata, spec and conditions as a ReplicaSet.
     fn as_replica_set(&self) -> Cow<'_, ReplicaSet>;
-    /// Replaces its status.
     fn set_status(&mut self, status: ReplicaSetStatus);
 }
 
@@ -45,7 +44,6 @@ impl Replicated for ReplicaSet {
     }
 }
 
-/// The controller of ReplicaSets.
 pub type Controller = Replicator<ReplicaSet>;
 
 /// The controller of one [`Replicated`] kind.
@@ -65,7 +63,6 @@ impl<T: Replicated> machinery::Controller for Replicator<T> {
 }
 
 impl<T: Replicated> Replicator<T> {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
         listen::own_keys::<T>(&client.caches, &queue);

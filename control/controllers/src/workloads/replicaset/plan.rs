@@ -19,7 +19,7 @@ pub struct Observed<'a> {
     pub set: &'a ReplicaSet,
     /// False in a terminating namespace.
     pub may_create: bool,
-    /// Its pods that are neither terminal nor terminating.
+    /// The set's pods that are neither terminal nor terminating.
     pub active: &'a [Member],
     /// The number of terminating pods.
     pub terminating: usize,

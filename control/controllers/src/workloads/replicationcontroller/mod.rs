@@ -18,7 +18,6 @@ use crate::{
     workloads::replicaset::{self, Replicated},
 };
 
-/// The controller.
 pub type Controller = replicaset::Replicator<ReplicationController>;
 
 impl Replicated for ReplicationController {

@@ -146,7 +146,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Whether sleep removes the pod, perhaps through an owner of the set. It will need its claims again.
+    /// Whether sleep removes the pod, perhaps through an owner of the set. Such a pod will need its claims again.
     fn is_sleeping(&self, pod: &Pod) -> bool {
         self.set
             .annotations()

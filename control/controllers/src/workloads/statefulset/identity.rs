@@ -36,7 +36,6 @@ pub fn pod_name(set: &StatefulSet, ordinal: i64) -> String {
     format!("{}-{ordinal}", set.name())
 }
 
-/// The set's volumeClaimTemplates.
 pub fn claim_templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
     set.spec.volume_claim_templates.as_deref().unwrap_or_default()
 }

@@ -31,7 +31,6 @@ use crate::machinery::{
 use act::Writer;
 use plan::{Observed, Revision};
 
-/// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -64,7 +63,6 @@ impl Revisioned for StatefulSet {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::default();
         listen::own_keys::<StatefulSet>(&client.caches, &queue);

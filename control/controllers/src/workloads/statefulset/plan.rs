@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 
 use super::identity;
 use crate::machinery::{
-    amounts::scaled,
+    amounts::{Round, scaled},
     pods,
     replica::{Replica, count, non_zero},
 };
@@ -44,7 +44,7 @@ pub enum Revision {
 pub struct Plan {
     pub create: Vec<(i64, Revision)>,
     pub delete: Vec<Arc<Pod>>,
-    /// Whether the pods in range let a scale-down go ahead.
+    /// Whether the state of the pods in range allows a scale-down.
     pub may_scale_down: bool,
     /// The time until a rejected pod may be replaced.
     pub again: Option<Duration>,
@@ -159,7 +159,7 @@ fn roll(observed: &Observed<'_>, plan: &mut Plan) {
     let ordinals = identity::ordinals(observed.set);
     let wanted = observed.set.spec.replicas.unwrap_or(1);
     let limit = observed.rolling_update().and_then(|r| r.max_unavailable.as_ref());
-    let limit = limit.map_or(1, |limit| scaled(limit, wanted, false)).max(1);
+    let limit = limit.map_or(1, |limit| scaled(limit, wanted, Round::Down)).max(1);
     let mut unavailable = wanted
         - count(
             observed

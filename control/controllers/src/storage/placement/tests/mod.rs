@@ -208,11 +208,11 @@ async fn an_uncordon_ends_the_move_of_a_drain() {
     start_drain(&world);
     world.annotate_volume("a", DRAIN, &world.cluster.time());
     world.run(2).await;
-    assert!(has_finalizer(&world.get::<Pod>("db-0"), DRAIN_FINALIZER));
+    assert!(world.get::<Pod>("db-0").has_finalizer(DRAIN_FINALIZER));
     world.set::<Node>("n1", "spec.unschedulable", json!(false));
     world.run(1).await;
     assert_eq!(world.phases(), [None; 2]);
-    assert!(!has_finalizer(&world.get::<Pod>("db-0"), DRAIN_FINALIZER));
+    assert!(!world.get::<Pod>("db-0").has_finalizer(DRAIN_FINALIZER));
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-/// Annotation of a volume, by a CSI resizer: the size of a filesystem that no node has grown yet. A new claim starts with it, so that one does.
+/// The annotation in which a CSI resizer records the size of a filesystem that no node has grown yet. A new claim starts with that size, so
+/// that a node grows the filesystem.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// The state that a claim's next step depends on.
@@ -104,7 +105,7 @@ fn find_volume(observed: &Observed<'_>) -> Plan {
     if let Some(volume) = matching::reserved_match(claim, observed.volumes) {
         return bind(claim, volume);
     }
-    // Binding would use up a volume that no pod can mount.
+    // Binding a terminating claim would use up a volume that no pod can mount.
     if claim.is_terminating() {
         return Plan::default();
     }

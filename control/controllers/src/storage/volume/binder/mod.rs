@@ -73,7 +73,6 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = super::queue(&client.caches);
         let caches = &client.caches;
