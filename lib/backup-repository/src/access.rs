@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClaimKey, Location, MARKER, Marker, catalog::Shape};
 
-/// A node posts an [`AccessRequest`] here. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty string
-/// for a directory.
+/// The path to which a node posts an [`AccessRequest`]. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty
+/// string for a directory.
 pub const ACCESS_PATH: &str = "/skiff/v1/volume-backups/access";
-/// Serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim` narrow it.
+/// The path that serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim` narrow it.
 pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 
 /// A request of a volume's owner.
@@ -16,7 +16,8 @@ pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 pub struct AccessRequest {
     /// The name of the PersistentVolume.
     pub volume: String,
-    /// For the volume's backup order. Otherwise it only reads: the source of the volume's fill, or else the claim's own backups.
+    /// Whether the access is for the volume's backup order. Otherwise it only reads: the source of the volume's fill, or else the claim's
+    /// own backups.
     pub is_backup: bool,
     /// [`Grant::scope`], and the operation to permit.
     pub operation: Option<(String, Operation)>,
@@ -28,9 +29,9 @@ pub struct AccessRequest {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grant {
-    /// Changes with the owner and the location, so that no job goes on in another repository.
+    /// An identifier that changes with the owner and the location, so that no job continues in another repository.
     pub scope: String,
-    /// The base.
+    /// The base of the repository.
     pub location: Location,
     /// The marker that the base must have.
     pub marker: Marker,
@@ -47,7 +48,7 @@ pub struct Grant {
     /// The settings of the claim and the volume that a backup records.
     #[serde(default)]
     pub shape: Shape,
-    /// The fill replaces lost data, so only a backup of this very volume will do.
+    /// Whether the fill replaces lost data, so that only a backup of this same volume is acceptable.
     pub is_recovery: bool,
 }
 
@@ -63,9 +64,9 @@ pub enum Operation {
     Delete(String),
     /// Returns one page of a directory.
     List {
-        /// Empty for the base.
+        /// The directory; empty for the base.
         dir: String,
-        /// Includes the files of subdirectories, in place of their names.
+        /// Whether to list the files of subdirectories in place of their names.
         deep: bool,
         /// S3's continuation token.
         token: Option<String>,
@@ -73,7 +74,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether it stays within the directory of a claim, or reads the marker.
+    /// Whether the operation stays within the directory of a claim, or reads the marker.
     pub fn is_within(&self, claim_dir: &str, may_write: bool) -> bool {
         let path = match self {
             Self::Read(path) if path == MARKER => return true,
@@ -88,7 +89,7 @@ impl Operation {
     }
 }
 
-/// Whether `text` is safe as one segment of a path or URL. The names of namespaces, claims and restic's files are.
+/// Whether `text` is safe as one segment of a path or URL, as the names of namespaces, claims and restic's files are.
 pub fn is_name(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     text.len() <= 253

@@ -10,19 +10,19 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_protocol::volume::{Ancestry, Candidate, Generation, Lineage};
 
-use crate::{ClaimKey, Definition, Error, MAX_RECORD_BYTES, Store, is_name};
+use crate::{ClaimKey, Definition, Depth, Error, MAX_RECORD_BYTES, Store, is_name};
 
-/// Starts the tag of a snapshot that has [`Backup::volume`].
+/// The prefix of the snapshot tag that holds [`Backup::volume`].
 pub const VOLUME_TAG: &str = "volume=";
-/// Starts the tag that has [`Backup::capacity`].
+/// The prefix of the snapshot tag that holds [`Backup::capacity`].
 pub const CAPACITY_TAG: &str = "capacity=";
-/// Starts the tag that has [`Backup::bytes`].
+/// The prefix of the snapshot tag that holds [`Backup::bytes`].
 pub const BYTES_TAG: &str = "bytes=";
 
 const PARALLEL_READS: usize = 16;
 const MAX_LISTED: usize = 20_000;
 const MAX_PROBLEMS: usize = 20;
-/// A listing starts on no further claim after this time.
+/// The time after which a listing starts on no further claim.
 const LIST_TIME: Duration = Duration::from_secs(40);
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 
@@ -31,25 +31,25 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 pub struct Backup {
     /// The name of the repository, in a [`Listing`].
     pub repository: String,
-    /// `NAMESPACE/CLAIM`.
+    /// The claim, as `NAMESPACE/CLAIM`.
     pub claim: String,
-    /// 64 hexadecimal digits.
+    /// The snapshot's ID: 64 hexadecimal digits.
     pub id: String,
-    /// It has every write before this time.
+    /// The time of the data. The backup has every write before it.
     pub time: Timestamp,
     /// The PersistentVolume, which tells apart the claims that had the same name.
     pub volume: String,
     /// The volume's capacity.
     pub capacity: String,
-    /// The size of its files without their holes.
+    /// The size of the backup's files without their holes.
     pub bytes: u64,
-    /// The settings of its claim. Release 0.3.0 recorded none.
+    /// The settings of the claim. Release 0.3.0 recorded none.
     #[serde(flatten)]
     pub shape: Shape,
-    /// The history of its files. A [`Listing`] of several claims leaves it out for a backup that is superseded.
+    /// The history of the backup's files. A [`Listing`] of several claims leaves it out for a superseded backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
-    /// Another backup of the same volume continues this one.
+    /// Whether another backup of the same volume continues this one.
     #[serde(default)]
     pub superseded: bool,
     /// See [`Description::earlier`].
@@ -81,7 +81,7 @@ pub struct Description {
 }
 
 impl Backup {
-    /// Returns it for a comparison with other copies.
+    /// Returns the backup as a candidate for a comparison with other copies.
     pub fn candidate(&self) -> Candidate {
         Candidate::of_backup(&self.id, self.lineage.clone(), self.time)
     }
@@ -92,7 +92,7 @@ impl Backup {
     }
 }
 
-/// Returns those of one volume's backups that content with this lineage provably continues, the latest first.
+/// Returns the `backups` of one volume that content with this lineage provably continues, the latest first.
 pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineage) -> Vec<&'a Backup> {
     let (mut backups, mut ancestry) = (Vec::from_iter(backups), Ancestry::default());
     backups.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
@@ -121,7 +121,7 @@ fn mark_superseded(backups: &mut [Backup]) {
 /// The backups that could be read.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Listing {
-    /// By repository and claim, oldest first.
+    /// The backups, ordered by repository and claim, oldest first.
     pub backups: Vec<Backup>,
     /// The name of a repository, and the reason why some of its backups are left out.
     pub problems: Vec<(String, String)>,
@@ -154,7 +154,7 @@ impl Listing {
         let is_one_claim = !claim.is_empty();
         let names = |dir: &str, only: &str| {
             let mut found = if only.is_empty() {
-                store.list(dir, false)?
+                store.list(dir, Depth::Shallow)?
             } else {
                 vec![(only.into(), 0)]
             };
@@ -180,7 +180,9 @@ impl Listing {
                     earlier: Vec::new(),
                     ..backup
                 }));
-                corrupt.inspect(|error| self.note(repository, error));
+                if let Some(error) = corrupt {
+                    self.note(repository, &error);
+                }
             }
         }
         Ok(())
@@ -200,50 +202,40 @@ pub fn backups(
         description: Option<String>,
     }
     let mut backups = Vec::new();
-    let corrupt = read_records(
-        store,
-        &format!("{claim_dir}/snapshots"),
-        key,
-        |id,
-         Snapshot {
-             time,
-             tags,
-             description,
-         }| {
-            let (lineage, earlier, shape) =
-                match description.and_then(|text| serde_json::from_str(&text).ok()) {
-                    Some(Description {
-                        lineage,
-                        earlier,
-                        shape,
-                    }) => (Some(lineage), earlier, shape),
-                    None => Default::default(),
-                };
-            // Nodes write the tags, and terminals show them.
-            let tags = tags
-                .iter()
-                .flatten()
-                .filter(|tag| tag.len() < 300 && !tag.contains(char::is_control));
-            let tag = |start| {
-                tags.clone()
-                    .find_map(|tag| tag.strip_prefix(start))
-                    .unwrap_or_default()
-            };
-            backups.push(Backup {
-                repository: String::new(),
-                claim: claim_dir.into(),
-                id: id.into(),
-                time,
-                volume: tag(VOLUME_TAG).into(),
-                capacity: tag(CAPACITY_TAG).into(),
-                bytes: tag(BYTES_TAG).parse().unwrap_or(0),
-                shape,
-                lineage,
-                superseded: false,
-                earlier,
-            });
-        },
-    )?;
+    let dir = format!("{claim_dir}/snapshots");
+    let corrupt = read_records(store, &dir, key, |id, snapshot: Snapshot| {
+        let description = snapshot
+            .description
+            .and_then(|text| serde_json::from_str::<Description>(&text).ok());
+        let (lineage, earlier, shape) = match description {
+            Some(found) => (Some(found.lineage), found.earlier, found.shape),
+            None => Default::default(),
+        };
+        // Tags are checked, because nodes write them and terminals show them.
+        let tags = snapshot
+            .tags
+            .iter()
+            .flatten()
+            .filter(|tag| tag.len() < 300 && !tag.contains(char::is_control));
+        let tag = |start| {
+            tags.clone()
+                .find_map(|tag| tag.strip_prefix(start))
+                .unwrap_or_default()
+        };
+        backups.push(Backup {
+            repository: String::new(),
+            claim: claim_dir.into(),
+            id: id.into(),
+            time: snapshot.time,
+            volume: tag(VOLUME_TAG).into(),
+            capacity: tag(CAPACITY_TAG).into(),
+            bytes: tag(BYTES_TAG).parse().unwrap_or(0),
+            shape,
+            lineage,
+            superseded: false,
+            earlier,
+        });
+    })?;
     backups.sort_by_key(|backup| backup.time);
     mark_superseded(&mut backups);
     Ok((backups, corrupt))
@@ -256,7 +248,7 @@ pub(crate) fn read_records<T: DeserializeOwned>(
     key: &ClaimKey,
     mut found: impl FnMut(&str, T),
 ) -> Result<Option<Error>, Error> {
-    let mut files = store.list(dir, false)?;
+    let mut files = store.list(dir, Depth::Shallow)?;
     files.retain(|(id, _)| id.len() == 64 && is_name(id));
     let mut corrupt = None;
     for batch in files.chunks(PARALLEL_READS) {
@@ -268,7 +260,7 @@ pub(crate) fn read_records<T: DeserializeOwned>(
             match content.map(|bytes| key.open(&bytes)) {
                 Ok(Some(record)) => found(id, record),
                 Ok(None) => corrupt = Some(Error::UnreadableRecord(format!("{dir}/{id}"))),
-                // It expired after the list was made.
+                // The record was deleted after the directory was listed.
                 Err(Error::Missing(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -311,7 +303,7 @@ pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup,
         None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
             "the backups of several claims that had this name",
         )),
-        // Either clock may be the wrong one, so the one before it is no safer.
+        // Either clock may be the wrong one, so the previous backup is no safer a choice.
         None if !is_proven && latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
             Err(Error::Future(format!("{}/snapshots/{}", latest.claim, latest.id)))
         }

@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Error, MARKER, Operation, RootKey, Store, is_name,
+    Depth, Error, MARKER, Operation, RootKey, Store, is_name,
     s3::{Credentials, Signer, Url, is_loopback},
 };
 
 /// The namespace of the Secrets.
 pub const SECRET_NAMESPACE: &str = "kube-system";
-/// Followed by a repository's name, the name of its Secret.
+/// The name of a repository's Secret is this prefix and the repository's name.
 pub const SECRET_PREFIX: &str = "backup-repository-";
 
-/// The keys of the Secret, which are restic's variables where it has one.
+/// The keys of the Secret. They are named after restic's environment variables, where it has one.
 #[expect(missing_docs, reason = "docs/volume-backups.md describes them")]
 pub mod key {
     pub const LOCATION: &str = "RESTIC_REPOSITORY";
@@ -40,7 +40,7 @@ pub enum Location {
     S3 {
         /// The bucket's URL, with a final slash.
         bucket: String,
-        /// Empty, or ends with a slash.
+        /// The prefix of all keys, which is empty or ends with a slash.
         prefix: String,
         /// The only CAs to trust, in PEM; the host's if `None`.
         ca: Option<String>,
@@ -88,11 +88,11 @@ impl fmt::Display for Location {
 /// A repository with its secrets.
 #[derive(Clone)]
 pub struct Definition {
-    /// The base.
+    /// The base of the repository.
     pub location: Location,
-    /// The namespaces that may use it; all if `None`.
+    /// The namespaces that may use the repository; all if `None`.
     pub namespaces: Option<Vec<String>>,
-    /// The ID in its marker; `None` until it is initialized.
+    /// The ID in the repository's marker; `None` until it is initialized.
     pub id: Option<String>,
     password: String,
     access_key: String,
@@ -128,8 +128,10 @@ impl Definition {
         let is_s3 = matches!(location, Location::S3 { .. });
         let mut line = |key, is_needed: bool| {
             let text = take(key).unwrap_or_default();
-            let is_valid = !(is_needed && text.is_empty() || text.contains(['\r', '\n', '\0']));
-            is_valid.then_some(text).ok_or(invalid(key, "one line of text"))
+            if (is_needed && text.is_empty()) || text.contains(['\r', '\n', '\0']) {
+                return Err(invalid(key, "one line of text"));
+            }
+            Ok(text)
         };
         let names = |text: String| {
             text.replace(',', " ")
@@ -150,12 +152,14 @@ impl Definition {
         if !definition.namespaces.iter().flatten().all(|name| is_name(name)) {
             return Err(invalid(key::NAMESPACES, "namespaces, separated by commas"));
         }
-        // A misspelt limit on namespaces must not open the repository to all.
-        data.pop_first()
-            .map_or(Ok(definition), |(key, _)| Err(Error::UnknownKey(key.into())))
+        // An unknown key is an error, because a misspelt limit on namespaces must not open the repository to all.
+        match data.pop_first() {
+            Some((key, _)) => Err(Error::UnknownKey(key.into())),
+            None => Ok(definition),
+        }
     }
 
-    /// Whether the claims of a namespace may use it.
+    /// Whether the claims of a namespace may use the repository.
     pub fn admits(&self, namespace: &str) -> bool {
         self.namespaces
             .as_ref()
@@ -176,13 +180,14 @@ impl Definition {
         )
     }
 
-    /// Checks the location and the password. Without an ID, it takes the marker's, or writes a marker to an empty location and returns `true`.
+    /// Checks the location and the password. A definition without an ID takes the marker's, or writes a marker to an empty location.
+    /// Returns whether it wrote one.
     pub fn initialize(&mut self) -> Result<bool, Error> {
         let store = self.store()?;
         let is_new = match store.marker() {
             Err(Error::NoMarker(place)) if self.id.is_none() => {
                 if store
-                    .list("", false)?
+                    .list("", Depth::Shallow)?
                     .iter()
                     .any(|(name, _)| name != "lost+found")
                 {
@@ -200,7 +205,8 @@ impl Definition {
                 false
             }
         };
-        store.check_marker(&self.root_key()?.marker()).map(|()| is_new)
+        store.check_marker(&self.root_key()?.marker())?;
+        Ok(is_new)
     }
 
     /// Returns the signed URL of an operation, or an empty string for a directory.

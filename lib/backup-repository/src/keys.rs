@@ -6,7 +6,7 @@
 //! key file   = the master key, encrypted with the root key
 //! ```
 //!
-//! The root key is what restic derives from the password and the key file's salt, so that the one password opens every claim.
+//! The root key equals the key that restic derives from the password and the key file's salt, so that one password opens every claim.
 //! Source: restic's `doc/design.rst`.
 
 use std::{collections::BTreeMap, io::Read as _};
@@ -21,12 +21,12 @@ use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::{Error, key};
 
-/// The file in the base that shows that the right storage is there.
+/// The name of the marker: a file in the base that identifies the repository, and so shows that the right storage is there.
 pub const MARKER: &str = "skiff-backups.json";
 pub(crate) const MARKER_VERSION: u32 = 1;
 /// The most bytes of a marker, snapshot or lock.
 pub(crate) const MAX_RECORD_BYTES: u64 = 64 << 10;
-/// log2 N, r and p: 32 MiB.
+/// The parameters of scrypt (log2 N, r and p), which make it use 32 MiB.
 const COST: (u8, u32, u32) = (15, 8, 3);
 const NONCE_BYTES: usize = 16;
 const CACHED_KEYS: usize = 64;
@@ -47,9 +47,9 @@ pub struct RootKey {
 
 impl RootKey {
     pub(crate) fn derive(password: &str, id: &str) -> Result<Self, Error> {
-        // The lock also keeps requests from running scrypt side by side.
+        // This caches the derived keys. Its lock also keeps requests from running scrypt in parallel.
         static DERIVED: Mutex<BTreeMap<[u8; 64], [u8; 64]>> = Mutex::new(BTreeMap::new());
-        // restic takes no other length of salt.
+        // The ID is the salt, and restic accepts no other length.
         if id.len() != 64 {
             return Err(Error::Invalid {
                 key: key::ID,
@@ -86,7 +86,7 @@ impl RootKey {
             file: String::new(),
         };
         let plain = key.master().to_string();
-        // A nonce that follows from the text gives the same file each time, so that a repeated set-up adds none.
+        // The nonce is derived from the text, so that the file is the same each time and a repeated set-up adds no second one.
         let nonce = &mac(&self.key, &format!("nonce {plain}"))[..NONCE_BYTES];
         let sealed = Cipher::new(&self.key.into())
             .encrypt(nonce.into(), plain.as_bytes())
@@ -108,7 +108,7 @@ fn mac(key: &[u8], text: &str) -> [u8; 64] {
 /// The key of one claim's restic repository.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ClaimKey {
-    /// For encryption, and for authentication.
+    /// The master key's halves: for encryption, and for authentication.
     master: [[u8; 32]; 2],
     file: String,
 }

@@ -5,7 +5,8 @@
 //! BASE/NAMESPACE/CLAIM/      a restic repository with a key of its own
 //! ```
 //!
-//! Only servers and administrators see a [`Definition`]. A node gets a [`Grant`] for one claim, and a permit for each [`Operation`].
+//! Only servers and administrators see a [`Definition`]. A node gets a [`Grant`] for one claim, and a permit for each [`Operation`]. The
+//! *base* is the directory or bucket prefix that holds a repository, and a *permit* is a signed URL, or an empty string for a directory.
 
 mod access;
 pub mod catalog;
@@ -21,7 +22,7 @@ use std::{io, path::PathBuf};
 
 pub use self::{access::*, definition::*, keys::*, lock::*, store::*};
 
-/// No variant quotes a secret or a signed URL.
+/// An error of a repository. No variant quotes a secret or a signed URL.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Error {
@@ -99,7 +100,7 @@ impl Error {
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Refused { status, .. } => !matches!(status.as_u16(), 408 | 429 | 500 | 502..=504),
-            // Pruning replaces index files.
+            // A missing file can be transient, because pruning replaces index files.
             Self::Missing(_) | Self::Send(_) | Self::Denied(_) | Self::Locked => false,
             _ => true,
         }

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{ClaimKey, Error, Store, catalog::read_records};
 
-/// restic calls an older lock stale.
+/// The age at which restic calls a lock stale.
 const LIFETIME: SignedDuration = SignedDuration::from_mins(30);
 const REFRESH_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// The time for a bucket to list a lock that another client has just written.
@@ -32,11 +32,11 @@ struct Record {
 pub struct Locks<'a> {
     /// The storage.
     pub store: &'a Store,
-    /// `NAMESPACE/CLAIM`.
+    /// The claim's directory, `NAMESPACE/CLAIM`.
     pub claim_dir: &'a str,
     /// The claim's key.
     pub key: &'a ClaimKey,
-    /// The PersistentVolume. It runs one job at a time, so a lock with its name is from a job that was killed.
+    /// The name of the PersistentVolume. It runs one job at a time, so a lock with its name is from a job that was killed.
     pub volume: &'a str,
 }
 
@@ -48,19 +48,20 @@ pub struct Lock<'a> {
 }
 
 impl<'a> Locks<'a> {
-    /// Fails if another program has the repository to itself, as during `restic prune`. Removes the locks of killed jobs.
+    /// Fails if another program holds an exclusive lock, as during `restic prune`. Removes the locks of killed jobs.
     pub fn check(&self) -> Result<(), Error> {
         self.check_others(None, |other| other.exclusive)
     }
 
-    /// Takes the repository for this job alone, or fails if any other program uses it.
+    /// Takes an exclusive lock for this job, or fails if any other program uses the repository.
     pub fn take(self) -> Result<Lock<'a>, Error> {
         self.check_others(None, |_| true)?;
         let lock = self.write()?;
         if self.store.is_bucket() {
             std::thread::sleep(SETTLE_TIME);
         }
-        self.check_others(Some(&lock.name), |_| true).map(|()| lock)
+        self.check_others(Some(&lock.name), |_| true)?;
+        Ok(lock)
     }
 
     fn dir(&self) -> String {
@@ -76,34 +77,36 @@ impl<'a> Locks<'a> {
             username: USER.into(),
             pid,
         });
-        // Before the write, which may take effect although it fails.
+        // The guard is created before the write, which may take effect although it fails.
         let lock = Lock {
             locks: self,
             name: hex::encode(Sha256::digest(&file)),
             time,
         };
-        self.store
-            .write(&format!("{}/{}", self.dir(), lock.name), file.into())
-            .map(|()| lock)
+        let path = format!("{}/{}", self.dir(), lock.name);
+        self.store.write(&path, file.into())?;
+        Ok(lock)
     }
 
     fn check_others(&self, own: Option<&str>, conflicts: impl Fn(&Record) -> bool) -> Result<(), Error> {
         let (mut abandoned, mut is_locked) = (Vec::new(), false);
         let read = read_records(self.store, &self.dir(), self.key, |name, lock: Record| {
             if lock.username == USER && lock.hostname == self.volume {
-                abandoned.extend((Some(name) != own).then(|| name.to_owned()));
+                if Some(name) != own {
+                    abandoned.push(name.to_owned());
+                }
             } else {
                 is_locked |= conflicts(&lock) && Timestamp::now().duration_since(lock.time) < LIFETIME;
             }
         });
         match read {
-            // restic runs as another user.
+            // An unreadable lock belongs to a restic that runs as another user.
             Err(Error::File {
                 action: "read",
                 source,
                 ..
             }) if source.kind() == ErrorKind::PermissionDenied => is_locked = true,
-            read => drop(read?),
+            read => _ = read?,
         }
         abandoned
             .iter()
@@ -116,7 +119,7 @@ impl Lock<'_> {
     /// Renews the lock when that is due.
     ///
     /// # Errors
-    /// If others may have taken it for stale, as after the machine has slept. The work must end then.
+    /// Fails if other programs may have taken the lock for stale, as after the machine has slept. The work must end then.
     pub fn refresh(&mut self) -> Result<(), Error> {
         match Timestamp::now().duration_since(self.time).abs() {
             age if age > LIFETIME - REFRESH_PERIOD => return Err(Error::Locked),
@@ -129,7 +132,7 @@ impl Lock<'_> {
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        // If this fails, the volume's next job removes it.
+        // If the deletion fails, the volume's next job removes the lock.
         self.locks
             .store
             .delete(&format!("{}/{}", self.locks.dir(), self.name))

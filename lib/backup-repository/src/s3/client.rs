@@ -1,4 +1,4 @@
-//! Sends signed requests, and repeats those that fail for a passing reason.
+//! Sends signed requests, and retries those that fail for a transient reason.
 
 use std::{
     fs::File,
@@ -23,14 +23,14 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use skiff_support::Backoff;
 
 use super::{is_loopback, xml};
-use crate::{Error, Operation, Permits, key, max_entries};
+use crate::{Depth, Error, Operation, Permits, key};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a request that carries little data.
+/// The timeout of a request that carries little data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(480);
 const FILE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How long a request is repeated while a user may be waiting for the answer.
+/// How long a request is retried while a user may be waiting for the answer.
 const SHORT_RETRY_TIME: Duration = Duration::from_secs(5);
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
@@ -87,7 +87,7 @@ impl Upload {
 }
 
 impl Client {
-    /// Prepares for the bucket at `url`. It trusts the CAs in `ca`, or else the host's.
+    /// Creates a client for the bucket at `url`. It trusts the CAs in `ca`, or else the host's.
     pub fn open(url: &str, ca: Option<&str>) -> Result<Self, Error> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(match ca {
@@ -127,7 +127,7 @@ impl Client {
         })
     }
 
-    /// Sets for how long each request is repeated. Providers throttle for minutes, which a long job should sit out.
+    /// Sets how long each request is retried. Providers throttle for minutes, which a long job should outlast.
     pub fn retry_for(&mut self, time: Duration) {
         self.retry_time = time;
     }
@@ -189,14 +189,14 @@ impl Client {
         }
     }
 
-    /// Returns the names and sizes below a prefix. With `deep`, subdirectories are replaced by their files.
-    pub fn list(&self, permits: &Permits, dir: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+    /// Returns the names and sizes below a prefix.
+    pub fn list(&self, permits: &Permits, dir: &str, depth: Depth) -> Result<Vec<(String, u64)>, Error> {
         let (mut found, mut token) = (Vec::new(), None);
-        // A page may be empty.
-        for _ in 0..max_entries(deep) / 100 {
+        // The number of pages is bounded too, because a page may be empty.
+        for _ in 0..depth.max_entries() / 100 {
             let operation = Operation::List {
                 dir: dir.into(),
-                deep,
+                deep: depth == Depth::Deep,
                 token,
             };
             let page = self.send(permits, (&operation, None), MAX_XML_BYTES, &|url| {
@@ -205,7 +205,7 @@ impl Client {
             token = xml::parse_page(&page, &mut found).ok_or(Error::InvalidListing)?;
             match token {
                 None => return Ok(found),
-                Some(_) if found.len() > max_entries(deep) => break,
+                Some(_) if found.len() > depth.max_entries() => break,
                 Some(_) => {}
             }
         }
@@ -237,7 +237,7 @@ impl Client {
 }
 
 async fn exchange(request: RequestBuilder, limit: u64) -> Result<Bytes, Error> {
-    // The URL contains the signature.
+    // Errors omit the URL, because it contains the signature.
     let failed = |error: reqwest::Error| Error::Send(error.without_url());
     let mut response = request.send().await.map_err(failed)?;
     let status = response.status();
@@ -272,14 +272,11 @@ async fn exchange(request: RequestBuilder, limit: u64) -> Result<Bytes, Error> {
         Some(expected) => *expected != used && matches!(status.as_u16(), 301 | 307 | 400 | 403),
         None => REGION_CODES.contains(&code.as_str()),
     };
-    Err(match is_wrong_region {
-        true => Error::WrongRegion {
-            code,
-            used,
-            expected: expected.unwrap_or_else(|| "another".into()),
-        },
-        false => Error::Refused { status, code },
-    })
+    if !is_wrong_region {
+        return Err(Error::Refused { status, code });
+    }
+    let expected = expected.unwrap_or_else(|| "another".into());
+    Err(Error::WrongRegion { code, used, expected })
 }
 
 fn optional(answer: Result<Bytes, Error>) -> Result<Option<Bytes>, Error> {

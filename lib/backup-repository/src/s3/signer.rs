@@ -8,7 +8,7 @@ use rusty_s3::Method;
 use super::{Credentials, Url};
 use crate::{Error, Operation};
 
-/// Leaves room for a difference between the clocks of the signer and S3.
+/// The validity of a signature. It leaves room for a difference between the clocks of the signer and S3.
 const SIGNATURE_SECONDS: u64 = 300;
 /// The bytes that Signature Version 4 encodes in the key of an object.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
@@ -22,7 +22,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 pub struct Signer<'a> {
     /// The bucket's URL, with a final slash.
     pub bucket: &'a str,
-    /// Empty, or ends with a slash.
+    /// The prefix of all keys, which is empty or ends with a slash.
     pub prefix: &'a str,
     /// The region of the bucket.
     pub region: &'a str,
@@ -44,12 +44,14 @@ impl Signer<'_> {
                     ("list-type", "2".into()),
                     ("prefix", format!("{prefix}{dir}{slash}")),
                 ]);
-                query.extend((!deep).then(|| ("delimiter", "/".into())));
+                if !deep {
+                    query.insert("delimiter", "/".into());
+                }
                 query.extend(token.clone().map(|token| ("continuation-token", token)));
                 (Method::Get, String::new())
             }
         };
-        // A node names the checksum, and must not add other lines to the text that is signed.
+        // The checksum comes from a node, which must not add other lines to the text that is signed.
         let is_base64 = |text: &str| {
             text.bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))

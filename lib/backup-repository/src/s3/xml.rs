@@ -15,7 +15,7 @@ fn field<'a>(parent: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
     children(parent, name).next()?.text()
 }
 
-/// Adds the entries of a ListObjectsV2 page, and returns the next token. Pruning trusts the list, so anything unexpected is `None`.
+/// Adds the entries of a ListObjectsV2 page, and returns the next token. Pruning trusts the list, so anything unexpected gives `None`.
 pub fn parse_page(xml: &[u8], found: &mut Vec<(String, u64)>) -> Option<Option<String>> {
     let document = Document::parse(str::from_utf8(xml).ok()?).ok()?;
     let page = Some(document.root_element()).filter(|root| root.tag_name().name() == "ListBucketResult")?;
@@ -45,7 +45,7 @@ pub fn parse_error(xml: &[u8]) -> (String, Option<String>) {
     (get("Code").unwrap_or_default(), get("Region"))
 }
 
-/// Returns the start of a text that is safe to show.
+/// Returns the leading letters, digits and hyphens of a text, which are safe to show.
 pub fn word(text: &str) -> String {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-';
     text.trim()

@@ -15,12 +15,12 @@ use rustix::{
 };
 use skiff_support::AtomicFile;
 
-use super::max_entries;
+use super::Depth;
 use crate::Error;
 
 pub(super) struct Directory {
     path: PathBuf,
-    /// Held open, so that an unmount cannot divert writes to the disk below.
+    /// The base, held open so that an unmount cannot divert writes to the disk below.
     base: File,
 }
 
@@ -45,18 +45,18 @@ impl Directory {
         }
     }
 
-    fn resolve(&self, path: &str, creates_dirs: bool) -> io::Result<File> {
+    fn resolve(&self, path: &str) -> io::Result<File> {
+        let mut names = path.split_terminator('/');
+        names.try_fold(self.base.try_clone()?, |parent, name| open(&parent, name))
+    }
+
+    /// Opens a directory, and durably creates it and its parents if they are missing.
+    fn create_path(&self, path: &str) -> io::Result<File> {
         let mut at = self.base.try_clone()?;
         for name in path.split_terminator('/') {
             let parent = at;
-            at = if creates_dirs {
-                self.create_dir(&parent, name)?
-            } else {
-                open(&parent, name)?
-            };
-            if creates_dirs {
-                parent.sync_all()?;
-            }
+            at = self.create_dir(&parent, name)?;
+            parent.sync_all()?;
         }
         Ok(at)
     }
@@ -67,7 +67,8 @@ impl Directory {
             created => created?,
         }
         let dir = open(parent, name)?;
-        // The volume's next owner may run as another user. Some shares have no modes.
+        // The directory gets the base's mode, because the volume's next owner may run as another user. A failure is ignored, because some
+        // shares have no modes.
         rustix::fs::fchmod(
             &dir,
             (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),
@@ -86,7 +87,7 @@ impl Directory {
             dir => dir,
         };
         let at = self
-            .resolve(parent, true)
+            .create_path(parent)
             .map_err(|error| self.failed("write to", parent, error))?;
         for name in names {
             create(&at, &name).map_err(|error| self.failed("create", &format!("{parent}/{name}"), error))?;
@@ -95,7 +96,7 @@ impl Directory {
     }
 
     pub fn read(&self, path: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
-        let read = self.resolve(path, false).and_then(|mut file| {
+        let read = self.resolve(path).and_then(|mut file| {
             let length = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
             let mut bytes = Vec::with_capacity(length as usize);
             file.seek(io::SeekFrom::Start(range.start))?;
@@ -108,7 +109,7 @@ impl Directory {
     pub fn write(&self, path: &str, bytes: &[u8]) -> Result<(), Error> {
         let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
         let written = self
-            .resolve(dir, true)
+            .create_path(dir)
             .and_then(|dir| AtomicFile::new(&path_of(&dir).join(name)).write(bytes));
         written.map_err(|error| self.failed("write to", dir, error))
     }
@@ -116,17 +117,17 @@ impl Directory {
     pub fn delete(&self, path: &str) -> Result<(), Error> {
         let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
         let deleted = self
-            .resolve(dir, false)
+            .resolve(dir)
             .and_then(|dir| fs::remove_file(path_of(&dir).join(name)).and_then(|()| dir.sync_all()));
         optional(deleted)
             .map(drop)
             .map_err(|error| self.failed("delete", path, error))
     }
 
-    pub fn list(&self, path: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+    pub fn list(&self, path: &str, depth: Depth) -> Result<Vec<(String, u64)>, Error> {
         let failed = |error| self.failed("list", path, error);
         let mut found = Vec::new();
-        let Some(dir) = optional(self.resolve(path, false)).map_err(failed)? else {
+        let Some(dir) = optional(self.resolve(path)).map_err(failed)? else {
             return Ok(found);
         };
         for entry in optional(fs::read_dir(path_of(&dir)))
@@ -137,12 +138,12 @@ impl Directory {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             match optional(entry.metadata()).map_err(failed)? {
-                Some(metadata) if deep && metadata.is_dir() => {
-                    found.extend(self.list(&format!("{path}/{name}"), false)?)
+                Some(metadata) if depth == Depth::Deep && metadata.is_dir() => {
+                    found.extend(self.list(&format!("{path}/{name}"), Depth::Shallow)?)
                 }
                 metadata => found.extend(metadata.map(|metadata| (name, metadata.len()))),
             }
-            if found.len() > max_entries(deep) {
+            if found.len() > depth.max_entries() {
                 return Err(Error::TooLarge(path.into()));
             }
         }

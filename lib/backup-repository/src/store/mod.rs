@@ -27,9 +27,19 @@ enum Medium {
     Bucket(Client),
 }
 
-/// Returns the most entries of a list. The deep one is that of a claim's packs.
-pub(crate) fn max_entries(deep: bool) -> usize {
-    if deep { 4 << 20 } else { 100_000 }
+/// The depth of a listing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// Lists files and subdirectories.
+    Shallow,
+    /// Lists the files of subdirectories in place of their names, as for a claim's packs.
+    Deep,
+}
+
+impl Depth {
+    pub(crate) fn max_entries(self) -> usize {
+        if self == Self::Deep { 4 << 20 } else { 100_000 }
+    }
 }
 
 impl Store {
@@ -84,7 +94,7 @@ impl Store {
             .ok_or_else(|| Error::InvalidMarker(self.name.clone()))
     }
 
-    /// Makes sure that this is the expected repository, with the expected password.
+    /// Checks that this is the expected repository, with the expected password.
     pub fn check_marker(&self, expected: &Marker) -> Result<(), Error> {
         match self.marker()? {
             found if found.id != expected.id => Err(Error::OtherRepository(self.name.clone())),
@@ -96,9 +106,10 @@ impl Store {
     /// Reads a file of at most `limit` bytes.
     pub fn read(&self, path: &str, limit: u64) -> Result<Bytes, Error> {
         let bytes = self.read_range(path, 0..limit + 1)?;
-        (bytes.len() as u64 <= limit)
-            .then_some(bytes)
-            .ok_or_else(|| Error::TooLarge(path.into()))
+        if bytes.len() as u64 > limit {
+            return Err(Error::TooLarge(path.into()));
+        }
+        Ok(bytes)
     }
 
     /// Reads a range that is not empty, or less at the end of the file.
@@ -132,11 +143,11 @@ impl Store {
         }
     }
 
-    /// Returns the names and sizes in a directory, which may be absent. With `deep`, subdirectories are replaced by their files.
-    pub fn list(&self, dir: &str, deep: bool) -> Result<Vec<(String, u64)>, Error> {
+    /// Returns the names and sizes in a directory, which may be absent.
+    pub fn list(&self, dir: &str, depth: Depth) -> Result<Vec<(String, u64)>, Error> {
         match &self.medium {
-            Medium::Directory(directory) => directory.list(dir, deep),
-            Medium::Bucket(bucket) => bucket.list(&self.permits, dir, deep),
+            Medium::Directory(directory) => directory.list(dir, depth),
+            Medium::Bucket(bucket) => bucket.list(&self.permits, dir, depth),
         }
     }
 }
