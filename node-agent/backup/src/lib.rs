@@ -26,7 +26,7 @@ use tokio::{
 pub use self::worker::serve_if_launched;
 use self::worker::{Job, Message, Task};
 
-/// Longer than one request to S3 may take.
+/// How long the worker may be silent. It exceeds the time that one request to S3 may take.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A job outlasts an outage of the servers up to this length.
@@ -38,18 +38,18 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct Saved {
     /// The ID of the restic snapshot.
     pub snapshot: String,
-    /// The bytes that it added to the repository.
+    /// The bytes that the backup added to the repository.
     pub added_bytes: u64,
 }
 
 /// The backup to restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Selection {
-    /// The one whose ID starts with this.
+    /// The backup whose ID starts with this text.
     Id(String),
-    /// The latest of the volume. A new claim takes the latest of the claim that it names.
+    /// The volume's latest backup. A new claim takes the latest of the claim that it names.
     Latest,
-    /// The latest of the volume, whatever its claim was restored from.
+    /// The volume's own latest backup, whatever its claim was restored from.
     LatestOwn,
 }
 
@@ -58,13 +58,13 @@ pub enum Selection {
 pub struct Restored {
     /// The ID of the restic snapshot.
     pub snapshot: String,
-    /// It has every write before this time.
+    /// The time of the data. The backup has every write before it.
     pub time: Timestamp,
-    /// Its lineage, if it is a backup of the same volume.
+    /// The backup's lineage, if it belongs to the same volume.
     pub lineage: Option<Lineage>,
 }
 
-/// A backup or restore failed.
+/// The error of a backup or restore.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Error {
@@ -96,7 +96,7 @@ impl Error {
 /// Returns the latest backups of a PersistentVolume that content with the lineage `own` does not continue.
 ///
 /// # Errors
-/// If the repository cannot be read. With `is_for_backup`, also if a backup would have to wait for a lock.
+/// Fails if the repository cannot be read. With `is_for_backup`, also fails if a backup would have to wait for a lock.
 pub async fn inspect(
     node: &Arc<NodeContext>,
     volume: &str,
@@ -110,8 +110,8 @@ pub async fn inspect(
         .await
 }
 
-/// Saves `tree`, which must not change meanwhile, as a state of a PersistentVolume. Then expires the backups beyond `keep` that this
-/// one continues; a failure of that is only an event on the claim. `rate` is in bytes per second.
+/// Backs up `tree`, which must not change meanwhile, as a state of a PersistentVolume. Then expires the backups beyond `keep` that this one
+/// continues; if that fails, the claim only gets an event. `rate` is in bytes per second.
 pub async fn back_up(
     node: &Arc<NodeContext>,
     volume: &str,
@@ -156,7 +156,7 @@ pub async fn back_up(
     Ok(saved)
 }
 
-/// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same one. The caller syncs the
+/// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same backup. The caller syncs the
 /// directory, or removes its parent. `progress` gets the bytes so far, and the total.
 pub async fn restore(
     node: &Arc<NodeContext>,
@@ -214,7 +214,7 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Fetches permits until the worker has finished its next step.
+    /// Serves the worker's requests for permits until it has finished its next step, and returns that step's result.
     async fn result<T: DeserializeOwned>(
         &mut self,
         progress: &(dyn Fn(u64, u64) + Sync),
@@ -256,7 +256,7 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// Returns the grant, or the permit for an operation.
+/// Asks a server for the grant, or for the permit of an operation.
 async fn ask<T: DeserializeOwned>(
     node: &NodeContext,
     volume: &str,
@@ -282,7 +282,7 @@ async fn ask<T: DeserializeOwned>(
         let request = http::Request::post(ACCESS_PATH)
             .body(body.clone())
             .map_err(io::Error::other)?;
-        // As text, because kube logs an answer that it cannot parse.
+        // The answer is read as text, because kube logs an answer that it cannot parse.
         let answer = timeout(REQUEST_TIMEOUT, node.client.request_text(request)).await;
         match answer.unwrap_or_else(|elapsed| Err(kube::Error::Service(elapsed.into()))) {
             Ok(text) => return Ok(serde_json::from_str(&text).map_err(io::Error::from)?),

@@ -35,9 +35,9 @@ const INHERITED: [&str; 6] = [
     "NO_PROXY",
     "no_proxy",
 ];
-/// rustic sizes its thread pools and queues by the CPUs that it may use.
+/// The most CPUs that a worker may use, because rustic sizes its thread pools and queues by them.
 const MAX_CPUS: usize = 4;
-/// The index and the largest directory are held in memory.
+/// The worker's memory limit. The index and the largest directory are held in memory.
 const MAX_MEMORY: u64 = 4 << 30;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -52,7 +52,7 @@ pub(crate) struct Job {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Task {
-    /// Has two steps: the backup, and the retention.
+    /// A backup, which has two steps: the backup itself, and the retention.
     BackUp {
         content: Content,
         keep: BTreeMap<String, u16>,
@@ -101,7 +101,7 @@ pub fn serve_if_launched() {
         return;
     }
     limit_resources();
-    // Otherwise rustic's other threads could take the end of a channel for the end of the input.
+    // A panic ends the process, or rustic's other threads could take the end of a channel for the end of the input.
     std::panic::set_hook(Box::new(|panic| fail(panic.to_string(), false)));
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || {
@@ -162,7 +162,8 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
     Ok(())
 }
 
-/// Gives way to pods and the agent. A kernel that refuses one of these is no reason to go without a backup.
+/// Lowers this process's priority below pods and the agent, and limits its resources. If the kernel refuses a setting, the backup still
+/// runs.
 fn limit_resources() {
     let _ = thread::set_name(c"skiff-backup");
     let _ = process::nice(10);

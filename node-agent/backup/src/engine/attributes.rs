@@ -40,7 +40,7 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         FileType::Directory => (NodeType::Dir, 1 << 31),
         FileType::Symlink => (NodeType::from_link(&fs::read_link(path)?), 1 << 27),
         FileType::Fifo => (NodeType::Fifo, 1 << 25),
-        // A whiteout of overlayfs.
+        // The character device 0:0 is a whiteout of overlayfs.
         FileType::CharacterDevice if stat.rdev() == 0 => (NodeType::Chardev { device: 0 }, 1 << 26 | 1 << 21),
         _ => return Ok(None),
     };
@@ -59,7 +59,7 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
         mode: Some(type_bit | special | stat.mode() & 0o777),
         mtime,
         atime: mtime,
-        // That of a directory would only make its record new.
+        // A directory's ctime is left out, because it would only make the directory's record change.
         ctime: if stat.is_dir() {
             mtime
         } else {
@@ -81,7 +81,7 @@ pub(super) fn read(path: &Path, name: &OsStr, stat: &fs::Metadata) -> io::Result
     for name in names.split(|&byte| byte == 0).filter(|name| is_portable(name)) {
         let name = str::from_utf8(name)
             .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
-        // rustic does not export the type.
+        // The attribute is built from JSON, because rustic does not export its type.
         let attribute = meta.extended_attributes.push_mut(serde_json::from_value(
             serde_json::json!({"name": name, "value": null}),
         )?);
@@ -112,7 +112,7 @@ pub(super) fn clear_acls(dir: &Path) -> Result<(), Error> {
         })
 }
 
-/// Gives a complete file the attributes of its node. The owner is first, because a change of it clears setuid bits and capabilities.
+/// Gives a complete file the attributes of its node. The owner is set first, because changing it clears setuid bits and capabilities.
 pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
     let meta = &node.meta;
     let (uid, gid) = (meta.uid.unwrap_or(0), meta.gid.unwrap_or(0));

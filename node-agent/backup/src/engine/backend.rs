@@ -9,16 +9,16 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
-use skiff_backup_repository::{Error as StoreError, Store};
+use skiff_backup_repository::{Depth, Error as StoreError, Store};
 
 use super::Error;
 
 const MAX_READ_BYTES: u64 = 512 << 20;
-/// Small blobs are read in aligned windows, because their neighbours are usually next.
+/// The size of the aligned windows in which small blobs are read, because their neighbours are usually needed next.
 const WINDOW_BYTES: u64 = 1 << 20;
 const CACHED_WINDOWS: usize = 24;
 
-/// Called whenever the job advances, with the bytes that a restore has written and its total.
+/// A callback for each advance of the job, with the bytes that a restore has written and its total.
 pub(crate) type Progress = Box<dyn Fn(u64, u64) + Send + Sync>;
 
 pub(super) struct Backend {
@@ -30,11 +30,11 @@ pub(super) struct Backend {
     /// The path and content of the snapshot that rustic believes it has written.
     pub withheld: Mutex<Option<(String, Bytes)>>,
     rate: Option<u64>,
-    /// When the bytes so far will have been paid for.
+    /// The time at which the bytes transferred so far fit the rate.
     paced_until: Mutex<Instant>,
-    /// By pack and offset, the latest first.
+    /// The cached windows with their pack and offset, the latest first.
     windows: Mutex<VecDeque<(Id, u64, Bytes)>>,
-    /// Set by the first failure. Nothing is written or deleted for rustic afterwards, even if it ignores that failure.
+    /// Whether an operation has failed. Nothing is written or deleted for rustic afterwards, even if it ignores that failure.
     is_closed: AtomicBool,
     failure: Mutex<Option<StoreError>>,
     /// The packs written since the last attempt to write an index, to which no index can refer.
@@ -76,7 +76,7 @@ impl Backend {
     /// Ends a failed job, and returns its first cause. Deletes the packs that retries would otherwise pile up.
     pub fn abort(&self, error: Error) -> Error {
         self.is_closed.store(true, Ordering::SeqCst);
-        // Pruning finds those that stay.
+        // A failed deletion is ignored, because pruning finds the packs that stay.
         let _ = self
             .unindexed
             .lock()
@@ -100,10 +100,13 @@ impl Backend {
             return Err(closed());
         }
         self.report_progress();
-        operation().map_err(|error| {
-            self.close(error);
-            closed()
-        })
+        match operation() {
+            Ok(value) => Ok(value),
+            Err(error) => {
+                self.close(error);
+                Err(closed())
+            }
+        }
     }
 
     /// Waits until the earlier transfers fit the rate.
@@ -156,10 +159,14 @@ impl ReadBackend for Backend {
                     config => Ok(vec![(Id::default(), config?.len() as u32)]),
                 };
             }
-            let files = self.store.list(
-                &format!("{}/{}", self.dir, kind.dirname()),
-                kind == FileType::Pack,
-            )?;
+            let depth = if kind == FileType::Pack {
+                Depth::Deep
+            } else {
+                Depth::Shallow
+            };
+            let files = self
+                .store
+                .list(&format!("{}/{}", self.dir, kind.dirname()), depth)?;
             Ok(files
                 .into_iter()
                 .filter_map(|(name, size)| Some((name.parse().ok()?, size.try_into().unwrap_or(u32::MAX))))
@@ -168,8 +175,9 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.attempt(|| self.store.read(&self.path(kind, id), MAX_READ_BYTES))
-            .inspect(|bytes| self.pace(bytes))
+        let bytes = self.attempt(|| self.store.read(&self.path(kind, id), MAX_READ_BYTES))?;
+        self.pace(&bytes);
+        Ok(bytes)
     }
 
     fn read_partial(&self, _: FileType, pack: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
@@ -189,7 +197,7 @@ impl WriteBackend for Backend {
             return Ok(());
         }
         self.pace(&bytes);
-        // Held during the write, so that no index is written after `abort` has deleted its packs.
+        // The lock is held during the write, so that no index is written after `abort` has deleted its packs.
         let mut unindexed = self.unindexed.lock();
         self.attempt(|| {
             match kind {

@@ -4,15 +4,18 @@ use std::path::Path;
 
 use jiff::tz::TimeZone;
 use rustic_core::{BackupOptions, ConfigOptions, KeyOptions, ParentOptions, repofile::SnapshotFile};
-use skiff_backup_repository::catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, VOLUME_TAG};
+use skiff_backup_repository::{
+    Depth,
+    catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, VOLUME_TAG},
+};
 use skiff_protocol::volume::{Content, Generation};
 
 use super::{Engine, Error, ROOT, source::Source};
 use crate::Saved;
 
-/// Several packs are in memory at once, and rustic's default grows with the repository.
+/// The limit on a pack's size. Several packs are in memory at once, and rustic's default grows with the repository.
 const PACK_SIZE: &str = "8 MiB";
-/// Keeps a snapshot's record below the size that is read.
+/// The most earlier generations in a description, which keeps a snapshot's record below the size limit of reads.
 const MAX_EARLIER: usize = 1000;
 
 impl Engine {
@@ -58,7 +61,7 @@ impl Engine {
         let (store, keys) = (&self.backend.store, format!("{}/keys", self.backend.dir));
         let (name, content) = self.grant.key.file();
         if !store
-            .list(&keys, false)?
+            .list(&keys, Depth::Shallow)?
             .contains(&(name.clone(), content.len() as u64))
         {
             store.write(&format!("{keys}/{name}"), content.to_owned().into())?;
@@ -87,7 +90,7 @@ impl Engine {
             failure: Default::default(),
         };
         let (entries, bytes) = source.measure()?;
-        // `restic forget` groups by the host, and so keeps the claims of one name apart too.
+        // The volume is recorded as the host: `restic forget` groups by host, and so keeps claims of the same name apart.
         let mut snapshot = SnapshotFile {
             time: content.time.to_zoned(TimeZone::UTC),
             description: Some(description.into()),
@@ -116,7 +119,7 @@ impl Engine {
         if let Some(error) = source.failure.lock().take() {
             return Err(error);
         }
-        // `restic prune` would remove the new packs. One that has ended by now fails the verification.
+        // A running `restic prune` would remove the new packs. One that has already ended makes the verification fail.
         self.locks().check()?;
         if self.verify(&self.repository()?.to_indexed()?, snapshot.tree)? != entries {
             return Err(Error::Incomplete);

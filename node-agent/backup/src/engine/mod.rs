@@ -1,4 +1,4 @@
-//! The work on one claim's restic repository. It blocks.
+//! Backs up, restores and prunes one claim's restic repository. All functions block.
 //!
 //! rustic chunks, encrypts, indexes and prunes. It logs many errors and goes on, so files are read and restored here, and a snapshot is
 //! written only after its tree has been checked.
@@ -32,7 +32,7 @@ pub(crate) use self::restore::prepare_restore;
 
 /// The volume's directory in a snapshot. The root of a snapshot has no owner or mode.
 const ROOT: &str = "data";
-/// How long a request to S3 is repeated once a job has reached the repository. restic does the same.
+/// How long a request to S3 is retried once a job has reached the repository. restic does the same.
 const RETRY_TIME: Duration = Duration::from_secs(15 * 60);
 const MAX_OTHER_BACKUPS: usize = 64;
 

@@ -25,13 +25,13 @@ use crate::{Restored, Selection};
 const BLOCK_BYTES: usize = 4096;
 const PARALLEL_BLOBS: usize = 6;
 
-/// Makes `tree` the place for a restore of the backup `id`. Returns whether it has files of that backup already.
+/// Prepares `tree` for a restore of the backup `id`. Returns whether it has files of that backup already.
 pub fn prepare_restore(tree: &Path, id: &str) -> Result<bool, Error> {
     let marker = tree.with_file_name("restoring");
     if fs::read_link(&marker).is_ok_and(|begun| begun == Path::new(id)) && tree.is_dir() {
         return Ok(true);
     }
-    // In this order, and durably, so that the marker never stands beside the files of another backup.
+    // The marker is removed first, and durably, so that it never stands beside the files of another backup.
     let parent = File::open(tree.with_file_name("")).at("open", tree)?;
     for path in [&*marker, tree] {
         skiff_sys::tree::remove(path)
@@ -42,7 +42,8 @@ pub fn prepare_restore(tree: &Path, id: &str) -> Result<bool, Error> {
         .mode(0o700)
         .create(tree)
         .at("create", tree)?;
-    symlink(id, &marker).at("create", &marker).map(|()| false)
+    symlink(id, &marker).at("create", &marker)?;
+    Ok(false)
 }
 
 impl Engine {
@@ -65,7 +66,7 @@ impl Engine {
         let (mut backups, corrupt) = self.backups()?;
         let is_own = |backup: &Backup| backup.volume == self.volume;
         match (id, corrupt) {
-            // It may be the latest.
+            // The corrupt backup may be the latest.
             (None, Some(error)) => return Err(error.into()),
             (None, _) if backups.iter().any(is_own) => backups.retain(is_own),
             (None, _) if self.grant.is_recovery || matches!(selection, Selection::LatestOwn) => {
@@ -87,16 +88,14 @@ impl Engine {
         *self.backend.restored.lock() = (0, backup.bytes);
         let mut linked = HashMap::new();
         self.walk(&repository, snapshot.tree, into, &mut |step, path, node| {
-            // Others write too, and the recorded size may be false.
+            // Space is checked for each entry, because other programs write too, and the recorded size may be false.
             Floor::default().check_space(&disk, 1, 1)?;
-            let is_linked = node.meta.links > 1 && !node.is_dir();
-            let first = is_linked.then(|| {
-                linked
-                    .entry((node.meta.device_id, node.meta.inode))
-                    .or_insert_with(|| path.to_owned())
-            });
-            let first = first.filter(|first| *first != path);
-            // Directories and the content of files are kept, and all else is made again.
+            let mut first = None;
+            if node.meta.links > 1 && !node.is_dir() {
+                let inode = linked.entry((node.meta.device_id, node.meta.inode));
+                first = Some(inode.or_insert_with(|| path.to_owned())).filter(|first| *first != path);
+            }
+            // A resumed restore keeps directories and the content of files, and recreates everything else.
             let earlier = fs::symlink_metadata(path).ok().filter(|_| is_resumed);
             let is_kept = earlier.as_ref().is_some_and(|found| {
                 first.is_none() && (found.is_dir() && node.is_dir() || found.is_file() && node.is_file())
@@ -161,7 +160,7 @@ impl Engine {
     }
 
     fn count_restored(&self, piece: &[u8]) {
-        // The total has no holes.
+        // Blocks of zeros are not counted, because the total excludes holes.
         let data = piece
             .chunks(BLOCK_BYTES)
             .filter(|block| ![0; BLOCK_BYTES].starts_with(block));

@@ -14,20 +14,21 @@ use rustic_core::{
     KeepOptions, LimitOption, PruneOptions,
     repofile::{BlobType, IndexFile, SnapshotFile, SnapshotId},
 };
+use skiff_backup_repository::Depth;
 use skiff_protocol::volume::Content;
 
 use super::{Engine, Error};
 
 const GRACE_HOURS: i64 = 23;
-/// Unused data is tolerated up to this share, because repacking downloads and uploads the rest of a pack.
+/// The tolerated share of unused data, because repacking downloads and uploads the rest of a pack.
 const MAX_UNUSED_PERCENT: u64 = 15;
-/// Repacked data takes twice its space for a day.
+/// The most data to repack in one run, because it takes twice its space for a day.
 const MAX_REPACK_PERCENT: u64 = 30;
-/// How often the age of the lock is looked at. A machine's sleep shows only on the wall clock.
+/// How often the age of the lock is checked. A machine's sleep shows only on the wall clock.
 const LOCK_POLL: Duration = Duration::from_secs(1);
 
 impl Engine {
-    /// Applies `keep` to the backups that `newest` continues. That one has just been taken, and always stays.
+    /// Applies `keep` to the backups that `newest` continues. `newest` has just been taken, and always stays.
     pub fn expire(&self, newest: &str, content: &Content, keep: &BTreeMap<String, u16>) -> Result<(), Error> {
         let pruned = self
             .expired(newest, content, keep)
@@ -57,7 +58,8 @@ impl Engine {
         })
     }
 
-    /// Returns the backups to delete. `None` if there is no need to prune, which is done once a day for the remains of killed attempts.
+    /// Returns the backups to delete, or `None` if there is no need to prune. The day's first backup always prunes, to remove the remains
+    /// of killed attempts.
     fn expired(
         &self,
         newest: &str,
@@ -105,7 +107,7 @@ impl Engine {
 
     pub(super) fn prune(&self, grace: Span) -> Result<(), Error> {
         let (store, packs) = (&self.backend.store, format!("{}/data", self.backend.dir));
-        for (name, _) in store.list(&packs, true)? {
+        for (name, _) in store.list(&packs, Depth::Deep)? {
             if name
                 .strip_suffix(".tmp")
                 .is_some_and(|id| id.parse::<rustic_core::Id>().is_ok())
@@ -122,7 +124,7 @@ impl Engine {
         Ok(repository.prune(&options, repository.prune_plan(&options)?)?)
     }
 
-    /// rustic takes a data blob and a tree with the same ID for duplicates, and would drop one.
+    /// Fails if a data blob and a tree have the same ID. rustic takes them for duplicates, and would drop one.
     fn check_distinct_ids(&self) -> Result<(), Error> {
         let (mut trees, mut data) = (HashSet::new(), HashSet::new());
         for file in self.repository()?.stream_files::<IndexFile>()? {
@@ -134,13 +136,15 @@ impl Engine {
                 .flat_map(|pack| &pack.blobs)
             {
                 if blob.tpe == BlobType::Tree {
-                    &mut trees
+                    trees.insert(blob.id);
                 } else {
-                    &mut data
+                    data.insert(blob.id);
                 }
-                .insert(blob.id);
             }
         }
-        trees.is_disjoint(&data).then_some(()).ok_or(Error::SharedId)
+        if !trees.is_disjoint(&data) {
+            return Err(Error::SharedId);
+        }
+        Ok(())
     }
 }

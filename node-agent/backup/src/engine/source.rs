@@ -1,4 +1,4 @@
-//! Supplies rustic with the files of a still tree.
+//! Supplies rustic with the files of a tree that does not change.
 
 use std::{
     fs::{self, File},
@@ -15,16 +15,17 @@ use rustic_core::{
 
 use super::{At as _, Backend, Error, ROOT, attributes};
 
-/// rustic reads 4 KiB at a time.
+/// The size of the read buffer, because rustic reads 4 KiB at a time.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Holes cost no disk, but take as long as data. More than this, and ten times the data, would occupy the node for hours.
+/// The limit on holes, unless ten times the data is more. Holes cost no disk but take as long to read as data, so more would occupy the
+/// node for hours.
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 #[derive(Clone)]
 pub(super) struct Source {
     pub root: PathBuf,
     pub backend: Arc<Backend>,
-    /// The first error, which ends the walk. rustic would skip the file.
+    /// The first error, which ends the walk. rustic itself would skip the file.
     pub failure: Arc<Mutex<Option<Error>>>,
 }
 
@@ -66,11 +67,15 @@ impl Source {
         Ok(None)
     }
 
-    /// Keeps an error. Returns `None` once the backup has failed.
+    /// Records an error. Returns the value, or `None` once the backup has failed.
     fn check<T>(&self, result: Result<T, Error>) -> Option<T> {
         let mut failure = self.failure.lock();
-        let value = result.map_err(|error| failure.get_or_insert(error)).ok();
-        value.filter(|_| failure.is_none() && !self.backend.is_closed())
+        match result {
+            Ok(value) if failure.is_none() && !self.backend.is_closed() => return Some(value),
+            Ok(_) => {}
+            Err(error) => _ = failure.get_or_insert(error),
+        }
+        None
     }
 }
 

@@ -15,7 +15,7 @@ use rustic_core::{
     ReadSource, ReadSourceEntry, RusticResult,
     repofile::{Metadata, Node, NodeType},
 };
-use skiff_backup_repository::{Definition, MARKER, Operation, key};
+use skiff_backup_repository::{Definition, Depth, MARKER, Operation, key};
 use skiff_protocol::volume::{Id, MAX_TIMELINES};
 use tempfile::TempDir;
 
@@ -155,9 +155,14 @@ impl Fixture {
             .collect()
     }
 
-    /// The smallest first.
+    /// Returns the packs, the smallest first.
     fn packs(&self) -> Vec<PathBuf> {
-        let mut packs = self.engine("new").backend.store.list("n/c/data", true).unwrap();
+        let mut packs = self
+            .engine("new")
+            .backend
+            .store
+            .list("n/c/data", Depth::Deep)
+            .unwrap();
         packs.sort_by_key(|(_, size)| *size);
         packs
             .iter()
@@ -221,7 +226,7 @@ fn a_restore_has_every_attribute_and_an_unchanged_tree_adds_nothing() {
     )
     .ok();
     for (name, mode) in [("", 0o3770), ("a.b", 0o6751)] {
-        // These need root and a capable filesystem.
+        // Owners and extended attributes need root and a capable filesystem.
         std::os::unix::fs::chown(f.path(name), Some(70), Some(71)).ok();
         rustix::fs::setxattr(f.path(name), "user.a", b"\0\xff", rustix::fs::XattrFlags::empty()).ok();
         rustix::fs::chmod(f.path(name), mode.into()).unwrap();
@@ -427,7 +432,7 @@ fn pruning_holds_a_lock_and_leaves_none_and_waits_for_any_other() {
         Err(Error::Store(StoreError::Locked))
     ));
     assert!(matches!(engine.locks().take(), Err(StoreError::Locked)));
-    // Its job is killed, and the next job of the same volume cleans up.
+    // The lock's job is killed, and the next job of the same volume cleans up.
     std::mem::forget(lock);
     other.prepare_backup().unwrap();
     assert_eq!(count(), 0);

@@ -19,21 +19,21 @@ const PATH_MAX: usize = 4096;
 /// Reads a blob and checks its hash, which rustic does not.
 pub(super) fn blob(repository: &Indexed, kind: BlobType, id: Id) -> Result<Bytes, Error> {
     let bytes = repository.get_blob_cached(&id.into(), kind)?;
-    match Id::new(Sha256::digest(&bytes).into()) == id {
-        true => Ok(bytes),
-        false => Err(StoreError::Corrupt(format!("blob {id}")).into()),
+    if Id::new(Sha256::digest(&bytes).into()) != id {
+        return Err(StoreError::Corrupt(format!("blob {id}")).into());
     }
+    Ok(bytes)
 }
 
 pub(super) enum Step {
-    /// Before the entries of a directory.
+    /// A directory, before its entries.
     Enter,
-    /// After them, and for any other file.
+    /// A directory after its entries, or any other file.
     Complete,
 }
 
 impl Engine {
-    /// Visits the volume's directory as `root`, and all below it. Each path is its directory's with one plain name added.
+    /// Visits the volume's directory as `root`, and everything below it. Each path is its parent's with one plain name added.
     pub(super) fn walk(
         &self,
         repository: &Indexed,
@@ -62,15 +62,12 @@ impl Engine {
                     if path.file_name() != Some(&child.name()) || path.as_os_str().len() > PATH_MAX {
                         return Err(Error::InvalidEntry(path));
                     }
-                    pending.push((
-                        if child.is_dir() {
-                            Step::Enter
-                        } else {
-                            Step::Complete
-                        },
-                        path,
-                        child,
-                    ));
+                    let step = if child.is_dir() {
+                        Step::Enter
+                    } else {
+                        Step::Complete
+                    };
+                    pending.push((step, path, child));
                 }
             }
             visit(step, &dir, &node)?;
@@ -95,9 +92,10 @@ impl Engine {
                 }
                 size += u64::from(blob.data_length());
             }
-            (!node.is_file() || size == node.meta.size)
-                .then_some(())
-                .ok_or(Error::Incomplete)
+            if node.is_file() && size != node.meta.size {
+                return Err(Error::Incomplete);
+            }
+            Ok(())
         })?;
         Ok(entries)
     }
