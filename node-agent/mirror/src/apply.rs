@@ -1,4 +1,4 @@
-//! The sweeps through a plan that need no source. Each can be interrupted anywhere and repeated, also after a later one has begun.
+//! The sweeps through a plan that need no source. Each can be interrupted anywhere and repeated, even after a later one has begun.
 
 use rustix::fs::{OFlags, renameat};
 
@@ -19,14 +19,17 @@ pub fn remove_extra(work: &Workspace, control: &Control) -> Result<()> {
     let (mut plan, mut cursor) = (work.reader(PLAN)?, work.tree.cursor());
     loop {
         match plan.read()? {
-            Record::Remove(path) => control.check().and_then(|()| cursor.node(&path)?.remove())?,
+            Record::Remove(path) => {
+                control.check()?;
+                cursor.node(&path)?.remove()?;
+            }
             Record::End => return Ok(()),
             _ => {}
         }
     }
 }
 
-/// Makes the hard links, and then sets the attributes of directories, whose times all other work changes.
+/// Creates the hard links, and then sets the attributes of directories, because all other work changes their times.
 pub fn finish_tree(work: &Workspace, control: &Control) -> Result<()> {
     for is_linking in [true, false] {
         let (mut plan, mut cursor, mut other) = (work.reader(PLAN)?, work.tree.cursor(), work.tree.cursor());
@@ -57,7 +60,7 @@ pub fn redo(work: &Workspace) -> Result<()> {
             continue;
         }
         let (node, staged) = (cursor.node(&entry.path)?, work.staged(entry, &mut name));
-        // An inode that has left the stage is in place.
+        // A new inode that is missing from the stage has already been installed.
         if step.is_new && staged.stat()?.is_some() {
             node.remove()?;
             crash_point();

@@ -39,12 +39,12 @@ pub fn next_extent(file: &File, range: Range<u64>) -> io::Result<Option<Range<u6
 pub struct Blocks {
     pub file: File,
     pub size: u64,
-    /// The block numbers that are left of the current extent.
+    /// The block numbers that remain in the current extent.
     extent: Range<u64>,
 }
 
 impl Blocks {
-    /// `size` is at most `i64::MAX`.
+    /// Wraps the first `size` bytes of a file. `size` is at most `i64::MAX`.
     pub fn new(file: File, size: u64) -> Self {
         Self {
             file,
@@ -53,7 +53,7 @@ impl Blocks {
         }
     }
 
-    /// Takes the number of the next block that has data, if it is before `end`.
+    /// Advances to the next block that has data and returns its number, if that is before `end`.
     pub fn next_before(&mut self, end: u64) -> io::Result<Option<u64>> {
         if self.extent.is_empty()
             && let Some(bytes) = next_extent(&self.file, self.extent.end * BLOCK..self.size)?
@@ -67,12 +67,12 @@ impl Blocks {
         })
     }
 
-    /// Takes the next block that has data, and hashes it.
+    /// Advances to the next block that has data, and returns its number and hash.
     pub fn next_hash(&mut self, seed: Seed, buffer: &mut Vec<u8>) -> io::Result<Option<(u64, u128)>> {
-        let block = self.next_before(u64::MAX)?;
-        block
-            .map(|block| Ok((block, seed.hash(self.read(block, 1, buffer)?))))
-            .transpose()
+        let Some(block) = self.next_before(u64::MAX)? else {
+            return Ok(None);
+        };
+        Ok(Some((block, seed.hash(self.read(block, 1, buffer)?))))
     }
 
     /// Returns the bytes in `count` blocks from `first` on.
@@ -100,12 +100,12 @@ impl Blocks {
         Ok(&buffer[..length])
     }
 
-    /// Gives the file its size.
+    /// Sets the file's length to `size`.
     pub fn resize(&self) -> io::Result<()> {
-        match self.file.metadata()?.len() == self.size {
-            true => Ok(()),
-            false => self.file.set_len(self.size),
+        if self.file.metadata()?.len() != self.size {
+            self.file.set_len(self.size)?;
         }
+        Ok(())
     }
 
     /// Writes blocks. In a sparse file, the pages of zeros in a block that has other data become holes.
@@ -129,14 +129,14 @@ impl Blocks {
         self.file.write_all_at(&bytes[written..], offset + written as u64)
     }
 
-    /// Makes a block a hole, or zeros where the filesystem has none.
+    /// Makes a block a hole, or writes zeros if the filesystem has no holes.
     pub fn clear(&self, block: u64) -> io::Result<()> {
         let length = self.length(block, 1);
         self.punch(block * BLOCK, length)
-            .or_else(|_| self.write(block, &ZEROS[..length as usize], false))
+            .or_else(|_| self.file.write_all_at(&ZEROS[..length as usize], block * BLOCK))
     }
 
-    /// Punches a hole that ends at a page or at the end of the file. Skips one that exists, because punching flushes.
+    /// Punches a hole that ends at a page or at the end of the file. An existing hole is skipped, because punching flushes.
     pub fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         match seek(&self.file, SeekFrom::Data(offset)) {
             Ok(data) if data >= offset + length => return Ok(()),

@@ -22,11 +22,11 @@ pub const XFS: u32 = 0x5846_5342;
 pub const BTRFS: u32 = 0x9123_683e;
 pub const TMPFS: u32 = 0x0102_1994;
 
-/// A twentieth of the filesystem stays free above the [`Floor`], but no more than these.
+/// The caps on the reserve above the [`Floor`], which is otherwise a twentieth of the filesystem.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 const MAX_RESERVE_INODES: u64 = 10_000;
 const CHECK_EVERY_BYTES: u64 = 1 << 20;
-/// Writeback starts after this much of a file, and that many such batches may be in flight.
+/// Writeback starts after this much of a file. `MAX_BATCHES` such batches may be in flight.
 const BATCH_BYTES: u64 = 8 << 20;
 const MAX_BATCHES: usize = 8;
 /// Files with fewer changes are left to a sync of the filesystem, which follows after `MAX_DIRTY_BYTES` of them.
@@ -41,7 +41,8 @@ pub fn filesystem(file: impl AsFd) -> u32 {
 /// The free space below which the node evicts pods.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
-    /// The size in bytes of the filesystem to which it applies. A device number would miss the subvolumes of Btrfs.
+    /// The size in bytes of the filesystem to which the floor applies. It identifies the filesystem, because a device number would miss the
+    /// subvolumes of Btrfs.
     pub capacity: u64,
     /// Free bytes.
     pub bytes: u64,
@@ -82,7 +83,7 @@ impl Floor {
     }
 }
 
-/// Checks the reserve during a pass, because others write too and a peer's figures may be false.
+/// Checks the reserve during a pass, because other programs write too and a peer's figures may be false.
 pub struct Meter<'a> {
     dir: &'a File,
     floor: Floor,
@@ -109,11 +110,11 @@ impl<'a> Meter<'a> {
     }
 }
 
-/// Writes back behind a pass. It makes nothing durable.
+/// Starts the writeback of a pass's data as it is written. This makes nothing durable.
 pub struct Flusher<'a> {
-    /// `None` turns it off.
+    /// A directory of the filesystem to sync. `None` disables the flusher.
     dir: Option<&'a File>,
-    /// Files, each with the offset at which its batch ends.
+    /// The files under writeback, each with the offset at which its batch ends.
     batches: VecDeque<(File, u64)>,
     batch_bytes: u64,
     dirty_bytes: u64,
@@ -134,17 +135,17 @@ impl<'a> Flusher<'a> {
     /// Accounts for a write to the current file. Offsets ascend.
     pub fn wrote(&mut self, file: &File, offset: u64, length: u64) -> io::Result<()> {
         self.batch_bytes += length.next_multiple_of(PAGE);
-        match self.batch_bytes >= BATCH_BYTES {
-            true => self.end_batch(file, offset + length),
-            false => Ok(()),
+        if self.batch_bytes >= BATCH_BYTES {
+            self.end_batch(file, offset + length)?;
         }
+        Ok(())
     }
 
     pub fn end_file(&mut self, file: &File) -> io::Result<()> {
         self.end_batch(file, 0)
     }
 
-    /// Waits for the sync in the background. If nobody does, the replica's own sync still reports its failure.
+    /// Waits for the background sync. If nobody waits, the replica's own sync still reports its failure.
     fn await_sync(&mut self) -> io::Result<()> {
         self.syncing
             .take()

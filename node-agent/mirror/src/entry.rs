@@ -21,7 +21,7 @@ pub enum Kind {
     Symlink(Vec<u8>),
     /// Another name for the inode at this earlier path. It has no attributes of its own.
     Link(Vec<u8>),
-    // These never occur in a listing.
+    // The remaining kinds never occur in a listing.
     Socket,
     Device,
     Mount,
@@ -31,16 +31,16 @@ pub enum Kind {
 pub struct Attributes {
     pub owner: (u32, u32),
     pub mode: u32,
-    /// Seconds and nanoseconds.
+    /// The modification time in seconds and nanoseconds.
     pub mtime: (i64, u32),
-    /// 0 unless it is a regular file.
+    /// The size of a regular file; 0 for other kinds.
     pub size: u64,
     pub xattrs: Xattrs,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
-    /// Relative to the root, whose own path is empty.
+    /// The path relative to the root, whose own path is empty.
     pub path: Vec<u8>,
     pub kind: Kind,
     pub attributes: Attributes,
@@ -53,7 +53,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Hashes all that a copy preserves, except the content.
+    /// Hashes everything that a copy preserves, except the content.
     pub fn digest(&self, seed: Seed) -> u128 {
         let mut bytes = Vec::with_capacity(256);
         self.path.put(&mut bytes);
@@ -76,7 +76,7 @@ impl Seed {
         XxHash3_128::oneshot_with_seed(self.0, bytes)
     }
 
-    /// Appends `values` to the sequence of which `digest` is the hash. That of the empty sequence is 0.
+    /// Appends `values` to the sequence whose hash is `digest`. The hash of the empty sequence is 0.
     pub fn extend(self, digest: &mut u128, values: &[u128]) {
         for value in values {
             *digest = self.hash([digest.to_le_bytes(), value.to_le_bytes()].as_flattened());
@@ -98,7 +98,6 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Whether `path` is `dir` or below it.
 pub fn is_within(path: &[u8], dir: &[u8]) -> bool {
     dir.is_empty() || matches!(path.strip_prefix(dir), Some([] | [b'/', ..]))
 }

@@ -102,7 +102,7 @@ pub(crate) trait Context<T>: Sized {
     /// Names the action that failed, and the entry of the tree.
     fn at(self, action: &'static str, path: &[u8]) -> Result<T>;
 
-    /// As [`Self::at`], for a file outside the tree.
+    /// Like [`Self::at`], for a file outside the tree.
     fn on(self, action: &'static str, path: impl AsRef<OsStr>) -> Result<T> {
         self.at(action, path.as_ref().as_bytes())
     }

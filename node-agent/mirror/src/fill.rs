@@ -31,14 +31,14 @@ pub struct Filler<'a> {
 }
 
 impl<'a> Filler<'a> {
-    pub fn new(work: &'a Workspace, plan: &Plan, writes_back: bool, control: &'a Control) -> Result<Self> {
+    pub fn new(work: &'a Workspace, plan: &Plan, flusher: Flusher<'a>, control: &'a Control) -> Result<Self> {
         Ok(Self {
             work,
             control,
             plan: work.reader(PLAN)?,
             journal: work.writer(JOURNAL)?,
             meter: Meter::new(&work.stage, control.floor),
-            flusher: Flusher::new(writes_back.then_some(&work.stage)),
+            flusher,
             summary: Summary {
                 total_bytes: plan.total_bytes,
                 changed_entries: plan.removed_entries,
@@ -49,7 +49,7 @@ impl<'a> Filler<'a> {
         })
     }
 
-    /// Calls `supply` for each regular file of the plan. Also returns the space that applying the journal needs.
+    /// Carries out the plan, and calls `supply` for each regular file. Returns the summary, and the space that applying the journal needs.
     pub fn run(
         mut self,
         supply: &mut dyn FnMut(&mut Patch<'_, '_>) -> Result<Content>,
@@ -71,7 +71,7 @@ impl<'a> Filler<'a> {
                 };
                 self.meter.spend(u64::from(step.is_new) * PAGE)?;
                 if is_file {
-                    // A staged file stays, because the plan has its hashes.
+                    // A file in the stage is not recreated, because the plan has its hashes.
                     let file = match step.is_new && !work.is_atomic {
                         true => node.create_file()?,
                         false => node.open(OFlags::WRONLY | OFlags::CREATE)?,
@@ -124,7 +124,7 @@ pub struct Patch<'a, 'b> {
 impl<'a, 'b> Patch<'a, 'b> {
     fn new(filler: &'a mut Filler<'b>, step: &'a Step, file: Blocks) -> Result<Self> {
         let mut hashes = None;
-        // A small file mostly gets its size from its one write, and otherwise at the end.
+        // Only a large file is resized now. A small one mostly gets its size from its one write, and otherwise at the end.
         if file.size > SMALL_FILE_BLOCKS * BLOCK {
             file.resize().at("resize", &step.entry.path)?;
             hashes = Some(filler.work.writer(SCRATCH)?);
@@ -151,14 +151,8 @@ impl<'a, 'b> Patch<'a, 'b> {
                 if !self.replace(block, 1)? {
                     return Err(Error::Malformed);
                 }
-                self.log(
-                    record,
-                    if block * BLOCK < self.step.allocated {
-                        0
-                    } else {
-                        PAGE
-                    },
-                )?;
+                let grows = block * BLOCK >= self.step.allocated;
+                self.log(record, u64::from(grows) * PAGE)?;
                 self.file.clear(block).at("write", &entry.path)
             }
             Record::Data(first, _)
@@ -195,7 +189,7 @@ impl<'a, 'b> Patch<'a, 'b> {
         Ok(())
     }
 
-    /// Keeps the blocks before `first`, and forgets the next `count`. Returns whether any of those had data.
+    /// Keeps the blocks before `first`, and forgets the next `count`. Returns whether any forgotten block had data.
     fn replace(&mut self, first: u64, count: u64) -> Result<bool> {
         if first < self.next {
             return Err(Error::Malformed);
@@ -216,24 +210,15 @@ impl<'a, 'b> Patch<'a, 'b> {
         Ok(())
     }
 
-    fn add(
-        &mut self,
-        BlockHash {
-            block,
-            hash,
-            is_staged,
-        }: BlockHash,
-    ) -> Result<()> {
-        self.filler
-            .work
-            .seed
-            .extend(&mut self.digest, &[block.into(), hash]);
+    fn add(&mut self, added: BlockHash) -> Result<()> {
+        let (block, seed) = (added.block, self.filler.work.seed);
+        seed.extend(&mut self.digest, &[block.into(), added.hash]);
         self.blocks += 1;
         let done = self.step.entry.bytes.min(self.blocks * BLOCK);
         self.filler
             .control
             .set_bytes(self.filler.done_bytes.saturating_add(done));
-        if is_staged {
+        if added.is_staged {
             self.is_changed = true;
             let length = self.file.length(block, 1);
             let grows = block * BLOCK + length > self.step.allocated;
@@ -243,13 +228,13 @@ impl<'a, 'b> Patch<'a, 'b> {
             )?;
         }
         let record = Record::Hash(BlockHash {
-            block,
-            hash,
             is_staged: false,
+            ..added
         });
-        self.hashes
-            .as_mut()
-            .map_or(Ok(()), |hashes| hashes.write(&record))
+        if let Some(hashes) = &mut self.hashes {
+            hashes.write(&record)?;
+        }
+        Ok(())
     }
 
     /// Journals a change to a file that the tree has.

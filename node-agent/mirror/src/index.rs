@@ -1,4 +1,4 @@
-//! The index is a cache that saves reading the replica. It is never synced, and a row counts only while its inode is untouched.
+//! The index, a cache that saves reading the replica. It is never synced, and a row counts only while its inode is untouched.
 
 use std::{
     fs::{self, Metadata},
@@ -18,10 +18,10 @@ use crate::{
 };
 
 const MAX_TICK: Duration = Duration::from_secs(2);
-/// Further large files have to be read again when they change.
+/// The most large files whose block hashes are kept. Further ones are read again when they change.
 const MAX_HASH_FILES: usize = 2_000_000;
 
-/// Looks up ascending paths. Damage ends the index.
+/// Looks up the rows of ascending paths. A damaged record counts as the end of the index.
 pub struct Index(Option<Reader>);
 
 impl Index {
@@ -95,8 +95,10 @@ pub fn verify(work: &Workspace, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>
             },
         )?;
     }
-    walk.next()?
-        .map_or(Ok(()), |extra| Err(Error::Mismatch(shown(&extra.path))))
+    match walk.next()? {
+        Some(extra) => Err(Error::Mismatch(shown(&extra.path))),
+        None => Ok(()),
+    }
 }
 
 /// Verifies the tree and indexes it. A file that the journal lacks had a valid row when the pass was planned.

@@ -5,7 +5,11 @@
 //! ```
 //!
 //! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `docs/internals/mirror.md` has the formats, and the argument that no
-//! change is missed.
+//! change is missed. The crate's terms:
+//! - A *pass* is one update of a *replica*, the copy. It is *live* if the source may change meanwhile, and otherwise *still*.
+//! - A *label* is the caller's name for the exact and durable result of a still pass.
+//! - A *stamp* is a hash of an inode's identity, size and times, which changes with any write.
+//! - The *stage* holds the changes of an atomic pass until they are committed, and the *ballast* reserves the space to apply them.
 
 mod apply;
 mod blocks;
@@ -40,9 +44,9 @@ pub use self::{
 /// The caller's promise about the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
-    /// It may change. The copy is not consistent, and only shortens the next pass.
+    /// The source may change. The copy is not consistent, and only shortens the next pass.
     Live,
-    /// It does not change. The copy is exact, or the pass fails with [`Error::Changed`].
+    /// The source does not change. The copy is exact, or the pass fails with [`Error::Changed`].
     Still,
 }
 
@@ -64,7 +68,7 @@ impl Control {
         }
     }
 
-    /// Fails this pass and all later ones. It does not interrupt a stream that blocks, or an update that is committed.
+    /// Fails the current pass and all later ones. A blocked stream, or an update that is committed, is not interrupted.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);
     }
@@ -79,7 +83,7 @@ impl Control {
         self.total_bytes.load(Relaxed)
     }
 
-    /// Sets the progress of work that is no pass, such as a restore.
+    /// Sets the progress of work other than a pass, such as a restore.
     pub fn set_progress(&self, bytes: u64, total_bytes: u64) {
         self.total_bytes.store(total_bytes, Relaxed);
         self.set_bytes(bytes);
@@ -96,10 +100,10 @@ impl Control {
 
     fn check(&self) -> Result<(), Error> {
         crash_point();
-        match self.is_cancelled.load(Relaxed) {
-            true => Err(Error::Cancelled),
-            false => Ok(()),
+        if self.is_cancelled.load(Relaxed) {
+            return Err(Error::Cancelled);
         }
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
-//! One end of the stream. The ends speak in turns, so no size of buffer can deadlock them. The sender's turns are short, so it soon
-//! learns of the receiver's progress or failure.
+//! One end of the stream. The ends write in turns, so no buffer size can deadlock them. The sender's turns are short, so it soon learns of
+//! the receiver's progress or failure.
 
 use std::{
     error::Error as _,
@@ -15,13 +15,20 @@ use crate::{
 
 const TURN_TIME: Duration = Duration::from_secs(1);
 const TURN_BYTES: u64 = if cfg!(test) { 256 << 10 } else { 64 << 20 };
-/// The receiver's turn ends after this much, because the sender keeps it in memory.
+/// The bytes after which the receiver's turn ends, because the sender keeps them in memory.
 pub const BATCH_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 1 << 20 };
-/// More than any one record with its payload.
+/// An upper bound on the size of one record with its payload.
 pub const SLACK_BYTES: u64 = 2 << 20;
 /// The most pages of its previous listing that a receiver offers.
 pub const MAX_KNOWN_PAGES: usize = 200_000;
 const MAX_MESSAGE_CHARS: usize = 1000;
+
+/// The role of an end. The sender has the first turn.
+#[derive(PartialEq)]
+pub enum End {
+    Sender,
+    Receiver,
+}
 
 pub struct Link<'a> {
     pub input: Reader<&'a mut dyn Read>,
@@ -32,18 +39,13 @@ pub struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    pub fn new(
-        input: &'a mut dyn Read,
-        output: &'a mut dyn Write,
-        speaks_first: bool,
-        control: &'a Control,
-    ) -> Self {
+    pub fn new(input: &'a mut dyn Read, output: &'a mut dyn Write, end: End, control: &'a Control) -> Self {
         control.start(0);
         Self {
             input: Reader::new(input),
             output: Writer::new(output),
             control,
-            turn: speaks_first.then(|| (Instant::now(), 0)),
+            turn: (end == End::Sender).then(|| (Instant::now(), 0)),
         }
     }
 
@@ -82,7 +84,7 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Writes a record of the sender, and lets the receiver speak if that is due.
+    /// Writes a record of the sender, and gives the receiver a turn if one is due.
     pub fn send(&mut self, record: &Record, payload: &[u8]) -> Result<()> {
         self.control.check()?;
         self.output.write_with(record, payload)?;
@@ -106,10 +108,10 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Tells the peer of an error as soon as it listens, and returns the error for the caller.
+    /// Tells the peer of an error as soon as the peer listens, and returns the error for the caller.
     pub fn fail(&mut self, error: Error) -> Error {
         match error {
-            // Callers cancel by breaking the streams too.
+            // A broken stream may be a cancellation, because callers cancel by breaking the streams too.
             Error::Stream(_) => return self.control.check().err().unwrap_or(error),
             Error::Peer { .. } => return error,
             Error::Cancelled | Error::Malformed => {}

@@ -12,7 +12,7 @@ use crate::{
     xattr,
 };
 
-/// The limit of ext4, which an update must not meet after it is committed.
+/// The most hard links to an inode. This is the limit of ext4, which an update must not hit after it is committed.
 const MAX_LINKS: u32 = 65_000;
 const LINK_BYTES: usize = 40;
 
@@ -23,7 +23,7 @@ pub struct Listing {
     offset: usize,
     /// The previous path, and whether it is a directory.
     previous: Option<(Vec<u8>, bool)>,
-    /// By the hash of a path, the number of links that may still refer to it.
+    /// The number of links that may still refer to a path, by the path's hash.
     links: BTreeMap<u128, u32>,
     share: Share,
 }
@@ -81,7 +81,7 @@ impl Listing {
             && is_within(if *is_dir { previous } else { split(previous).0 }, parent)
     }
 
-    /// Returns false for a link that no earlier entry has announced.
+    /// Counts the names of the entry's inode. Returns false for a link that no earlier entry has announced.
     fn count_links(&mut self, entry: &Entry) -> bool {
         let (first, left) = match &entry.kind {
             Kind::Link(first) => (first, self.links.remove(&self.seed.hash(first))),
@@ -95,22 +95,16 @@ impl Listing {
     }
 }
 
-fn has_valid_attributes(
-    Entry {
-        kind,
-        attributes,
-        bytes,
-        ..
-    }: &Entry,
-) -> bool {
-    let suits_kind = match kind {
+fn has_valid_attributes(entry: &Entry) -> bool {
+    let attributes = &entry.attributes;
+    let suits_kind = match entry.kind {
         Kind::Socket | Kind::Device | Kind::Mount => false,
         Kind::Link(_) => *attributes == Default::default(),
         Kind::File => i64::try_from(attributes.size).is_ok(),
         _ => attributes.size == 0,
     };
     suits_kind
-        && *bytes <= attributes.size
+        && entry.bytes <= attributes.size
         && attributes.owner.0.max(attributes.owner.1) < u32::MAX
         && attributes.mode <= 0o7777
         && attributes.mtime.1 < 1_000_000_000

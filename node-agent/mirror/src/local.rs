@@ -8,22 +8,23 @@ use skiff_sys::range::{reflink, write_back};
 use crate::{
     Control, Error, Pass, Replica, Summary, apply,
     blocks::{BLOCK, next_extent},
-    disk::{self, BTRFS, Meter, XFS},
+    disk::{self, BTRFS, Flusher, Meter, XFS},
     entry::Kind,
     error::{Context as _, Result},
     fill::{Filler, Patch},
-    index, plan,
+    index,
+    plan::{self, Reflinks},
     record::{BlockHash, Content, Reader, Record},
     source::{Source, Target, WINDOW},
-    workspace::{LISTING, PLAN, SCRATCH, Workspace},
+    workspace::{LISTING, PLAN, SCRATCH, Update, Workspace},
 };
 
 impl Replica {
-    /// Updates the tree in place from `source`, with reflinks where the filesystem has them. It syncs nothing but the removal of the
-    /// label. A live pass just before a still one takes that and most other work out of the pause.
+    /// Updates the tree in place from `source`, with reflinks where the filesystem has them. Syncs nothing but the removal of the label. A
+    /// live pass just before a still one takes that sync and most other work out of the pause.
     pub fn copy_from(&mut self, source: &Path, pass: Pass, control: &Control) -> Result<Summary, Error> {
         control.start(0);
-        let summary = self.pass(false, |replica, work| {
+        let summary = self.pass(Update::InPlace, |replica, work| {
             let mut source = Source::open(source, work.seed, pass, control)?;
             let (mut listing, mut meter) = (work.writer(LISTING)?, Meter::new(&work.stage, control.floor));
             let (digest, listed) = source.list(&mut |page| {
@@ -31,27 +32,23 @@ impl Replica {
                 listing.write(&Record::Page(page))
             })?;
             listing.finish()?;
-            let can_clone = can_clone(&source, work)?;
-            let plan = plan::make(work, digest, can_clone, control)?;
+            let reflinks = reflinks(&source, work)?;
+            let plan = plan::make(work, digest, reflinks, control)?;
             replica.is_synced = !plan.has_work && (replica.is_synced || replica.label().is_some());
-            replica.save(None, false)?;
+            replica.save(None)?;
             let mut hashes = work.reader(PLAN)?;
-            let (summary, _) = Filler::new(work, &plan, pass == Pass::Live, control)?.run(&mut |patch| {
+            let flusher = Flusher::new((pass == Pass::Live).then_some(&work.stage));
+            let (summary, _) = Filler::new(work, &plan, flusher, control)?.run(&mut |patch| {
                 while hashes.step()?.is_some_and(|step| step.entry.kind != Kind::File) {}
                 let entry = &patch.step.entry;
-                if can_clone
-                    && plan::is_worth_cloning(entry)
+                if reflinks.are_used_for(entry)
                     && let Some(content) = clone(&source, patch, pass, control)?
                 {
                     return Ok(content);
                 }
                 if patch.step.is_unhashed {
-                    patch
-                        .file
-                        .file
-                        .set_len(0)
-                        .and_then(|()| patch.file.resize())
-                        .at("resize", &entry.path)?;
+                    patch.file.file.set_len(0).at("resize", &entry.path)?;
+                    patch.file.resize().at("resize", &entry.path)?;
                     patch.overwritten(0)?;
                 }
                 source.diff(&entry.path, entry.attributes.size, &mut (&mut hashes, patch))
@@ -89,18 +86,22 @@ impl Target for (&mut Reader, &mut Patch<'_, '_>) {
     }
 }
 
-/// Whether both trees are on one filesystem that has reflinks.
-fn can_clone(source: &Source<'_>, work: &Workspace) -> Result<bool> {
+/// Tests whether both trees are on one filesystem that has reflinks.
+fn reflinks(source: &Source<'_>, work: &Workspace) -> Result<Reflinks> {
     let [from, to] = [&source.tree, &work.tree].map(|tree| fstat(&tree.root).map(|stat| stat.st_dev));
     if from != to || ![XFS, BTRFS].contains(&disk::filesystem(&work.stage)) {
-        return Ok(false);
+        return Ok(Reflinks::Unavailable);
     }
     let path = work.path(SCRATCH);
     let to = File::create(&path).on("create", &path)?;
-    Ok(reflink(File::open(&path).on("open", &path)?.as_fd(), to.as_fd(), 0, 0).is_ok())
+    match reflink(File::open(&path).on("open", &path)?.as_fd(), to.as_fd(), 0, 0) {
+        Ok(_) => Ok(Reflinks::Available),
+        Err(_) => Ok(Reflinks::Unavailable),
+    }
 }
 
-/// Clones a file, window by window. `None`: it cannot be cloned, as with `chattr +C` on Btrfs, and the copy is untouched.
+/// Clones a file, window by window. Returns `None` and leaves the copy untouched if the file cannot be cloned, as with `chattr +C` on
+/// Btrfs.
 fn clone(
     source: &Source<'_>,
     patch: &mut Patch<'_, '_>,

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::{Error, error::Result};
 
-/// Enough for one pass over the largest tree.
+/// The budget in units, which is enough for one pass over the largest tree.
 const MAX_UNITS: usize = 144;
-/// Only whole units count, so one tenant's huge tree does not fail the passes over ordinary ones.
+/// The size of a unit. Only whole units count, so one tenant's huge tree does not fail the passes over ordinary ones.
 const UNIT_BYTES: usize = 1 << 20;
 static UNITS: AtomicUsize = AtomicUsize::new(0);
 
-/// A share of the budget, until it is dropped.
+/// A share of the budget, which is returned when it is dropped.
 #[derive(Default)]
 pub struct Share(usize);
 

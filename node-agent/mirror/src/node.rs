@@ -1,4 +1,4 @@
-//! Operations on one name in an open directory. Those that write rely on nobody else changing a replica.
+//! Operations on one name in an open directory. The writing ones rely on nobody else changing a replica.
 
 use std::{
     ffi::OsString,
@@ -28,14 +28,14 @@ const NOFOLLOW: AtFlags = AtFlags::SYMLINK_NOFOLLOW;
 pub struct Node<'a> {
     pub dir: BorrowedFd<'a>,
     pub name: &'a [u8],
-    /// For messages.
+    /// The whole path, for messages.
     pub path: &'a [u8],
 }
 
 /// Describes a name in a directory, or `fd` itself if the name is empty.
 pub fn stat(fd: BorrowedFd<'_>, name: &[u8]) -> Result<Statx, Errno> {
     let flags = NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::NO_AUTOMOUNT;
-    // Since Linux 6.8 this gives a mount ID that is never reused.
+    // Since Linux 6.8, this flag gives a mount ID that is never reused.
     let unique_mount = StatxFlags::from_bits_retain(0x4000);
     fs::statx(
         fd,
@@ -66,7 +66,7 @@ pub fn attributes(stat: &Statx) -> Attributes {
 }
 
 impl Node<'_> {
-    /// Returns a path for the calls that take no directory.
+    /// Returns a path through the open directory, for the calls that take no directory descriptor.
     pub fn pinned(self) -> PathBuf {
         let dir = format!("/proc/self/fd/{}/", self.dir.as_raw_fd());
         OsString::from_vec([dir.as_bytes(), self.name].concat()).into()
@@ -105,7 +105,7 @@ impl Node<'_> {
         self.replace(|| fs::openat(self.dir, self.name, flags, Mode::RUSR | Mode::WUSR).map(File::from))
     }
 
-    /// As [`Self::create_file`], for the other kinds.
+    /// Like [`Self::create_file`], for the other kinds.
     pub fn create(self, kind: &Kind) -> Result<()> {
         let make = |kind| fs::mknodat(self.dir, self.name, kind, Mode::RUSR | Mode::WUSR, 0);
         self.replace(|| match kind {
@@ -118,7 +118,7 @@ impl Node<'_> {
         })
     }
 
-    /// Makes this a name of `first`'s inode.
+    /// Makes this name a hard link to the inode of `first`.
     pub fn link_to(self, first: Node<'_>) -> Result<()> {
         if self.stat()?.map(|stat| stat.stx_ino) == Some(first.existing()?.stx_ino) {
             return Ok(());
@@ -179,7 +179,7 @@ impl Node<'_> {
             };
             fs::utimensat(dir, name, &times, NOFOLLOW).at("set the time of", path)?;
         }
-        // Filesystems round times and drop bits without an error.
+        // The attributes are read back, because filesystems round times and drop bits without an error.
         let mut stored = attributes(&self.existing()?);
         if !wanted.xattrs.is_empty() {
             stored.xattrs = xattr::read(&self.pinned(), false).at("inspect", path)?;

@@ -1,4 +1,4 @@
-//! Compares the listing with the replica, and writes down the work. It does not change the tree.
+//! Compares the listing with the replica, and writes the plan. Planning does not change the tree.
 //!
 //! Every directory and hard link is a step, because work on other entries can affect it.
 
@@ -22,7 +22,7 @@ pub const ENTRY_BYTES: u64 = 512;
 
 #[derive(Default)]
 pub struct Plan {
-    /// The tree or its index is out of date. If not, planning has verified the tree.
+    /// Whether the tree or its index is out of date. If not, planning has verified the tree.
     pub has_work: bool,
     pub total_bytes: u64,
     /// The size of the files that need no comparison.
@@ -33,12 +33,12 @@ pub struct Plan {
 struct Planner<'a> {
     work: &'a Workspace,
     control: &'a Control,
-    can_clone: bool,
+    reflinks: Reflinks,
     overwrites_in_place: bool,
     walk: Walk<'a>,
     index: Index,
     out: Writer,
-    /// The latest path that is removed or replaced with all below it.
+    /// The latest path that is removed or replaced, with everything below it.
     doomed: Option<Vec<u8>>,
     needed_bytes: i128,
     needed_inodes: i128,
@@ -47,11 +47,11 @@ struct Planner<'a> {
 }
 
 /// Plans a pass and checks that it fits the disk. `digest` is the source's digest of the listing.
-pub fn make(work: &Workspace, digest: u128, can_clone: bool, control: &Control) -> Result<Plan> {
+pub fn make(work: &Workspace, digest: u128, reflinks: Reflinks, control: &Control) -> Result<Plan> {
     let mut planner = Planner {
         work,
         control,
-        can_clone,
+        reflinks,
         overwrites_in_place: [EXT4, XFS, TMPFS].contains(&disk::filesystem(&work.stage)),
         walk: work.tree.walk(),
         index: Index::open(work),
@@ -99,9 +99,18 @@ pub fn make(work: &Workspace, digest: u128, can_clone: bool, control: &Control) 
     Ok(planner.plan)
 }
 
-/// Whether a file is large enough for a reflink to pay.
-pub fn is_worth_cloning(entry: &Entry) -> bool {
-    entry.bytes > SMALL_FILE_BLOCKS * BLOCK
+/// Whether files can be cloned from the source.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Reflinks {
+    Available,
+    Unavailable,
+}
+
+impl Reflinks {
+    /// Whether a file is to be cloned. A reflink pays only for a large file.
+    pub fn are_used_for(self, entry: &Entry) -> bool {
+        self == Self::Available && entry.bytes > SMALL_FILE_BLOCKS * BLOCK
+    }
 }
 
 impl Planner<'_> {
@@ -114,7 +123,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Accounts for an entry that goes. Returns false if it goes with its parent.
+    /// Accounts for an entry that is to be removed. Returns false if it is removed with its parent.
     fn doom(&mut self, old: &Entry) -> Result<bool> {
         if old.kind == Kind::Mount {
             return Err(Error::unsupported(
@@ -163,7 +172,7 @@ impl Planner<'_> {
         let stored = content
             .filter(|_| is_file)
             .and_then(|content| Reader::open(self.work.hashes(content.digest)).ok());
-        let is_cloned = self.can_clone && is_worth_cloning(&entry);
+        let is_cloned = self.reflinks.are_used_for(&entry);
         let dense = old
             .as_ref()
             .filter(|old| self.overwrites_in_place && !old.is_sparse());
@@ -195,7 +204,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Writes the hashes of the blocks that a file has, with those that an interrupted pass has staged on top. Returns the staged bytes.
+    /// Writes the hashes of a file's present blocks, overlaid with the blocks that an interrupted pass has staged. Returns the staged
+    /// bytes.
     fn write_hashes(
         &mut self,
         entry: &Entry,
@@ -229,7 +239,7 @@ impl Planner<'_> {
             (None, Some(stored)) if !is_staged => stored.hash_before(u64::MAX),
             _ => Ok(None),
         };
-        // Of equal blocks, `min_by_key` picks the first.
+        // The staged block wins over the stored one of the same number, because `min_by_key` picks the first.
         let (mut heads, mut staged_bytes) = ([next(true)?, next(false)?], 0);
         while let Some(hash) = heads.into_iter().flatten().min_by_key(|hash| hash.block)
             && hash.block < size.div_ceil(BLOCK)

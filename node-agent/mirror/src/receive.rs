@@ -4,15 +4,15 @@ use std::io::{Read, Write};
 
 use crate::{
     Control, Error, Replica, Summary, apply,
-    disk::Meter,
+    disk::{Flusher, Meter},
     entry::Kind,
     error::Result,
     fill::Filler,
     index,
-    link::{BATCH_BYTES, Link, MAX_KNOWN_PAGES},
+    link::{BATCH_BYTES, End, Link, MAX_KNOWN_PAGES},
     plan,
     record::{Reader, Record, VERSION},
-    workspace::{LISTING, PLAN, SCRATCH, Workspace},
+    workspace::{LISTING, PLAN, SCRATCH, Update, Workspace},
 };
 
 impl Replica {
@@ -27,8 +27,10 @@ impl Replica {
         label: Option<&str>,
         control: &Control,
     ) -> Result<Summary, Error> {
-        let mut link = Link::new(&mut input, &mut output, false, control);
-        let result = self.pass(true, |replica, work| replica.update(work, &mut link, label));
+        let mut link = Link::new(&mut input, &mut output, End::Receiver, control);
+        let result = self.pass(Update::Atomic, |replica, work| {
+            replica.update(work, &mut link, label)
+        });
         let (digest, summary) = result.map_err(|error| link.fail(error))?;
         link.output.write(&Record::Tree(digest))?;
         link.output
@@ -52,9 +54,10 @@ impl Replica {
             _ => return Err(Error::Malformed),
         };
         let digest = receive_listing(work, link)?;
-        let plan = plan::make(work, digest, false, control)?;
+        let plan = plan::make(work, digest, plan::Reflinks::Unavailable, control)?;
         let mut requests = work.reader(PLAN)?;
-        let (summary, growth) = Filler::new(work, &plan, true, control)?.run(&mut |patch| loop {
+        let flusher = Flusher::new(Some(&work.stage));
+        let (summary, growth) = Filler::new(work, &plan, flusher, control)?.run(&mut |patch| loop {
             match next_reply(link, &mut requests)? {
                 Record::Content(content) => return Ok(content),
                 record => patch.change(&record, link.input.payload())?,
@@ -64,7 +67,7 @@ impl Replica {
             apply::finish_tree(work, control)?;
             index::rebuild(work, control)?;
         }
-        // With this, the sender vouches that the source was still.
+        // With `End`, the sender confirms that the source was still.
         let Record::End = next_reply(link, &mut requests)? else {
             return Err(Error::Malformed);
         };
@@ -76,7 +79,7 @@ impl Replica {
                 self.sync()?;
             }
             control.check()?;
-            self.save(label, false)?;
+            self.save(label)?;
         }
         Ok((digest, summary))
     }
@@ -98,7 +101,10 @@ fn receive_listing(work: &Workspace, link: &mut Link<'_>) -> Result<u128> {
         let page = match link.receive()? {
             Record::Page(page) => page,
             Record::Known(known) => stored.find(|(hash, _)| *hash == known).ok_or(Error::Malformed)?.1,
-            Record::Tree(digest) => return listing.finish_as(work.path(LISTING)).map(|()| digest),
+            Record::Tree(digest) => {
+                listing.finish_as(work.path(LISTING))?;
+                return Ok(digest);
+            }
             _ => return Err(Error::Malformed),
         };
         let position = listing.position;
@@ -116,7 +122,7 @@ fn stored_pages(work: &Workspace) -> impl Iterator<Item = (u128, Vec<u8>)> {
     })
 }
 
-/// Reads the sender's next record. Whenever it asks for more requests, they come from the plan.
+/// Reads the sender's next record. Meanwhile, answers each `More` with requests from the plan.
 fn next_reply(link: &mut Link<'_>, plan: &mut Reader) -> Result<Record> {
     loop {
         match link.receive()? {

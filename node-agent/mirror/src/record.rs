@@ -12,7 +12,7 @@ use crate::{
     error::{Context as _, Result},
 };
 
-/// The format of both the stream and the files.
+/// The format version of both the stream and the files.
 pub const VERSION: u64 = 1;
 const MAX_RECORD_BYTES: usize = 1 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -23,7 +23,7 @@ pub enum Record {
     Hello(u64, bool),
     /// A message, and whether the error is permanent.
     Failed(Vec<u8>, bool),
-    /// Lets the other end speak. It has the progress in bytes.
+    /// Gives the turn to the other end, with the progress in bytes.
     Turn(u64),
     /// Ends a sequence or a file.
     End,
@@ -64,14 +64,14 @@ pub enum Record {
 pub struct BlockHash {
     pub block: u64,
     pub hash: u128,
-    /// An interrupted pass left the block in the staged file.
+    /// Whether an interrupted pass left the block in the staged file.
     pub is_staged: bool,
 }
 
 /// Identifies the content of a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Content {
-    /// A source with this stamp has this content; 0 if there is no such proof.
+    /// The stamp of a source file that provably has this content; 0 if there is no such proof.
     pub source: u128,
     /// The hash of all block numbers and block hashes; 0 for a clone.
     pub digest: u128,
@@ -82,7 +82,7 @@ pub struct Content {
 pub struct Row {
     pub path: Vec<u8>,
     pub stamp: u128,
-    /// [`Entry::digest`].
+    /// The entry's [`Entry::digest`].
     pub entry: u128,
     pub content: Content,
 }
@@ -91,13 +91,13 @@ pub struct Row {
 #[derive(Clone, Debug)]
 pub struct Step {
     pub entry: Entry,
-    /// It needs a new inode, which replaces whatever has the path.
+    /// Whether the entry needs a new inode, which replaces whatever has the path.
     pub is_new: bool,
-    /// It is new or has other attributes.
+    /// Whether the entry is new or has other attributes.
     pub differs: bool,
-    /// The hashes were left out, because it is to be cloned.
+    /// Whether the hashes were left out, because the file is to be cloned.
     pub is_unhashed: bool,
-    /// Writes below this offset need no space.
+    /// The offset below which writes need no space.
     pub allocated: u64,
 }
 
@@ -323,7 +323,7 @@ pub struct Writer<W: Write = File> {
 
 impl Writer {
     pub fn create(path: PathBuf) -> Result<Self> {
-        // ext4 flushes a file that was truncated when it is closed.
+        // An old file is removed and not truncated, because ext4 flushes a truncated file when it is closed.
         let _ = fs::remove_file(&path);
         let file = File::create(&path).on("create", &path)?;
         Ok(Self {
@@ -341,7 +341,7 @@ impl Writer {
     pub fn finish_as(self, to: PathBuf) -> Result<()> {
         let from = self.path.clone().unwrap_or_default();
         self.finish()?;
-        // ext4 also flushes a file that replaces another.
+        // The target is removed first, because ext4 flushes a file that replaces another.
         let _ = fs::remove_file(&to);
         crate::crash_point();
         fs::rename(from, &to).on("replace", &to)

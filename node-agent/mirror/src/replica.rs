@@ -23,7 +23,9 @@ use crate::{
     error::{Context as _, Result},
     index,
     record::VERSION,
-    workspace::{BALLAST, DATA, INDEX, JOURNAL, LISTING, MIRROR, PLAN, SCRATCH, STAGE, Workspace, make_dir},
+    workspace::{
+        BALLAST, DATA, INDEX, JOURNAL, LISTING, MIRROR, PLAN, SCRATCH, STAGE, Update, Workspace, make_dir,
+    },
 };
 
 const STATE: &str = "mirror/state.json";
@@ -36,7 +38,7 @@ struct State {
     version: u64,
     seed: u64,
     label: Option<String>,
-    /// The label describes the tree only after the journal is redone.
+    /// Whether an update is committed but not applied. The label then describes the tree only after the journal is redone.
     is_committed: bool,
 }
 
@@ -59,14 +61,14 @@ impl State {
 /// label.
 pub struct Replica {
     dir: PathBuf,
-    /// Opened before any write, so that a sync through it reports every failed writeback.
+    /// The locked directory. It is opened before any write, so that a sync through it reports every failed writeback.
     lock: File,
     state: State,
-    /// The latest pass was a still [`Self::copy_from`] that succeeded.
+    /// Whether the latest pass was a still [`Self::copy_from`] that succeeded.
     pub(crate) can_seal: bool,
-    /// That pass has left the check of the tree and the index to [`Self::seal`], which runs after the pause.
+    /// Whether the latest pass has left the check of the tree and the index to [`Self::seal`], which runs after the pause.
     pub(crate) needs_index: bool,
-    /// Nothing was written since the tree had a label.
+    /// Whether nothing was written since the tree had a label.
     pub(crate) is_synced: bool,
 }
 
@@ -111,7 +113,7 @@ impl Replica {
             return Err(Error::NotStill);
         }
         if self.needs_index {
-            let work = Workspace::open(&self.dir, Seed(self.state.seed), false)?;
+            let work = Workspace::open(&self.dir, Seed(self.state.seed), Update::InPlace)?;
             let indexed = index::rebuild(&work, &Control::default());
             clean(&work, indexed.as_ref().err())?;
             indexed.and_then(|()| work.remove(&[LISTING]))?;
@@ -119,7 +121,7 @@ impl Replica {
         if !self.is_synced {
             self.sync()?;
         }
-        self.save(Some(label), false)
+        self.save(Some(label))
     }
 
     /// Removes the tree, unless it has a label.
@@ -137,35 +139,33 @@ impl Replica {
             ..State::default()
         });
         if self.state.version != VERSION || !has_data(&self.dir)? {
-            self.save(None, false)?;
+            self.save(None)?;
         }
         if self.state.is_committed {
             self.lock.sync_all().on("sync", &self.dir)?;
-            let work = Workspace::open(&self.dir, Seed(self.state.seed), true)?;
-            // The blocks may have been on disk over a reboot, so this indexes nothing.
+            let work = Workspace::open(&self.dir, Seed(self.state.seed), Update::Atomic)?;
+            // The tree is verified but not indexed, because the blocks may have been on disk over a reboot.
             self.redo(&work, || index::verify(&work, &mut |_, _| Ok(())))?;
             clean(&work, None)?;
         }
         Ok(())
     }
 
-    /// Runs one pass, which is atomic if there is a label to keep.
+    /// Runs one pass. Without a label to keep, the update is in place whatever is `wanted`.
     pub(crate) fn pass<T>(
         &mut self,
-        keeps_label: bool,
+        wanted: Update,
         run: impl FnOnce(&mut Self, &Workspace) -> Result<T>,
     ) -> Result<T> {
         (self.can_seal, self.needs_index) = (false, false);
         self.recover()?;
-        let work = Workspace::open(
-            &self.dir,
-            Seed(self.state.seed),
-            keeps_label && self.label().is_some(),
-        )?;
+        let update = self.label().map_or(Update::InPlace, |_| wanted);
+        let work = Workspace::open(&self.dir, Seed(self.state.seed), update)?;
         work.remove(&[BALLAST])?;
         index::await_tick(&work)?;
         let result = run(self, &work);
-        // A write of the state that failed may still have taken effect. If this fails, the next pass or open repeats it.
+        // A failed write of the state may still have taken effect, so the state is recovered. If that fails, the next pass or open repeats
+        // it.
         let is_settled = result.is_ok() || (work.remove(&[SCRATCH]).is_ok() && self.recover().is_ok());
         if is_settled && !self.needs_index {
             let _ = clean(&work, result.as_ref().err());
@@ -173,7 +173,7 @@ impl Replica {
         result
     }
 
-    /// Commits and applies the staged update, for which it first sets `growth` bytes aside.
+    /// Commits and applies the staged update. First reserves `growth` bytes for it.
     pub(crate) fn commit(
         &mut self,
         work: &Workspace,
@@ -194,7 +194,10 @@ impl Replica {
         }
         self.sync()?;
         control.check()?;
-        self.save(label, true)?;
+        self.write_state(State {
+            is_committed: true,
+            ..self.state_with(label)
+        })?;
         self.redo(work, || index::rebuild(work, &Control::default()))
     }
 
@@ -202,11 +205,11 @@ impl Replica {
         let applied = apply::redo(work).and_then(|()| verify());
         if let Err(Error::Mismatch(_) | Error::Malformed) = applied {
             // The tree or the journal is damaged. No repetition helps, but the next pass repairs an unlabelled replica.
-            self.save(None, false)?;
+            self.save(None)?;
         }
         applied?;
         self.sync()?;
-        self.save(self.state.label.clone().as_deref(), false)
+        self.save(self.state.label.clone().as_deref())
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
@@ -219,13 +222,21 @@ impl Replica {
         synced.on("sync", &self.dir)
     }
 
-    pub(crate) fn save(&mut self, label: Option<&str>, is_committed: bool) -> Result<()> {
-        let state = State {
+    /// Durably sets or removes the label, with no update pending.
+    pub(crate) fn save(&mut self, label: Option<&str>) -> Result<()> {
+        self.write_state(self.state_with(label))
+    }
+
+    fn state_with(&self, label: Option<&str>) -> State {
+        State {
             version: VERSION,
             seed: self.state.seed,
             label: label.map(Into::into),
-            is_committed,
-        };
+            is_committed: false,
+        }
+    }
+
+    fn write_state(&mut self, state: State) -> Result<()> {
         if state != self.state {
             let path = self.dir.join(STATE);
             crash_point();
@@ -250,13 +261,13 @@ fn has_data(dir: &Path) -> Result<bool> {
     dir.join(DATA).try_exists().on("inspect", dir)
 }
 
-/// Removes the files of a pass that is not committed, or no longer. The stage stays for a retry.
+/// Removes the working files of a pass, which must not be committed. The stage stays for a retry.
 fn clean(work: &Workspace, error: Option<&Error>) -> Result<()> {
     work.remove(&[BALLAST, SCRATCH, PLAN, JOURNAL])?;
     if error.is_none_or(Error::is_permanent) {
         work.prune(STAGE, |_| false)?;
     } else if let Some(Error::Mismatch(_) | Error::Malformed | Error::Io { .. }) = error {
-        // A cache may be the cause.
+        // The index and the listing are caches, and may be the cause of the error.
         work.remove(&[INDEX, LISTING])?;
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::{
     Control, Error, Pass, Summary,
     entry::Seed,
     error::{Result, shown},
-    link::{BATCH_BYTES, Link, MAX_KNOWN_PAGES, SLACK_BYTES},
+    link::{BATCH_BYTES, End, Link, MAX_KNOWN_PAGES, SLACK_BYTES},
     record::{BlockHash, Record, VERSION},
     source::{Source, Target},
 };
@@ -25,7 +25,7 @@ pub fn send(
     control: &Control,
 ) -> Result<Summary, Error> {
     let mut sender = Sender {
-        link: Link::new(&mut input, &mut output, true, control),
+        link: Link::new(&mut input, &mut output, End::Sender, control),
         requests: VecDeque::new(),
     };
     sender.run(source, pass).map_err(|error| sender.link.fail(error))
@@ -104,7 +104,10 @@ impl Sender<'_> {
             let limit = link.input.position + BATCH_BYTES + SLACK_BYTES;
             loop {
                 match link.read()? {
-                    Record::Turn(bytes) => break link.control.set_bytes(bytes),
+                    Record::Turn(bytes) => {
+                        link.control.set_bytes(bytes);
+                        break;
+                    }
                     record @ (Record::Want(..) | Record::Hash(_) | Record::End)
                         if link.input.position < limit =>
                     {

@@ -43,7 +43,7 @@ const PAGE_BYTES: usize = 64 << 10;
 
 /// The replica's side of one file.
 pub trait Target {
-    /// Takes the hash of its next block, if that is before `end`.
+    /// Takes the hash of the replica's next block, if that is before `end`.
     fn hash_before(&mut self, end: u64) -> Result<Option<BlockHash>>;
     /// Passes a [`Record::Data`] or [`Record::Hole`], in the order of blocks.
     fn change(&mut self, record: &Record, payload: &[u8]) -> Result<()>;
@@ -54,7 +54,7 @@ pub struct Source<'a> {
     path: PathBuf,
     pass: Pass,
     control: &'a Control,
-    /// The filesystem is known to update the change time at the first write to a clean mapped page.
+    /// Whether the filesystem is known to update the change time at the first write to a clean mapped page.
     tracks_writes: bool,
     /// The digest of the listed paths and stamps.
     stamps: u128,
@@ -156,8 +156,8 @@ impl<'a> Source<'a> {
             - i128::from(stat.stx_ctime.tv_nsec);
         let mut stamp = 0;
         if self.tracks_writes && stat.stx_size == size && age >= SETTLE_TIME.as_nanos() as i128 {
-            // A write sets the time first, and holds the inode's lock until it ends. XFS waits for that lock in a read; ext4 and Btrfs
-            // do in the search for data, with which every caller starts.
+            // This read waits for a write in progress, which sets the time first and holds the inode's lock until it ends. XFS waits for
+            // that lock in a read; ext4 and Btrfs do in the search for data, with which every caller starts.
             file.read_at(&mut [0], 0).at("read", path)?;
             stamp = self.tree.stamp(&stat);
         }
@@ -283,7 +283,7 @@ fn runs(slots: &mut [Slot]) -> impl Iterator<Item = &mut [Slot]> {
     groups.flat_map(|group| group.chunks_mut(RUN))
 }
 
-/// Finds unchanged blocks on several cores. A failure only leaves slots unmarked, and the caller reads those itself.
+/// Marks the unchanged blocks, on several cores. A failure only leaves slots unmarked, and the caller reads those itself.
 fn mark_same(file: &Blocks, slots: &mut [Slot], seed: Seed) {
     let is_candidate = |slot: &Slot| slot.has_data && slot.old.is_some();
     if slots.iter().filter(|slot| is_candidate(slot)).count() < WINDOW as usize / 8 {
@@ -306,7 +306,9 @@ fn mark_same(file: &Blocks, slots: &mut [Slot], seed: Seed) {
         for part in parts {
             let _ = thread::Builder::new().spawn_scoped(scope, move || mark(part));
         }
-        own.map(mark)
+        if let Some(own) = own {
+            let _ = mark(own);
+        }
     });
 }
 

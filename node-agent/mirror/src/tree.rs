@@ -22,7 +22,7 @@ use crate::{
     xattr,
 };
 
-/// The memory of a walk: the names of the directories that it is in, and the paths of inodes with further names.
+/// The memory limit of a walk, for the names in the directories that it is in, and the paths of inodes with further names.
 const MAX_WALK_BYTES: usize = if cfg!(test) { 256 << 10 } else { 96 << 20 };
 const LINK_OVERHEAD_BYTES: usize = 96;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -49,7 +49,7 @@ impl Tree {
         })
     }
 
-    /// Opens a path. `None`: it is gone, or leads through a symlink or mount point.
+    /// Opens a path below the root. Returns `None` if it is gone, or leads through a symlink or mount point.
     pub fn below(&self, path: &[u8], flags: OFlags) -> Result<Option<OwnedFd>> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         match fs::openat2(
@@ -124,7 +124,7 @@ pub struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// `None` if the parent is gone.
+    /// Resolves a path. Returns `None` if its parent is gone.
     pub fn find<'a>(&'a mut self, path: &'a [u8]) -> Result<Option<Node<'a>>> {
         let (parent, name) = split(path);
         if self.dir.is_none() || self.path != parent {
@@ -142,7 +142,7 @@ impl Cursor<'_> {
         self.find(path)?.ok_or_else(|| Error::Mismatch(shown(path)))
     }
 
-    /// Completes an entry of a walk, unless the file is gone.
+    /// Adds the extended attributes to an entry of a walk, unless the file is gone.
     pub fn read_xattrs(&mut self, entry: &mut Entry) -> Result<()> {
         if !matches!(entry.kind, Kind::Link(_))
             && let Some(node) = self.find(&entry.path)?
@@ -161,7 +161,7 @@ pub struct Walk<'a> {
     pub cursor: Cursor<'a>,
     path: Vec<u8>,
     levels: Vec<Level>,
-    /// The first path of an inode, and the number of its names that are yet to come.
+    /// The first path of each inode, and the number of its names that are yet to come.
     links: BTreeMap<Identity, (Box<[u8]>, u32)>,
     memory: usize,
     share: Share,
@@ -169,9 +169,9 @@ pub struct Walk<'a> {
 
 struct Level {
     path_length: usize,
-    /// Each ends with a NUL.
+    /// The names in the directory, each ending with a NUL.
     names: Vec<u8>,
-    /// Offsets in `names`, the next one last.
+    /// The offsets in `names` that are yet to be visited, the next one last.
     pending: Vec<u32>,
     cost: usize,
 }
@@ -187,7 +187,9 @@ impl Walk<'_> {
             };
             let name = CStr::from_bytes_until_nul(&level.names[offset as usize..]).unwrap_or_default();
             self.path.truncate(level.path_length);
-            self.path.extend((level.path_length > 0).then_some(b'/'));
+            if level.path_length > 0 {
+                self.path.push(b'/');
+            }
             self.path.extend(name.to_bytes());
             if self.path.len() > MAX_PATH_BYTES {
                 return Err(Error::unsupported(
@@ -262,7 +264,8 @@ impl Walk<'_> {
         let Some((first, left)) = self.links.remove(&identity(stat)) else {
             self.links
                 .insert(identity(stat), (self.path[..].into(), stat.stx_nlink - 1));
-            return self.charge(self.path.len() + LINK_OVERHEAD_BYTES).map(|()| None);
+            self.charge(self.path.len() + LINK_OVERHEAD_BYTES)?;
+            return Ok(None);
         };
         if left > 1 {
             self.links.insert(identity(stat), (first.clone(), left - 1));

@@ -17,7 +17,7 @@ use crate::{
 
 pub const DATA: &str = "data";
 pub const MIRROR: &str = "mirror";
-// Below `MIRROR`:
+// The names from here on are below `MIRROR`.
 pub const LISTING: &str = "listing";
 pub const INDEX: &str = "index";
 pub const HASHES: &str = "hashes";
@@ -28,17 +28,24 @@ pub const BALLAST: &str = "ballast";
 /// The file that is being written, before it gets its name.
 pub const SCRATCH: &str = "scratch";
 
+/// The way in which a pass changes the tree.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Update {
+    InPlace,
+    Atomic,
+}
+
 pub struct Workspace {
     pub tree: Tree,
     pub seed: Seed,
     pub stage: File,
-    /// The tree stays untouched until the update is committed.
+    /// Whether the tree stays untouched until the update is committed.
     pub is_atomic: bool,
     mirror: PathBuf,
 }
 
 impl Workspace {
-    pub fn open(dir: &Path, seed: Seed, is_atomic: bool) -> Result<Self> {
+    pub fn open(dir: &Path, seed: Seed, update: Update) -> Result<Self> {
         let (data, mirror) = (dir.join(DATA), dir.join(MIRROR));
         let stage = mirror.join(STAGE);
         for dir in [&data, &stage, &mirror.join(HASHES)] {
@@ -49,7 +56,7 @@ impl Workspace {
             tree: Tree::open(&data, seed)?,
             seed,
             stage,
-            is_atomic,
+            is_atomic: update == Update::Atomic,
             mirror,
         })
     }

@@ -25,7 +25,7 @@ pub fn is_portable(name: &[u8]) -> bool {
         && !name.starts_with(b"trusted.SGI_ACL_")
 }
 
-/// Reads the portable attributes, of a symlink itself unless `follow` is set.
+/// Reads the portable attributes of a file. A symlink's own are read unless `follow` is set.
 pub fn read(path: &Path, follow: bool) -> io::Result<Xattrs> {
     let length = if follow {
         fs::listxattr_query(path)

@@ -22,7 +22,7 @@ fn again(arguments: &[&str]) -> Command {
     command
 }
 
-/// Returns a directory in memory in the inner process. In the outer one, runs that and returns `None`.
+/// In the inner process, returns a directory in memory. In the outer one, runs the inner process and returns `None`.
 fn isolated() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(DIR_VARIABLE) {
         shell(dir.as_ref(), "mount -t tmpfs none .");

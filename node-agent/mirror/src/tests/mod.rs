@@ -93,7 +93,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// The replica is in memory if that can store its attributes, because syncing a busy disk is slow.
+    /// Creates a source and a replica. The replica is in memory if tmpfs can store its attributes, because syncing a busy disk is slow.
     fn new() -> Self {
         let has_xattrs = |dir: TempDir| setxattr(dir.path(), "user.a", b"", XattrFlags::empty()).is_ok();
         let disk = std::env::temp_dir();

@@ -106,7 +106,7 @@ impl Mutator {
             .collect()
     }
 
-    /// Favours the edges of blocks.
+    /// Returns a random size, which favours the edges of blocks.
     fn size(&mut self) -> u64 {
         let any = self.below(BLOCK);
         self.pick(&[0, 0, 0, 1, 1, 2, 3, 17, 70]) * BLOCK + self.pick(&[0, 0, 1, 4096, BLOCK - 1, any])
@@ -122,7 +122,7 @@ impl Mutator {
     fn attempt(&mut self, root: &Path) -> io::Result<()> {
         let all = paths(root);
         let dirs: Vec<_> = all.iter().filter(|path| path.is_dir()).collect();
-        // Their order as names differs from their order as paths.
+        // The order of these names differs from their order as paths.
         let name = self.pick(&[&b"a"[..], b"a.b", b"a\x01", b"a0", b"b", b"\xff\n"]);
         let (old, new) = (self.pick(&all), self.pick(&dirs).join(OsStr::from_bytes(name)));
         let file = || match old.is_file() {
