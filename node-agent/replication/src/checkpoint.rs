@@ -38,7 +38,11 @@ impl Convergence {
     /// Ends a pass, and returns whether another is worth its time.
     pub fn goes_on(&mut self) -> bool {
         let took = std::mem::replace(&mut self.began, Instant::now()).elapsed();
-        took > Self::SHORT && took < std::mem::replace(&mut self.last, took) / 2
+        if took <= Self::SHORT {
+            return false;
+        }
+        let last = std::mem::replace(&mut self.last, took);
+        took < last / 2
     }
 }
 
@@ -48,13 +52,19 @@ pub(crate) struct Source<'a> {
     pub pinned: &'a Arc<Pinned>,
     pub placement: &'a Placement,
     pub control: &'a Arc<Control>,
-    /// Receives the length of the pause, also of one that was too short, and any mount point that was left out.
+    /// Receives the length of the pause, even of one that was too short, and any mount point that was left out.
     pub results: &'a Mutex<Results>,
+}
+
+/// The purpose of a copy.
+pub(crate) enum Capture {
+    Checkpoint,
+    Clone,
 }
 
 impl Source<'_> {
     /// Updates and seals the replica in `dir`. A clone gets no lineage, because it is another volume.
-    pub async fn capture(&self, dir: PathBuf, is_clone: bool) -> Result<(Replica, Label), Error> {
+    pub async fn capture(&self, dir: PathBuf, capture: Capture) -> Result<(Replica, Label), Error> {
         let (pods, settings) = (&self.context.pods, &self.placement.settings);
         pods.can_quiesce(&self.writers().await?, settings.quiesce)?;
         let mut replica = unblock(move || {
@@ -81,24 +91,25 @@ impl Source<'_> {
             let limit = settings.max_pause();
             let asked = Instant::now();
             let paused = pods.quiesce(&writers, settings.quiesce, limit).await;
-            let paused =
-                paused.inspect_err(|_| self.results.lock().pause = Some(asked.elapsed().min(limit)))?;
+            if paused.is_err() {
+                self.results.lock().pause = Some(asked.elapsed().min(limit));
+            }
+            let paused = paused?;
             let began = Instant::now();
             let copied = timeout(limit, self.pass(replica, Pass::Still)).await;
             let resumed = paused.resume().await;
             self.results.lock().pause = Some(*resumed.as_ref().unwrap_or(&began.elapsed()));
             match (copied, resumed) {
-                // Such as a pod that is still locked.
+                // A permanent failure to resume, such as a pod that is still locked, takes precedence.
                 (_, Err(error)) if error.is_permanent() => return Err(error.into()),
                 (Err(_), _) => return Err(Error::PauseExceeded(limit)),
                 (Ok(copied), resumed) => resumed.map(|_| copied)??,
             }
         };
         let (store, pinned) = (self.context.store.clone(), Arc::clone(self.pinned));
-        let lineage = if is_clone {
-            None
-        } else {
-            Some(unblock(move || store.fork(&pinned.volume)).await?)
+        let lineage = match capture {
+            Capture::Clone => None,
+            Capture::Checkpoint => Some(unblock(move || store.fork(&pinned.volume)).await?),
         };
         drop(holds);
         let label = Label { seal, lineage };

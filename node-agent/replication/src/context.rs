@@ -9,7 +9,7 @@ use skiff_mirror::{Control, Floor};
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_protocol::names::local_volume::NODE_LABEL;
-use skiff_protocol::volume::{Id, Status, TRANSFER_RATE};
+use skiff_protocol::volume::{Id, Lineage, Status, TRANSFER_RATE};
 use skiff_tasks::offload::Lane;
 use skiff_volume::{Volumes, local::Store};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -22,10 +22,10 @@ use crate::{
 };
 
 pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(15);
-/// Leaves a tenth of a gigabit link free.
+/// The default transfer rate, which leaves a tenth of a gigabit link free.
 const DEFAULT_RATE: u64 = 100 << 20;
 const MIN_RATE: i64 = 1024;
-/// A backup or restore paces itself, in its own process. Each takes one of these shares of the rate, and transfers get the rest.
+/// The number of shares of the rate. A backup or restore takes one and paces itself, in its own process; transfers get the rest.
 const SHARES: u64 = Kind::Backup.limit() as u64 + 1;
 
 /// The lock of an incoming or standby copy, and the token that ends its holder's work.
@@ -37,7 +37,7 @@ pub(crate) struct Context {
     pub pods: Pods,
     pub store: Store,
     pub floor: Box<dyn Fn() -> Floor + Send + Sync>,
-    /// By volume: whether this node is a member. A worker removes its own entry, so two never run at once.
+    /// Tells each volume's worker whether this node is a member. A worker removes its own entry, so two never run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
     /// Asks for a new inventory.
     pub membership_changed: Notify,
@@ -84,7 +84,7 @@ impl Context {
         Api::all(self.node.client.clone())
     }
 
-    /// Reads a volume's current state. A watch may lag, so no decision rests on one.
+    /// Reads a volume's current state from the API. A watch may lag, so no decision rests on one.
     pub async fn read(&self, name: &str) -> Result<(PersistentVolume, Status), Error> {
         let object = tokio::time::timeout(API_TIMEOUT, self.api().get(name)).await??;
         let owner = object.labels().get(NODE_LABEL).ok_or(Error::NoOwner)?;
@@ -92,7 +92,13 @@ impl Context {
         Ok((object, status))
     }
 
-    /// Ends the reception into a copy, and takes its place. The next caller cancels the token.
+    /// Reads the lineage of a volume on this node, if it exists and has one.
+    pub async fn lineage(&self, name: String) -> Result<Option<Lineage>, Error> {
+        let store = self.store.clone();
+        Ok(unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await?)
+    }
+
+    /// Cancels the running reception into a copy, and waits for its lock. The next caller cancels the returned token.
     pub async fn preempt(&self, volume: &str, id: Id) -> (OwnedMutexGuard<()>, CancellationToken) {
         let (lock, token) = {
             let mut receptions = self.receptions.lock();
@@ -114,18 +120,18 @@ pub(crate) fn rate_share(node: &NodeContext) -> Option<u64> {
     }
 }
 
-/// Parses the Node's annotation.
+/// Parses the Node's transfer rate annotation.
 pub(crate) fn configured_rate(node: &NodeContext) -> Result<Option<u64>, Error> {
     let text = node
         .object
         .borrow()
         .as_ref()
         .and_then(|node| node.annotations().get(TRANSFER_RATE).cloned());
-    let parse = |text| {
-        skiff_pod_spec::quantity::value(&Quantity(text)).filter(|rate| *rate == 0 || *rate >= MIN_RATE)
-    };
-    text.map(|text| parse(text).map(i64::unsigned_abs).ok_or(Error::Rate))
-        .transpose()
+    let Some(text) = text else { return Ok(None) };
+    match skiff_pod_spec::quantity::value(&Quantity(text)) {
+        Some(rate @ (0 | MIN_RATE..)) => Ok(Some(rate.unsigned_abs())),
+        _ => Err(Error::Rate),
+    }
 }
 
 /// Runs file operations on a blocking thread.

@@ -10,7 +10,6 @@ use skiff_volume_plan::node::{Change, Disk};
 
 use crate::error::Error;
 
-/// Returns the directory of a volume's checkpoint.
 pub(crate) fn checkpoint_dir(volume: &Volume) -> PathBuf {
     volume.dir().join("checkpoint")
 }
@@ -29,7 +28,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// See [`Volume::held`] for `is_owner` and `epoch`.
+    /// Finds the volume and its copies in the store. See [`Volume::held`] for `is_owner` and `epoch`.
     pub fn find(store: &Store, name: &str, is_owner: bool, epoch: u64) -> Result<Self, Error> {
         let (volume, others) = store.copies(name)?;
         let copies = volume
@@ -53,7 +52,7 @@ impl Copies {
         })
     }
 
-    /// Hides the content of copies that were set aside while the volume belonged to another namespace than that of `claim`.
+    /// Hides the content of copies that were set aside while the volume belonged to a namespace other than that of `claim`.
     pub fn without_strangers(mut self, claim: &str) -> Self {
         let is_stranger = |copy: &Volume| {
             let earlier = copy.info().unwrap_or_default().claim;
@@ -61,8 +60,9 @@ impl Copies {
             !is_updated(copy) && namespaces.is_some_and(|(earlier, current)| earlier.0 != current.0)
         };
         for copy in &mut self.disk.copies {
-            copy.content
-                .take_if(|_| self.others.get(&copy.id).is_some_and(is_stranger));
+            if copy.content.is_some() && self.others.get(&copy.id).is_some_and(is_stranger) {
+                copy.content = None;
+            }
         }
         self
     }
@@ -91,7 +91,7 @@ impl Copies {
             }
             Change::SetAside => {
                 let aside = store.set_aside(volume?)?;
-                // Like the replica's state below, it only wastes space if it stays.
+                // A failure is ignored, because a checkpoint that stays only wastes space.
                 tree::remove(checkpoint_dir(&aside)).ok();
                 return Ok(Some(aside));
             }
@@ -105,7 +105,7 @@ impl Copies {
     }
 
     fn install(&self, store: &Store, copy: &Volume, id: Id, epoch: u64) -> Result<(), Error> {
-        // Opening a replica finishes its update, and keeps the next one out.
+        // Opening a replica finishes its committed update, and locks out the next one.
         let replica = is_updated(copy).then(|| Replica::open(copy.dir())).transpose()?;
         let mut content = match (&replica, copy.copy_of()) {
             (None, None) => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
@@ -132,7 +132,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Frees the space of the checkpoint. It is renamed first, because half of one must not pass for a whole.
+    /// Frees the space of the checkpoint. It is renamed first, because a half-deleted one must not pass for complete.
     pub fn remove_checkpoint(&self) -> Result<(), StoreError> {
         let Some(dir) = self.volume.as_ref().map(checkpoint_dir) else {
             return Ok(());

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use skiff_protocol::volume::{Failure, Id, InvalidRecord, MAX_PAUSE, TRANSFER_RATE};
 use skiff_volume::local::StoreError;
 
-/// Keeps a report with a failure of each task below its limit.
+/// The longest message, which keeps a report with a failure of each task below its limit.
 const MAX_MESSAGE_CHARS: usize = 500;
 
 #[derive(Debug, thiserror::Error)]

@@ -11,23 +11,23 @@ use tokio::time::Instant;
 
 /// How often a repository is inspected while one of its backups keeps pods waiting. A user may remove that backup.
 const INSPECTION_PERIOD: Duration = Duration::from_secs(60);
-/// After each inspection that fails, that time doubles up to this one.
+/// The limit of the inspection period, which doubles after each inspection that fails.
 const LONGEST_INSPECTION_PERIOD: Duration = Duration::from_secs(3600);
 
-/// The results of one attempt, also of one that failed later.
+/// The results of one attempt, even if it failed later.
 #[derive(Default)]
 pub(crate) struct Results {
-    /// How long it paused the pods.
+    /// How long the attempt paused the pods.
     pub pause: Option<Duration>,
-    /// The backups that the volume does not continue, if it has looked.
+    /// The backups that the volume does not continue, if the attempt inspected the repository.
     pub other_backups: Option<Vec<HeldCopy>>,
-    /// A mount point in the volume, if it has taken a checkpoint.
+    /// The mount point in the volume that a checkpoint left out, if any. `None` if no checkpoint was taken.
     pub left_out: Option<Option<String>>,
     pub backup: Option<Backup>,
     pub verified: Option<Verification>,
 }
 
-/// The situation in which a repository is inspected. Any other one calls for a new inspection.
+/// The circumstances under which a repository is inspected. Any change of them calls for a new inspection.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Occasion {
     repository: String,
@@ -36,7 +36,7 @@ pub(crate) struct Occasion {
 }
 
 impl Occasion {
-    /// Returns `None` if there is nothing to inspect, or no access to it.
+    /// Returns the current occasion, or `None` if there is no repository to inspect, or no access to it.
     pub fn of(status: &Status, disk: &Disk) -> Option<Self> {
         let placement = &status.placement;
         Some(Self {
@@ -67,7 +67,7 @@ impl Findings {
             self.failed_inspections += 1;
         }
         let known = &mut self.results;
-        // Each new value costs two writes to the store.
+        // A standby's pause is reported only if it has halved or doubled, because each new value costs two writes to the store.
         let is_news = |new: &Duration| {
             !matches!(job, Job::Standby(..))
                 || known.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
@@ -77,7 +77,7 @@ impl Findings {
         known.left_out = new.left_out.or(known.left_out.take());
         known.backup = new.backup.or(known.backup.take());
         known.verified = new.verified.or(known.verified.take());
-        // A repository that cannot be read is out of reach, and keeps no pod waiting. The next backup reports that.
+        // A failed inspection counts too: an unreadable repository keeps no pod waiting, and the next backup reports it.
         if *job == Job::Inspect {
             self.inspected = occasion.map(|occasion| (occasion, Instant::now()));
         }
@@ -103,7 +103,7 @@ impl Findings {
         })
     }
 
-    /// Whether to look again, because the last inspection failed, or found a backup that keeps pods waiting.
+    /// Whether to inspect again, because the last inspection failed, or found a backup that keeps pods waiting.
     pub fn is_inspection_due(&self, are_pods_waiting: bool) -> bool {
         let failures = self.failed_inspections;
         let period = skiff_support::backoff::delay(
@@ -149,7 +149,7 @@ impl Findings {
     }
 }
 
-/// Leaves copies out of a report until servers accept it, first those that a user has given up, and then the oldest.
+/// Drops copies from a report until it fits the servers' limit: first the ones that a user has abandoned, and then the oldest.
 pub(crate) fn shorten(report: &mut Report, status: &Status) {
     let Some(copies) = &mut report.copies else { return };
     copies.sort_by_cached_key(|copy| {
@@ -161,7 +161,12 @@ pub(crate) fn shorten(report: &mut Report, status: &Status) {
             )
         })
     });
-    while encode(report).len() > MAX_REPORT_BYTES && report.copies.as_mut().and_then(Vec::pop).is_some() {}
+    while encode(report).len() > MAX_REPORT_BYTES
+        && let Some(copies) = &mut report.copies
+        && !copies.is_empty()
+    {
+        copies.pop();
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Tells the controller of the volumes that this node has a directory of, although no placement gives it a part in them.
+//! Tells the controller which volumes have a directory on this node, although no placement makes the node their member.
 //!
-//! The controller makes the node a member of each, and its worker then reports what the directory holds. The node looks at each start,
-//! when a restore asks it to, and when it joins or leaves a volume. One that has nothing to tell writes nothing.
+//! The controller makes the node a member of each, and its worker then reports what the directory holds. The node takes its inventory at
+//! each start, when a restore asks for it, and when it joins or leaves a volume. An unchanged inventory is not written.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,9 +22,9 @@ use crate::{
     error::Error,
 };
 
-/// Keeps the annotation below 48 KiB.
+/// The most names in an inventory, which keeps the annotation below 48 KiB.
 const MAX_NAMES: usize = 1000;
-/// The least time between two inventories, so that many changes share one.
+/// The minimum time between two inventories, so that many changes share one.
 const SPACING: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
@@ -55,16 +55,16 @@ fn annotation(node: Option<&Node>) -> Option<&String> {
     node?.annotations().get(INVENTORY)
 }
 
-/// Returns the annotation's value.
+/// Takes the inventory, writes it to the Node if it has changed, and returns the annotation's value.
 async fn publish(context: &Context) -> Result<Option<String>, Error> {
-    // Read before the lists, so that no restore falls between them and the write.
+    // The Node is read before the lists, so that no restore falls between them and the write.
     let (node, known) = (&context.node.name, context.node.object.borrow().clone());
     let store = context.store.clone();
     let mut names = unblock(move || store.own_names()).await.unwrap_or_else(|error| {
         tracing::warn!(error = chain(&error), "cannot list this node's volumes");
         BTreeSet::new()
     });
-    // Also without any directory: the cluster may still count on a copy that a reinstallation has removed.
+    // The memberships are listed even without any directory: the cluster may still count on a copy that a reinstallation has removed.
     let memberships = list(context, &format!("{MEMBER_PREFIX}{node}")).await?;
     names.retain(|name| !memberships.contains(name));
     if !names.is_empty() {
@@ -76,7 +76,7 @@ async fn publish(context: &Context) -> Result<Option<String>, Error> {
     }
     let value = (!names.is_empty()).then(|| Vec::from_iter(names.into_iter().take(MAX_NAMES)).join(" "));
     if annotation(known.as_deref()) != value.as_ref() {
-        // A restored Node may be from before this agent was upgraded.
+        // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was upgraded.
         let version = known.and_then(|node| node.resource_version());
         let patch = Patch::Merge(
             json!({"metadata": {"resourceVersion": version, "annotations": {INVENTORY: value, NODE_LINEAGE: "1"}}}),
@@ -88,12 +88,7 @@ async fn publish(context: &Context) -> Result<Option<String>, Error> {
 }
 
 async fn list(context: &Context, selector: &str) -> Result<BTreeSet<String>, Error> {
-    let listed = timeout(
-        API_TIMEOUT,
-        context
-            .api()
-            .list_metadata(&ListParams::default().labels(selector)),
-    )
-    .await??;
+    let params = ListParams::default().labels(selector);
+    let listed = timeout(API_TIMEOUT, context.api().list_metadata(&params)).await??;
     Ok(listed.iter().map(|volume| volume.name_any()).collect())
 }

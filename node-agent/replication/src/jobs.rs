@@ -1,4 +1,4 @@
-//! Carries out one attempt at a [`Job`]. It may be dropped at any point.
+//! Carries out one attempt at a [`Job`]. The attempt may be dropped at any point.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,8 +8,7 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
 use skiff_protocol::volume::{
-    Backup, Candidate, Content, Id, Installed, Lineage, Origin, Placement, Quiesce, Seal, Status,
-    Verification,
+    Backup, Candidate, Content, Id, Installed, Origin, Placement, Quiesce, Seal, Status, Verification,
 };
 use skiff_volume::local::{Label, Pinned, Staging, StoreError};
 use skiff_volume_backup::{Restored, Selection};
@@ -18,7 +17,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
-    checkpoint::{Convergence, Source},
+    checkpoint::{Capture, Convergence, Source},
     context::{self, CancelOnDrop, Context, unblock},
     disk::checkpoint_dir,
     error::Error,
@@ -28,13 +27,21 @@ use crate::{
     slots::Slot,
 };
 
-/// A dead peer breaks the connection much sooner. This is for one whose disk hangs, and leaves time for a long scan or sync.
+/// How long a transfer may make no progress. A dead peer breaks the connection much sooner; this limit is for a peer whose disk hangs, and
+/// leaves time for a long scan or sync.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
-/// Shorter, because pods are down.
+/// The stall timeout of a final copy, which is shorter because pods are down.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
-/// Pods may be waiting.
+/// The timeout of an inspection, for which pods may be waiting.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const SPACE_CHECK_PERIOD: Duration = Duration::from_millis(200);
+
+/// The fate of the files that an earlier attempt left in the staging directory.
+#[derive(PartialEq)]
+enum Leftovers {
+    Clear,
+    Keep,
+}
 
 pub(crate) struct Attempt {
     pub context: Arc<Context>,
@@ -83,7 +90,7 @@ impl Attempt {
             Job::Fill(id, origin) => self.fill(*id, origin).await?,
             Job::Backup(order) => self.back_up(*order).await?,
             Job::Verify(order) => self.verify(*order).await?,
-            Job::Inspect => drop(timeout(INSPECTION_TIMEOUT, self.inspect()).await??),
+            Job::Inspect => _ = timeout(INSPECTION_TIMEOUT, self.inspect()).await??,
         }
         Ok(())
     }
@@ -96,11 +103,6 @@ impl Attempt {
             time: label.as_ref().map(|label| label.seal.time),
             lineage: label.and_then(|label| label.lineage),
         }
-    }
-
-    async fn lineage(&self) -> Result<Option<Lineage>, Error> {
-        let (store, name) = (self.context.store.clone(), self.object.name_any());
-        Ok(unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await?)
     }
 
     async fn pin(&self, object: &PersistentVolume) -> Result<Arc<Pinned>, Error> {
@@ -120,7 +122,8 @@ impl Attempt {
     }
 
     async fn send_volume(&self, node: &str, seal: Option<Seal>) -> Result<(), Error> {
-        let (pinned, lineage) = (self.pin(&self.object).await?, self.lineage().await?);
+        let pinned = self.pin(&self.object).await?;
+        let lineage = self.context.lineage(self.object.name_any()).await?;
         let offer = self.offer(seal.map(|seal| Label { seal, lineage }));
         let stall_timeout = seal.map_or(STALL_TIMEOUT, |_| FINAL_STALL_TIMEOUT);
         let sent = send(
@@ -135,8 +138,10 @@ impl Attempt {
         .await?;
         let (volume, is_final) = (offer.volume, seal.is_some());
         info!(volume, node, is_final, bytes = sent.changed_bytes, skipped = ?sent.skipped, "copied a moving volume");
-        sent.mount_point
-            .map_or(Ok(()), |path| Err(Error::MountPoint(path)))
+        match sent.mount_point {
+            Some(path) => Err(Error::MountPoint(path)),
+            None => Ok(()),
+        }
     }
 
     async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Label), Error> {
@@ -144,10 +149,10 @@ impl Attempt {
         let dir = checkpoint_dir(&pinned.volume);
         let captured = self
             .source(&pinned, &self.status.placement)
-            .capture(dir.clone(), false)
+            .capture(dir.clone(), Capture::Checkpoint)
             .await;
         if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
-            // Half a checkpoint would keep the disk full.
+            // The partial checkpoint is removed, because it would keep the disk full.
             unblock(move || Replica::open(&dir)?.discard_unlabelled())
                 .await
                 .ok();
@@ -158,14 +163,10 @@ impl Attempt {
 
     /// Looks for backups that the volume does not continue. Returns whether one of them keeps it from being used.
     async fn inspect(&self) -> Result<bool, Error> {
-        let (own, is_for_backup) = (self.lineage().await?, self.job != Job::Inspect);
-        let found = skiff_volume_backup::inspect(
-            &self.context.node,
-            &self.object.name_any(),
-            own.clone(),
-            is_for_backup,
-        )
-        .await?;
+        let (name, is_for_backup) = (self.object.name_any(), self.job != Job::Inspect);
+        let own = self.context.lineage(name.clone()).await?;
+        let found =
+            skiff_volume_backup::inspect(&self.context.node, &name, own.clone(), is_for_backup).await?;
         let mut others = found.iter().filter_map(|copy| Candidate::of("", copy));
         let is_disputed = others.any(|other| {
             own.as_ref()
@@ -176,7 +177,7 @@ impl Attempt {
     }
 
     async fn back_up(&self, order: Id) -> Result<(), Error> {
-        // No pod is paused for a repository that is locked or out of reach.
+        // The repository is inspected first, so that no pod is paused for one that is locked or unreachable.
         if self.inspect().await? {
             return Err(StoreError::Disputed(self.object.name_any()).into());
         }
@@ -202,9 +203,9 @@ impl Attempt {
         Ok(())
     }
 
-    /// A restore checks the hash of every piece that it writes, so one that ends has verified the backup.
+    /// Verifies the latest backup by restoring it to scratch space. A restore checks the hash of every piece that it writes.
     async fn verify(&self, order: Id) -> Result<(), Error> {
-        let staging = self.stage(true).await?;
+        let staging = self.stage(Leftovers::Clear).await?;
         let restored = self.restore(Selection::LatestOwn, &staging).await;
         unblock(move || skiff_sys::tree::remove(&staging.dir).map_err(StoreError::Remove)).await?;
         let snapshot = restored?.snapshot;
@@ -216,11 +217,11 @@ impl Attempt {
         Ok(())
     }
 
-    async fn stage(&self, must_be_empty: bool) -> Result<Staging, Error> {
+    async fn stage(&self, leftovers: Leftovers) -> Result<Staging, Error> {
         let (store, name) = (self.context.store.clone(), self.object.name_any());
         unblock(move || {
             let staging = store.stage(&name)?;
-            if must_be_empty {
+            if leftovers == Leftovers::Clear {
                 staging.clear()?;
             }
             Ok(staging)
@@ -239,22 +240,23 @@ impl Attempt {
 
     async fn fill(&self, id: Id, origin: &Origin) -> Result<(), Error> {
         let is_clone = matches!(origin, Origin::Volume(_));
-        let staging = self.stage(is_clone).await?;
+        let staging = self
+            .stage(if is_clone {
+                Leftovers::Clear
+            } else {
+                Leftovers::Keep
+            })
+            .await?;
         let filled = match origin {
             Origin::Volume(source) => self.clone_volume(source, &staging).await.map(|seal| (seal, None)),
             Origin::Backup { backup, .. } => {
-                let (backup, epoch) = (
-                    backup.clone().map_or(Selection::Latest, Selection::Id),
-                    self.status.placement.epoch,
-                );
-                self.restore(backup, &staging)
-                    .await
-                    .map(|Restored { time, lineage, .. }| {
-                        (
-                            Seal { epoch, time },
-                            lineage.map(|lineage| Content { lineage, time }),
-                        )
-                    })
+                let backup = backup.clone().map_or(Selection::Latest, Selection::Id);
+                let epoch = self.status.placement.epoch;
+                let restored = self.restore(backup, &staging).await;
+                restored.map(|Restored { time, lineage, .. }| {
+                    let content = lineage.map(|lineage| Content { lineage, time });
+                    (Seal { epoch, time }, content)
+                })
             }
         };
         // A pass that outlasted its pause may still run.
@@ -268,9 +270,9 @@ impl Attempt {
             let installed = filled.and_then(|(seal, content)| {
                 Ok(store.install_staged(&staging, &name, &info, Installed { id, seal }, content)?)
             });
-            // The next attempt at a restore goes on with these files, unless they may be filling the disk.
+            // The next attempt at a restore resumes with the staged files, unless they may be filling the disk.
             if is_clone || installed.as_ref().err().is_none_or(Error::is_permanent) {
-                // If this fails, the next attempt or the deletion of the volume removes it.
+                // If this removal fails, the next attempt or the deletion of the volume repeats it.
                 skiff_sys::tree::remove(&staging.dir).ok();
             }
             installed
@@ -308,11 +310,8 @@ impl Attempt {
         }
         placement.settings.max_pause_millis = own.max_pause_millis.or(placement.settings.max_pause_millis);
         let pinned = self.pin(&object).await?;
-        Ok(self
-            .source(&pinned, &placement)
-            .capture(staging.dir.clone(), true)
-            .await?
-            .1
-            .seal)
+        let source = self.source(&pinned, &placement);
+        let (_, label) = source.capture(staging.dir.clone(), Capture::Clone).await?;
+        Ok(label.seal)
     }
 }

@@ -1,8 +1,12 @@
 //! Moves, clones, replicates and backs up the volumes of a node.
 //!
-//! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs once for each volume that this node
-//! has a part in. It changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves through
-//! `send.rs` and arrives through `receive.rs`. `inventory.rs` finds the volumes that the node has a copy of without having a part.
+//! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs one task for each volume of which this
+//! node is a member. A worker changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves
+//! through `send.rs` and arrives through `receive.rs`. `inventory.rs` finds the volumes of which the node has a copy without being a
+//! member. The crate's terms:
+//! - A *member* is a node that a volume's placement names, and the *owner* is the member that stores the volume.
+//! - An *offer* is the owner's request to send data, and a *reception* is the other node's side of that transfer.
+//! - A *checkpoint* is a local copy of a volume at one instant, which a standby copy or a backup is made from.
 
 mod checkpoint;
 mod context;
@@ -37,8 +41,8 @@ use tokio::sync::watch;
 
 use self::context::Context;
 
-/// Serves other nodes' offers, and follows this node's volumes from the time that one of them is moved or copied. Copies leave more
-/// free space than `floor` returns.
+/// Serves other nodes' offers, and watches this node's volumes once one of them is moved or copied. Copies leave more free space than
+/// `floor` returns.
 pub fn start(
     node: Arc<NodeContext>,
     volumes: Volumes,
@@ -67,7 +71,11 @@ async fn follow(context: Arc<Context>) {
     let mut unlisted = BTreeSet::new();
     while let Some(event) = events.next().await {
         let mut workers = context.workers.lock();
-        let leave = |name: &String| _ = workers.get(name).map(|worker| worker.send_replace(false));
+        let leave = |name: &String| {
+            if let Some(worker) = workers.get(name) {
+                worker.send_replace(false);
+            }
+        };
         match event {
             Event::Init => unlisted = workers.keys().cloned().collect(),
             Event::InitDone => {

@@ -17,15 +17,15 @@ pub(crate) const HEADER: &str = "skiff-offer";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Offer {
-    /// The PersistentVolume.
+    /// The name of the PersistentVolume.
     pub volume: String,
     /// The incoming or standby copy.
     pub id: Id,
     /// The epoch that the sender knows.
     pub epoch: u64,
-    /// For a pass that completes the copy: the time of its data.
+    /// The time of the data, if this pass completes the copy.
     pub time: Option<jiff::Timestamp>,
-    /// For such a pass: the lineage of its data. Release 0.3.0 sends none.
+    /// The lineage of the data, if this pass completes the copy. Release 0.3.0 sends none.
     pub lineage: Option<Lineage>,
 }
 

@@ -36,7 +36,7 @@ impl Handler for Receiver {
     }
 }
 
-/// Returns the copy that an offer is for, or `None` if that is complete.
+/// Checks an offer against the placement. Returns the copy that it is for, or `None` if that copy is complete.
 async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(CopyKind, Info)>, Error> {
     let (object, status) = context.read(&offer.volume).await?;
     context.volumes.has_placement().cancel();
@@ -62,7 +62,8 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
     Ok(Some((kind, skiff_volume::info(&object))))
 }
 
-/// The name becomes part of a URL, which this node requests with its own rights.
+/// Parses the offer of a request. The volume's name is validated, because it becomes part of a URL that this node requests with its own
+/// rights.
 fn parse(request: &Request<Incoming>) -> Option<Offer> {
     let offer: Offer = serde_json::from_slice(request.headers().get(offer::HEADER)?.as_bytes()).ok()?;
     (request.uri().path() == offer::PATH && skiff_volume::local::check_name(&offer.volume).is_ok())
@@ -77,7 +78,8 @@ async fn receive(
     let (Caller::Node(from), Some(offer)) = (from, parse(&request)) else {
         return Err(Error::InvalidOffer);
     };
-    // Once so that only the owner can end a reception, and again because that may have completed the copy.
+    // The offer is checked twice: first so that only the owner can end a reception, and again because that reception may have completed the
+    // copy.
     judge(context, from, &offer).await?;
     let (turn, stop) = context.preempt(&offer.volume, offer.id).await;
     let Some((kind, info)) = judge(context, from, &offer).await? else {
@@ -86,7 +88,7 @@ async fn receive(
         return Ok(response);
     };
     let (store, name, id) = (context.store.clone(), offer.volume.clone(), offer.id);
-    // Dropped in this order, so that the next holder of the turn finds the copy unlocked.
+    // The tuple is dropped in this order, so that the next holder of the turn finds the copy unlocked.
     let mut held = unblock(move || {
         let copy = store.pin_copy(&name, kind, id, &info)?;
         Ok::<_, Error>((Replica::open(copy.volume.dir())?, copy, turn))

@@ -4,16 +4,16 @@ use skiff_protocol::volume::Origin;
 use skiff_volume_plan::node::Job;
 use tokio::sync::watch;
 
-/// Each kind has its own slots, so hours of backups delay no other volume's standby copy.
+/// The class of a job. Each has its own slots, so hours of backups delay no other volume's standby copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Precopy,
     FinalCopy,
     Clone,
     Standby,
-    /// Also restores.
+    /// Backups, restores and verifications.
     Backup,
-    /// Pods may wait for it, so it does not wait for a backup.
+    /// Inspections. Pods may wait for one, so it must not wait for a backup.
     Inspect,
 }
 
@@ -29,10 +29,10 @@ impl Kind {
         }
     }
 
-    /// One namespace gets all but one of these.
+    /// Returns the number of slots of this kind. One namespace may take all but one.
     pub const fn limit(self) -> usize {
         match self {
-            // Each is a process with its own index and buffers.
+            // Each backup is a process with its own index and buffers.
             Self::Backup => 2,
             _ => 4,
         }
@@ -43,7 +43,7 @@ impl Kind {
 #[derive(Clone, Default)]
 pub(crate) struct Slots(watch::Sender<Vec<(Kind, String)>>);
 
-/// Dropping it frees the slot.
+/// A job's slot, which is freed when it is dropped.
 pub(crate) struct Slot {
     pub kind: Kind,
     namespace: String,
@@ -60,7 +60,9 @@ impl Slots {
             let same = taken.iter().filter(|taken| taken.0 == kind);
             let has_room = same.clone().count() < kind.limit()
                 && same.filter(|taken| taken.1 == namespace).count() < kind.limit() - 1;
-            taken.extend(has_room.then(|| (kind, namespace.into())));
+            if has_room {
+                taken.push((kind, namespace.into()));
+            }
             has_room
         });
         is_taken.then(|| Slot {
@@ -87,10 +89,12 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let is_own = |taken: &mut (Kind, String)| taken.0 == self.kind && taken.1 == self.namespace;
-        self.slots
-            .0
-            .send_modify(|taken| drop(taken.extract_if(.., is_own).next()));
+        let is_own = |taken: &(Kind, String)| taken.0 == self.kind && taken.1 == self.namespace;
+        self.slots.0.send_modify(|taken| {
+            if let Some(index) = taken.iter().position(is_own) {
+                taken.remove(index);
+            }
+        });
     }
 }
 

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 const MAX_CHUNK: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 4;
-/// Unused time that a stream may catch up on, so that oversleeping does not lower the rate.
+/// The unused time that a stream may catch up on, so that oversleeping does not lower the rate.
 const BURST: Duration = Duration::from_millis(20);
 /// A chunk is at most this fraction of a second's bytes, so that a cancellation or a new rate soon takes effect.
 const CHUNKS_PER_SECOND: u64 = 20;

@@ -9,13 +9,14 @@ use tokio::time::Instant;
 
 /// The time between passes while a move waits for other volumes or a PodDisruptionBudget.
 const REFRESH: Duration = Duration::from_secs(5);
-/// Pods are down during the final copy, so the move is given up when that has failed for this long.
+/// How long the final copy may fail before the move is given up, because pods are down meanwhile.
 const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
-/// A damaged backup stays damaged, and each attempt downloads it again. A new order is due at once.
+/// The delay after a permanent failure of a verification: a damaged backup stays damaged, and each attempt downloads it again. A new order
+/// is due at once.
 const VERIFY_RETRY: Duration = Duration::from_secs(24 * 3600);
 /// Pods run for at least this multiple of a pause before the same job pauses them again.
 const PAUSE_SPACING: u32 = 4;
-/// From this many failures in a row, one that has paused the pods counts as permanent, so that a command gives up.
+/// After this many failures in a row, a failure that has paused the pods counts as permanent, so that a command gives up.
 const MAX_FAILED_PAUSES: u32 = 5;
 
 struct Entry {
@@ -80,7 +81,7 @@ impl Timetable {
         })
     }
 
-    /// Makes a job due at once if it is wanted again.
+    /// Drops a job's entry, so that the job is due at once if it is wanted again.
     pub fn forget(&mut self, job: &Job) {
         self.entries.retain(|entry| entry.job != *job);
     }

@@ -36,7 +36,7 @@ use crate::{
     timetable::Timetable,
 };
 
-/// The time between rounds when nothing happens, which notices a copy that a user has deleted.
+/// The time between rounds when nothing happens. Such a round notices a copy that a user has deleted.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
 /// How often the lineage of a disputed volume is read. An import can end the dispute, and a pod that has just started can have missed it.
 const LINEAGE_POLL: Duration = Duration::from_millis(200);
@@ -62,14 +62,14 @@ struct Worker {
     /// The slots that due jobs wait for.
     wanted: Vec<(Kind, String)>,
     findings: Findings,
-    /// A change waits for pods to release the volume.
+    /// Whether a change waits for pods to release the volume.
     is_blocked: bool,
-    /// The lineage of the volume, if it has one, while that is disputed.
+    /// While the volume is disputed, its lineage if it has one.
     disputed: Option<Option<Lineage>>,
     reminders: Vec<(Id, AbortOnDropHandle<()>)>,
 }
 
-/// Runs until this node has no part in the volume.
+/// Runs a volume's worker until this node is no longer a member.
 pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watch::Receiver<bool>) {
     let mut worker = Worker {
         context: Arc::clone(&context),
@@ -129,16 +129,18 @@ async fn released(context: &Context, name: &str) {
 async fn changed(context: &Context, name: &str, known: Option<Lineage>) {
     loop {
         sleep(LINEAGE_POLL).await;
-        let (store, name) = (context.store.clone(), name.to_owned());
-        let current = unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await;
-        if current.is_ok_and(|current| current != known) {
+        if context
+            .lineage(name.into())
+            .await
+            .is_ok_and(|current| current != known)
+        {
             return;
         }
     }
 }
 
 impl Worker {
-    /// Returns the time of the next round.
+    /// Runs one round, and returns the time of the next.
     async fn round(&mut self, slot: Option<Slot>) -> Result<Instant, Error> {
         self.is_blocked = false;
         self.wanted.clear();
@@ -221,25 +223,22 @@ impl Worker {
         if status.reports.get(node) != Some(&report) {
             let annotations = json!({format!("{REPORT_PREFIX}{node}"): encode(&report)});
             let patch = json!({"metadata": {"resourceVersion": object.resource_version(), "annotations": annotations}});
-            timeout(
-                API_TIMEOUT,
-                context
-                    .api()
-                    .patch(&self.name, &PatchParams::default(), &Patch::Merge(patch)),
-            )
-            .await??;
+            let (api, params) = (context.api(), PatchParams::default());
+            timeout(API_TIMEOUT, api.patch(&self.name, &params, &Patch::Merge(patch))).await??;
         }
         Ok(next)
     }
 
-    /// Applies changes until none is left or one fails. Without a readable disk, all tasks fail.
+    /// Applies changes until none is left or one fails. Returns the disk, and a failure with its task. Without a readable disk, all tasks
+    /// fail.
     async fn change_disk(
         &mut self,
         object: &PersistentVolume,
         status: &Status,
     ) -> (Option<Disk>, Option<(Option<Task>, Error)>) {
         let (node, placement) = (self.context.node.name.as_str(), &status.placement);
-        // Later offers for these copies are refused, so they stay as they are found below.
+        // Receptions into retired copies and a failover's standby are ended. Later offers for them are refused, so they stay as they are
+        // found below.
         let retired = placement
             .retired
             .iter()
@@ -264,13 +263,13 @@ impl Worker {
                 Err(error) => return (None, Some((None, error))),
             };
             let (store, name, disk) = (self.context.store.clone(), self.name.clone(), copies.disk.clone());
-            let Some(change) = (View {
+            let view = View {
                 node,
                 status,
                 disk: &disk,
                 is_deleted: skiff_volume::is_discarded(object),
-            })
-            .change() else {
+            };
+            let Some(change) = view.change() else {
                 let is_idle = self.running.is_none()
                     && placement.standbys.is_empty()
                     && placement.settings.backup_repository.is_none();
@@ -281,13 +280,8 @@ impl Worker {
                     }
                     store.sweep(&name, is_filling)
                 });
-                return (
-                    Some(disk),
-                    tidied
-                        .await
-                        .err()
-                        .map(|error| (Some(Task::Cleanup), error.into())),
-                );
+                let error = tidied.await.err();
+                return (Some(disk), error.map(|error| (Some(Task::Cleanup), error.into())));
             };
             if let Change::Install { copy, .. } | Change::SetCopyAside(copy) = change {
                 self.context.preempt(&self.name, copy).await;
@@ -337,7 +331,7 @@ impl Worker {
         );
     }
 
-    /// Ends a job that is no longer wanted, and starts one that is due. Returns when to look again.
+    /// Ends a job that is no longer wanted, and starts one that is due. Returns the time of the next round.
     fn schedule(
         &mut self,
         jobs: Vec<Job>,
@@ -401,7 +395,7 @@ impl Worker {
         let (Task::Handover | Task::Fill | Task::Verify, id) = running.attempt.job.task() else {
             return now + IDLE_PERIOD;
         };
-        // Each report causes a round, which must not cause another report.
+        // Progress is sampled once per period, because each report causes a round, which must not cause another report.
         if now >= running.progress_due {
             let control = &running.attempt.control;
             running.progress = Some(Progress {
@@ -465,7 +459,8 @@ impl Worker {
         self.findings.complete(report, earlier);
     }
 
-    /// A node that has no trace of a volume does not watch it, and would never clear its retired entry. Any offer makes it watch.
+    /// Sends offers to the nodes with retired copies. A node that has no trace of a volume does not watch it, and would never clear its
+    /// retired entry; any offer makes it watch.
     fn remind(&mut self, status: &Status) {
         let node = &self.context.node.name;
         let waiting = status
