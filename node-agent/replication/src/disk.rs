@@ -106,7 +106,11 @@ impl Copies {
 
     fn install(&self, store: &Store, copy: &Volume, id: Id, epoch: u64) -> Result<(), Error> {
         // Opening a replica finishes its committed update, and locks out the next one.
-        let replica = is_updated(copy).then(|| Replica::open(copy.dir())).transpose()?;
+        let replica = if is_updated(copy) {
+            Some(Replica::open(copy.dir())?)
+        } else {
+            None
+        };
         let mut content = match (&replica, copy.copy_of()) {
             (None, None) => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
             _ => copy.held(false, u64::MAX)?.content,

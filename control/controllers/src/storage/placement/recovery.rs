@@ -4,10 +4,7 @@ use skiff_protocol::volume::{Cause, Fill, Id, Origin, Status};
 use skiff_volume_plan::controller::{self, Refusal};
 
 use super::{obstacle::Obstacle, pass::Pass};
-use crate::{
-    machinery::Object,
-    storage::record::new_id,
-};
+use crate::{machinery::Object, storage::record::new_id};
 
 impl Pass<'_> {
     /// Starts a takeover, in which a chosen copy on a node becomes the volume.
@@ -52,25 +49,11 @@ impl Pass<'_> {
                 controller::check_backup_is_newest(status)?;
                 // A ready owner that has not reported its copies keeps its data.
                 let replaces = !is_ready || status.reports_copies(owner);
-                (
-                    Origin::Backup {
-                        claim: volume.claim_name().into(),
-                        backup: None,
-                    },
-                    replaces,
-                )
+                let claim = volume.claim_name().into();
+                (Origin::Backup { claim, backup: None }, replaces)
             }
         };
-        self.refill(
-            index,
-            Fill {
-                id: new_id(),
-                origin,
-                replaces,
-            },
-            node,
-            &[],
-        )
+        self.refill(index, origin, replaces, node, &[])
     }
 
     /// Fills a volume from the backup that a user has chosen.
@@ -90,22 +73,15 @@ impl Pass<'_> {
             claim: self.volumes[index].claim_name().into(),
             backup: Some(backup.to_string()),
         };
-        self.refill(
-            index,
-            Fill {
-                id: new_id(),
-                origin,
-                replaces: true,
-            },
-            node,
-            abandons,
-        )
+        let replaces = true;
+        self.refill(index, origin, replaces, node, abandons)
     }
 
     fn refill(
         &mut self,
         index: usize,
-        fill: Fill,
+        origin: Origin,
+        replaces: bool,
         node: Option<&str>,
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
@@ -113,7 +89,7 @@ impl Pass<'_> {
         if status.placement.settings.backup_repository.is_none() {
             return Err(Obstacle::NoRepository);
         }
-        let (to, id) = (self.recovery_node(index, node)?, fill.id);
+        let (to, id) = (self.recovery_node(index, node)?, new_id());
         // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are only forgotten.
         let placement = &mut status.placement;
         placement.standbys.retain(|standby| {
@@ -127,7 +103,7 @@ impl Pass<'_> {
         {
             retired.cause = Cause::Fenced;
         }
-        controller::start_recovery(&mut status, &to, fill, abandons)?;
+        controller::start_recovery(&mut status, &to, Fill { id, origin, replaces }, abandons)?;
         let volume = &mut self.volumes[index];
         volume.status = status;
         (volume.notes.recovery, volume.notes.switched, volume.is_created) = (Some(id), Some(self.now), true);
