@@ -31,7 +31,7 @@ pub use lifecycle::node::ranges as pod_ranges;
 use machinery::{Caches, Client, Clock, Recorder};
 pub use machinery::{Metrics, supervise_loop};
 pub use network::gateway::resolve_gateways;
-pub use network::loadbalancer::Pool;
+pub use network::loadbalancer::{Pool, PoolError};
 pub use storage::{localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders};
 
 /// Settings of the controllers.

@@ -175,8 +175,7 @@ impl PodVolumes {
         }
         let mut assignments = Vec::new();
         for delayed in &self.delayed {
-            let assignment = delayed.assign(node, &assignments);
-            assignments.push(assignment.map_err(never)?);
+            assignments.push(delayed.assign(node, &assignments)?);
         }
         Ok(assignments)
     }
@@ -241,14 +240,14 @@ impl DelayedClaim {
     }
 
     /// Chooses how the claim gets a volume on this node, without the volumes of the pod's `other` claims.
-    fn assign(&self, node: &Node, other: &[Assignment]) -> Result<Assignment, &'static str> {
+    fn assign(&self, node: &Node, other: &[Assignment]) -> Result<Assignment, Vec<Reason>> {
         let assignment = |volume: Option<&Arc<PersistentVolume>>| Assignment {
             claim: self.claim.clone(),
             volume: volume.cloned(),
         };
         if let Some(selected) = self.selected_node.as_ref().filter(|_| !self.is_reserved) {
             if selected != node.name() {
-                return Err(NO_VOLUME);
+                return Err(never(NO_VOLUME));
             }
             return Ok(assignment(None));
         }
@@ -264,13 +263,13 @@ impl DelayedClaim {
                 .is_some_and(|nodes| selector::matches(nodes, node.labels()))
         };
         match matching::best_match(&self.claim, &self.candidates, usable) {
-            None if self.is_reserved || !can_provision(&self.class, node) => Err(NO_VOLUME),
+            None if self.is_reserved || !can_provision(&self.class, node) => Err(never(NO_VOLUME)),
             None if self
                 .pools
                 .as_ref()
                 .is_some_and(|pools| !pools.iter().any(reaches)) =>
             {
-                Err(NO_SPACE)
+                Err(never(NO_SPACE))
             }
             volume => Ok(assignment(volume)),
         }

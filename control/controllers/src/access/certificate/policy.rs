@@ -1,10 +1,41 @@
 //! The subjects, names and usages that each built-in signer accepts (Kubernetes, "Kubernetes signers"), less those of skiff's servers.
 
 use skiff_resources::kinds::certificate_signing_request::{
-    CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, Request,
+    CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, Request, RequestError,
 };
 
 use super::Usage;
+
+/// The reason why a request gets no certificate, which is the message of its `Failed` condition.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SigningError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("invalid usage for this signer: {0}")]
+    InvalidUsage(String),
+    #[error("missing required usage for this signer: {0}")]
+    MissingUsage(&'static str),
+    #[error("subject organization is not system:nodes")]
+    NotNodeOrganization,
+    #[error("subject common name does not begin with system:node:")]
+    NotNodeName,
+    #[error("email and URI subjectAltNames are not allowed")]
+    HasEmailOrUri,
+    #[error("DNS and IP subjectAltNames are not allowed")]
+    HasHosts,
+    #[error("DNS or IP subjectAltName is required")]
+    NoHosts,
+    #[error("subjectAltName {0} is reserved for the API servers")]
+    ReservedHost(String),
+    #[error("subject has more than one common name")]
+    SeveralCommonNames,
+    #[error("subject common name and organizations must be ASCII or UTF-8 strings")]
+    SubjectEncoding,
+    #[error("subject {0} is reserved for the API servers")]
+    ReservedSubject(String),
+    #[error("{0}")]
+    Authority(String),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signer {
@@ -25,7 +56,7 @@ impl Signer {
     }
 
     /// Returns the usages of the certificate, or why there will be none.
-    pub(super) fn check(self, request: &Request, usages: &[String]) -> Result<Vec<Usage>, String> {
+    pub(super) fn check(self, request: &Request, usages: &[String]) -> Result<Vec<Usage>, SigningError> {
         check_subject(request)?;
         // Agents recognize each other by the common name alone, so every certificate with such a name is a node's.
         if self != Self::Client || has_node_name(request) {
@@ -39,37 +70,37 @@ impl Signer {
             "digital signature" => Ok(Usage::DigitalSignature),
             "key encipherment" => Ok(Usage::KeyEncipherment),
             name if name == purpose_name => Ok(purpose),
-            other => Err(format!("invalid usage for this signer: {other}")),
+            other => Err(SigningError::InvalidUsage(other.into())),
         });
         let granted: Vec<Usage> = granted.collect::<Result<_, _>>()?;
         // A certificate without an extended key usage would be valid for servers and clients alike.
         if !granted.contains(&purpose) {
-            return Err(format!("missing required usage for this signer: {purpose_name}"));
+            return Err(SigningError::MissingUsage(purpose_name));
         }
         if self != Self::Client && !granted.contains(&Usage::DigitalSignature) {
-            return Err("missing required usage for this signer: digital signature".into());
+            return Err(SigningError::MissingUsage("digital signature"));
         }
         Ok(granted)
     }
 
-    fn check_node(self, request: &Request) -> Result<(), String> {
+    fn check_node(self, request: &Request) -> Result<(), SigningError> {
         if request.organizations.len() != 1 || !request.is_in("system:nodes") {
-            return Err("subject organization is not system:nodes".into());
+            return Err(SigningError::NotNodeOrganization);
         }
         if !has_node_name(request) {
-            return Err("subject common name does not begin with system:node:".into());
+            return Err(SigningError::NotNodeName);
         }
         if !request.emails.is_empty() || !request.uris.is_empty() {
-            return Err("email and URI subjectAltNames are not allowed".into());
+            return Err(SigningError::HasEmailOrUri);
         }
         let has_hosts = !request.dns_names.is_empty() || !request.addresses.is_empty();
         match (self, has_hosts) {
-            (Self::NodeClient, true) => return Err("DNS and IP subjectAltNames are not allowed".into()),
-            (Self::NodeServing, false) => return Err("DNS or IP subjectAltName is required".into()),
+            (Self::NodeClient, true) => return Err(SigningError::HasHosts),
+            (Self::NodeServing, false) => return Err(SigningError::NoHosts),
             _ => {}
         }
         match request.dns_names.iter().find(|name| is_api_server(name)) {
-            Some(name) => Err(format!("subjectAltName {name} is reserved for the API servers")),
+            Some(name) => Err(SigningError::ReservedHost(name.clone())),
             None => Ok(()),
         }
     }
@@ -80,18 +111,16 @@ fn has_node_name(request: &Request) -> bool {
     names.any(|name| name.starts_with("system:node:"))
 }
 
-fn check_subject(request: &Request) -> Result<(), String> {
+fn check_subject(request: &Request) -> Result<(), SigningError> {
     // Programs disagree on which of several counts, so the approver could be shown another user than the server sees.
     if request.common_names.len() > 1 {
-        return Err("subject has more than one common name".into());
+        return Err(SigningError::SeveralCommonNames);
     }
     for name in request.common_names.iter().chain(&request.organizations) {
         match name.as_deref() {
-            None => {
-                return Err("subject common name and organizations must be ASCII or UTF-8 strings".into());
-            }
+            None => return Err(SigningError::SubjectEncoding),
             Some(name) if name.starts_with("skiff:member") => {
-                return Err(format!("subject {name} is reserved for the API servers"));
+                return Err(SigningError::ReservedSubject(name.into()));
             }
             Some(_) => {}
         }

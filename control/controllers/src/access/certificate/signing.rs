@@ -10,7 +10,10 @@ use k8s_openapi::{
 };
 use skiff_resources::kinds::certificate_signing_request::Request;
 
-use super::{CertificateAuthority, condition, issued, policy::Signer};
+use super::{
+    CertificateAuthority, condition, issued,
+    policy::{Signer, SigningError},
+};
 use crate::machinery::{self, Client, Key, Outcome, Queue, Worker, listen};
 
 /// The default and longest lifetime, as `--cluster-signing-duration` in Kubernetes.
@@ -59,18 +62,16 @@ impl Controller {
         let status = new.status.get_or_insert_default();
         match sign(&**authority, signer, &csr.spec) {
             Ok(chain) => status.certificate = Some(ByteString(chain.into_bytes())),
-            Err(message) => {
-                status
-                    .conditions
-                    .get_or_insert_default()
-                    .push(CertificateSigningRequestCondition {
-                        type_: "Failed".into(),
-                        status: "True".into(),
-                        reason: Some("SignerValidationFailure".into()),
-                        message: Some(message),
-                        last_update_time: Some(self.client.time()),
-                        last_transition_time: Some(self.client.time()),
-                    })
+            Err(error) => {
+                let conditions = status.conditions.get_or_insert_default();
+                conditions.push(CertificateSigningRequestCondition {
+                    type_: "Failed".into(),
+                    status: "True".into(),
+                    reason: Some("SignerValidationFailure".into()),
+                    message: Some(error.to_string()),
+                    last_update_time: Some(self.client.time()),
+                    last_transition_time: Some(self.client.time()),
+                })
             }
         }
         self.client.patch(&*csr, &new, "status").await?;
@@ -87,15 +88,13 @@ fn sign(
     authority: &dyn CertificateAuthority,
     signer: Signer,
     spec: &CertificateSigningRequestSpec,
-) -> Result<String, String> {
-    let request = Request::parse(&spec.request.0).map_err(|error| error.to_string())?;
+) -> Result<String, SigningError> {
+    let request = Request::parse(&spec.request.0)?;
     let usages = signer.check(&request, spec.usages.as_deref().unwrap_or_default())?;
     let requested = spec
         .expiration_seconds
         .map(|seconds| Duration::from_secs(seconds.unsigned_abs().into()));
-    authority.issue(
-        &request,
-        &usages,
-        requested.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME),
-    )
+    let lifetime = requested.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME);
+    let chain = authority.issue(&request, &usages, lifetime);
+    chain.map_err(SigningError::Authority)
 }

@@ -135,7 +135,8 @@ fn each_signer_accepts_only_its_own_subjects_names_and_usages() {
             dns_names: list(hosts),
             ..Request::default()
         };
-        let error = signer.check(&request, &list(usages)).err().unwrap_or_default();
+        let error = signer.check(&request, &list(usages)).err();
+        let error = error.map(|error| error.to_string()).unwrap_or_default();
         assert!(
             error.contains(refusal) && error.is_empty() == refusal.is_empty(),
             "{signer:?} {names} {groups} {hosts} {usages}: {error:?}"

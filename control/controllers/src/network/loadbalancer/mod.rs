@@ -29,7 +29,7 @@ use skiff_protocol::names::{
 };
 
 use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker};
-pub use pool::{Pool, Refusal};
+pub use pool::{Pool, PoolError, Refusal};
 
 pub struct Controller {
     client: Client,

@@ -19,10 +19,28 @@ pub struct Pool {
     ranges: Vec<RangeInclusive<Ipv4Addr>>,
 }
 
-impl FromStr for Pool {
-    type Err = String;
+/// An invalid text of a [`Pool`]. Each variant has the comma-separated part at fault.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PoolError {
+    #[error("{0:?} contains addresses that cannot be assigned to a host")]
+    Unassignable(String),
+    #[error("{0:?} overlaps with {1}-{2}")]
+    Overlap(String, Ipv4Addr, Ipv4Addr),
+    #[error("{1:?} in {0:?} is not an IPv4 address")]
+    Address(String, String),
+    #[error("{1:?} in {0:?} is not a prefix length")]
+    PrefixLength(String, String),
+    #[error("{0:?} has host bits set: use {1}/{2} or a range")]
+    HostBits(String, Ipv4Addr, u8),
+    #[error("{0:?} ends before it begins")]
+    Reversed(String),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Pool {
+    type Err = PoolError;
+
+    fn from_str(text: &str) -> Result<Self, PoolError> {
         let mut ranges: Vec<RangeInclusive<Ipv4Addr>> = Vec::new();
         for part in text.split(',').map(str::trim) {
             let range = range(part)?;
@@ -30,19 +48,13 @@ impl FromStr for Pool {
                 address.is_unspecified() || address.is_loopback() || address.octets()[0] >= 224
             };
             if [range.start(), range.end()].into_iter().any(unusable) {
-                return Err(format!(
-                    "{part:?} contains addresses that cannot be assigned to a host"
-                ));
+                return Err(PoolError::Unassignable(part.into()));
             }
             let meets = |known: &&RangeInclusive<Ipv4Addr>| {
                 known.start() <= range.end() && range.start() <= known.end()
             };
             if let Some(known) = ranges.iter().find(meets) {
-                return Err(format!(
-                    "{part:?} overlaps with {}-{}",
-                    known.start(),
-                    known.end()
-                ));
+                return Err(PoolError::Overlap(part.into(), *known.start(), *known.end()));
             }
             ranges.push(range);
         }
@@ -53,11 +65,11 @@ impl FromStr for Pool {
     }
 }
 
-fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
+fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, PoolError> {
     let address = |text: &str| {
         let text = text.trim();
         text.parse::<Ipv4Addr>()
-            .map_err(|_| format!("{text:?} in {part:?} is not an IPv4 address"))
+            .map_err(|_| PoolError::Address(part.into(), text.into()))
     };
     if let Some((first, length)) = part.split_once('/') {
         let base = u32::from(address(first)?);
@@ -65,13 +77,11 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
             .parse()
             .ok()
             .filter(|length| *length <= 32)
-            .ok_or_else(|| format!("{length:?} in {part:?} is not a prefix length"))?;
+            .ok_or_else(|| PoolError::PrefixLength(part.into(), length.into()))?;
         let rest = u32::MAX.checked_shr(length.into()).unwrap_or(0);
         if base & rest != 0 {
             let network = Ipv4Addr::from(base & !rest);
-            return Err(format!(
-                "{part:?} has host bits set: use {network}/{length} or a range"
-            ));
+            return Err(PoolError::HostBits(part.into(), network, length));
         }
         let own = u32::from(length < POINT_TO_POINT);
         return Ok(Ipv4Addr::from(base + own)..=Ipv4Addr::from(base + rest - own));
@@ -82,7 +92,7 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
     };
     let (first, last) = (address(first)?, address(last)?);
     if first > last {
-        return Err(format!("{part:?} ends before it begins"));
+        return Err(PoolError::Reversed(part.into()));
     }
     Ok(first..=last)
 }
@@ -247,7 +257,7 @@ mod tests {
             ("0.0.0.0/0", "cannot be assigned to a host"),
             ("192.0.2.0/28,192.0.2.14", "overlaps with 192.0.2.1-192.0.2.14"),
         ] {
-            let error = text.parse::<Pool>().unwrap_err();
+            let error = text.parse::<Pool>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

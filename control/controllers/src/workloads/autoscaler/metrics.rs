@@ -15,7 +15,7 @@ use skiff_resources::{
     value::{list, text},
 };
 
-use super::target;
+use super::{error::AutoscaleError, target};
 use crate::machinery::{Client, Object};
 
 const RESOURCE_GROUP: &str = "metrics.k8s.io";
@@ -37,7 +37,7 @@ pub enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn of(spec: &'a MetricSpec) -> Result<Self, String> {
+    pub fn of(spec: &'a MetricSpec) -> Result<Self, AutoscaleError> {
         let source = match spec.type_.as_str() {
             "Resource" => spec.resource.as_ref().map(|source| Self::Resource {
                 name: &source.name,
@@ -54,27 +54,26 @@ impl<'a> Source<'a> {
             "External" => spec.external.as_ref().map(Self::External),
             _ => None,
         };
-        source.ok_or_else(|| format!("the metric of type {:?} has no source", spec.type_))
+        source.ok_or_else(|| AutoscaleError::NoSource(spec.type_.clone()))
     }
 
     /// Adds the metric's name to the reason why it has no value.
-    pub fn explain(self, error: &str) -> String {
-        match self {
+    pub fn explain(self, error: AutoscaleError) -> AutoscaleError {
+        let phrase = match self {
             Self::Resource { name, target, .. } => {
                 let measure = if target.average_value.is_some() {
                     "usage"
                 } else {
                     "utilization"
                 };
-                format!("failed to get {name} {measure}: {error}")
+                format!("failed to get {name} {measure}")
             }
             Self::Pods(PodsMetricSource { metric, .. }) | Self::Object(ObjectMetricSource { metric, .. }) => {
-                format!("unable to get metric {}: {error}", metric.name)
+                format!("unable to get metric {}", metric.name)
             }
-            Self::External(source) => {
-                format!("unable to get external metric {}: {error}", source.metric.name)
-            }
-        }
+            Self::External(source) => format!("unable to get external metric {}", source.metric.name),
+        };
+        AutoscaleError::OfMetric(phrase, error.into())
     }
 
     /// Names the metric in the summary of failures.
@@ -138,7 +137,7 @@ pub async fn read_all(
     client: &Client,
     autoscaler: &HorizontalPodAutoscaler,
     selector: &str,
-) -> Vec<Result<Reading, String>> {
+) -> Vec<Result<Reading, AutoscaleError>> {
     let reader = Reader {
         client,
         namespace: autoscaler.namespace(),
@@ -156,7 +155,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn read(&self, spec: &MetricSpec) -> Result<Reading, String> {
+    async fn read(&self, spec: &MetricSpec) -> Result<Reading, AutoscaleError> {
         match Source::of(spec)? {
             Source::Resource { name, container, .. } => {
                 let pods = self.get(RESOURCE_GROUP, &["pods"], self.selector, "").await?;
@@ -207,11 +206,11 @@ impl Reader<'_> {
         path: &[&str],
         labels: &str,
         metric_labels: &str,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, AutoscaleError> {
         let path = [&["namespaces", self.namespace], path].concat();
         let parameters = [("labelSelector", labels), ("metricLabelSelector", metric_labels)];
         let found = self.client.api.metrics(group, &path, &parameters).await;
-        found.map_err(|error| error.message)
+        found.map_err(AutoscaleError::Api)
     }
 }
 
@@ -219,24 +218,24 @@ fn milli(quantity: &Value) -> Option<i64> {
     Quantity::from_value(quantity).ok().map(Quantity::to_milli)
 }
 
-fn metric_selector(metric: &MetricIdentifier) -> Result<String, String> {
+fn metric_selector(metric: &MetricIdentifier) -> Result<String, AutoscaleError> {
     let Some(selector) = &metric.selector else {
         return Ok(String::new());
     };
     let selector = serde_json::to_value(selector).unwrap_or_default();
     match LabelSelector::from_object(Some(&selector)) {
         Ok(selector) => Ok(selector.to_string()),
-        Err(error) => Err(format!("invalid metric selector: {}", error.0)),
+        Err(error) => Err(AutoscaleError::InvalidSelector(error.0)),
     }
 }
 
 /// The sum of a list of metric values.
-fn total(values: &Value) -> Result<Reading, String> {
+fn total(values: &Value) -> Result<Reading, AutoscaleError> {
     let values = list(values, "items").iter().map(|item| milli(&item["value"]));
     let values: Option<Vec<i64>> = values.collect();
-    let values = values.ok_or("the metrics API returned a value that is not a quantity")?;
+    let values = values.ok_or(AutoscaleError::NotAQuantity)?;
     let total = values.into_iter().reduce(i64::saturating_add);
-    Ok(Reading::Total(total.ok_or("the metrics API returned no value")?))
+    Ok(Reading::Total(total.ok_or(AutoscaleError::NoValue)?))
 }
 
 /// The name of a pod and its usage of a resource, from its PodMetrics. `None` if a container lacks it.

@@ -5,6 +5,7 @@
 //! new leader starts from the current replicas, and waits a whole stabilization window before it scales down.
 
 mod behavior;
+mod error;
 mod metrics;
 mod plan;
 mod replicas;

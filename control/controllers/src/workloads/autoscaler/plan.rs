@@ -10,6 +10,7 @@ use k8s_openapi::api::{
 
 use super::{
     behavior::History,
+    error::AutoscaleError,
     metrics::{Reading, Source},
     replicas::Calculator,
     status::{self, ABLE_TO_SCALE, Failure, Report, SCALING_ACTIVE, SCALING_LIMITED},
@@ -27,7 +28,7 @@ pub struct Observed<'a> {
 pub struct Measured {
     pub pods: Vec<Arc<Pod>>,
     /// One for each entry of `spec.metrics`.
-    pub readings: Vec<Result<Reading, String>>,
+    pub readings: Vec<Result<Reading, AutoscaleError>>,
 }
 
 pub struct Plan {
@@ -139,14 +140,14 @@ pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Pl
 /// Returns the highest proposal and the name of its metric.
 fn recommend(
     calculator: &Calculator<'_>,
-    readings: Vec<Result<Reading, String>>,
+    readings: Vec<Result<Reading, AutoscaleError>>,
     report: &mut Report,
 ) -> Result<(i32, String), Failure> {
     let (mut highest, mut failures) = (None::<(i32, String)>, Vec::new());
     for (spec, reading) in calculator.spec.metrics.iter().flatten().zip(readings) {
         let proposed = Source::of(spec).and_then(|source| {
             let proposal = reading.and_then(|reading| calculator.propose(source, &reading));
-            Ok((source, proposal.map_err(|error| source.explain(&error))?))
+            Ok((source, proposal.map_err(|error| source.explain(error))?))
         });
         // Clients pair the statuses with the metrics by position, so a failed one keeps its place.
         let status = match proposed {
@@ -159,14 +160,11 @@ fn recommend(
                 }
                 status::metric_status(&spec.type_, source, proposal.current)
             }
-            Err(message) => {
+            Err(error) => {
                 let reason = status::failure_reason(&spec.type_);
-                report.warn(reason, message.clone());
-                failures.push((
-                    reason,
-                    Source::of(spec).map(Source::label).unwrap_or_default(),
-                    message,
-                ));
+                report.warn(reason, error.to_string());
+                let label = Source::of(spec).map(Source::label).unwrap_or_default();
+                failures.push((reason, label, error));
                 MetricStatus::default()
             }
         };

@@ -13,6 +13,7 @@ use k8s_openapi::{
 use skiff_resources::quantity::Quantity;
 
 use super::{
+    error::AutoscaleError,
     metrics::{PodSample, Reading, Source},
     target::Scale,
 };
@@ -68,9 +69,7 @@ impl Sum {
 }
 
 impl Calculator<'_> {
-    /// # Errors
-    /// A sentence for an event.
-    pub fn propose(&self, source: Source<'_>, reading: &Reading) -> Result<Proposal, String> {
+    pub fn propose(&self, source: Source<'_>, reading: &Reading) -> Result<Proposal, AutoscaleError> {
         match (source, reading) {
             (
                 Source::Resource {
@@ -83,7 +82,7 @@ impl Calculator<'_> {
             (Source::Pods(source), Reading::PerPod(samples)) => self.per_pod(samples, &source.target, None),
             (Source::Object(source), Reading::Total(total)) => self.total(*total, &source.target),
             (Source::External(source), Reading::Total(total)) => self.total(*total, &source.target),
-            _ => Err("the value does not fit the type of the metric".to_owned()),
+            _ => Err(AutoscaleError::WrongType),
         }
     }
 
@@ -105,7 +104,7 @@ impl Calculator<'_> {
         samples: &HashMap<String, PodSample>,
         target: &MetricTarget,
         resource: Option<(&str, Option<&str>)>,
-    ) -> Result<Proposal, String> {
+    ) -> Result<Proposal, AutoscaleError> {
         let requested = resource.filter(|_| target.average_value.is_none());
         let (goal, scale) = match (requested, target.average_utilization) {
             (Some(_), Some(percent @ 1..)) => (f64::from(percent), 100.0),
@@ -127,10 +126,10 @@ impl Calculator<'_> {
             }
         }
         if ready.pods == 0 {
-            return Err("no ready pod of the target has this metric".to_owned());
+            return Err(AutoscaleError::NoSample);
         }
         if ready.weight <= 0.0 {
-            return Err("the requests of the pods are zero".to_owned());
+            return Err(AutoscaleError::ZeroRequests);
         }
         let current = MetricValueStatus {
             average_utilization: requested.map(|_| ready.level(scale) as i32),
@@ -178,7 +177,7 @@ impl Calculator<'_> {
     }
 
     /// For a metric with one value for the whole workload.
-    fn total(&self, total: i64, target: &MetricTarget) -> Result<Proposal, String> {
+    fn total(&self, total: i64, target: &MetricTarget) -> Result<Proposal, AutoscaleError> {
         let (total, mut current) = (total as f64, MetricValueStatus::default());
         let is_average = match target.type_.as_str() {
             "AverageValue" => target.average_value.is_some(),
@@ -204,7 +203,7 @@ impl Calculator<'_> {
                 self.pods.iter().filter(is_serving).count()
             };
             if ready == 0 && total > 0.0 {
-                return Err("the target has no ready pod".to_owned());
+                return Err(AutoscaleError::NoReadyPod);
             }
             current.value = Some(quantity(total));
             (total / goal, total * ready as f64 / goal)
@@ -231,13 +230,13 @@ fn milli(quantity: &ApiQuantity) -> Option<f64> {
     Some(quantity.0.parse::<Quantity>().ok()?.to_milli() as f64)
 }
 
-fn positive(target: Option<&ApiQuantity>) -> Result<f64, String> {
+fn positive(target: Option<&ApiQuantity>) -> Result<f64, AutoscaleError> {
     let target = target.and_then(milli).filter(|target| *target > 0.0);
-    target.ok_or_else(|| "the metric has no positive target".to_owned())
+    target.ok_or(AutoscaleError::NoTarget)
 }
 
 /// The request of one container, or of the whole pod with its sidecars, in thousandths.
-fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, String> {
+fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, AutoscaleError> {
     let requested = |resources: &Option<ResourceRequirements>| {
         milli(resources.as_ref()?.requests.as_ref()?.get(resource)?)
     };
@@ -250,15 +249,16 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, String>
     let mut total = None;
     for container in pods::with_sidecars(spec) {
         if only.is_none_or(|name| name == container.name) {
-            let missing = || {
-                format!(
-                    "missing request for {resource} in container {} of pod {}",
-                    container.name,
-                    pod.name()
-                )
+            let missing = || AutoscaleError::NoRequest {
+                resource: resource.into(),
+                container: container.name.clone(),
+                pod: pod.name().into(),
             };
             *total.get_or_insert(0.0) += requested(&container.resources).ok_or_else(missing)?;
         }
     }
-    total.ok_or_else(|| format!("pod {} has no container {}", pod.name(), only.unwrap_or_default()))
+    total.ok_or_else(|| AutoscaleError::NoContainer {
+        pod: pod.name().into(),
+        container: only.unwrap_or_default().into(),
+    })
 }

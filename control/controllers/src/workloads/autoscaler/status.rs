@@ -10,7 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
-use super::{metrics::Source, plan::Rescale};
+use super::{error::AutoscaleError, metrics::Source, plan::Rescale};
 use crate::machinery::{EventType, seconds};
 
 pub const ABLE_TO_SCALE: &str = "AbleToScale";
@@ -83,10 +83,10 @@ impl Report {
         self.events.push((EventType::Warning, reason, message));
     }
 
-    pub fn scale_unreadable(&mut self, error: &str) {
+    pub fn scale_unreadable(&mut self, error: &AutoscaleError) {
         let message = format!("the HPA controller was unable to get the target's current scale: {error}");
         self.set_condition(ABLE_TO_SCALE, false, "FailedGetScale", message);
-        self.warn("FailedGetScale", error.to_owned());
+        self.warn("FailedGetScale", error.to_string());
     }
 
     pub fn rescaled(&mut self, rescale: &Rescale) {
@@ -122,7 +122,7 @@ impl Report {
         }
     }
 
-    pub fn rescale_failed(&mut self, rescale: &Rescale, error: &str) {
+    pub fn rescale_failed(&mut self, rescale: &Rescale, error: &AutoscaleError) {
         let message = format!("the HPA controller was unable to update the target scale: {error}");
         self.set_condition(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         self.warn("FailedRescale", format!("{rescale}; error: {error}"));

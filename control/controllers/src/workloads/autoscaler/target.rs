@@ -6,6 +6,7 @@ use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, HorizontalP
 use serde_json::Value;
 use skiff_resources::value::{int, text};
 
+use super::error::AutoscaleError;
 use crate::{
     ResourceKind,
     machinery::{Client, Object},
@@ -42,16 +43,16 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Finds the target and reads its scale. The error is a sentence for an event.
+    /// Finds the target and reads its scale.
     pub async fn read(
         client: &Client,
         autoscaler: &'a HorizontalPodAutoscaler,
-    ) -> Result<(Self, Scale), String> {
+    ) -> Result<(Self, Scale), AutoscaleError> {
         let reference = &autoscaler.spec.scale_target_ref;
         let kind = resolve(client, reference)?;
         // Otherwise the right to create an autoscaler in any namespace would reach objects outside it.
         if !kind.namespaced {
-            return Err(format!("{} is not namespaced", kind.kind));
+            return Err(AutoscaleError::NotNamespaced(kind.kind.clone()));
         }
         let target = Self {
             kind,
@@ -62,22 +63,27 @@ impl<'a> Target<'a> {
         Ok((target, scale))
     }
 
-    async fn get(&self, client: &Client) -> Result<Value, String> {
+    async fn get(&self, client: &Client) -> Result<Value, AutoscaleError> {
         let scale = client
             .api
             .scale(self.kind.name(), self.namespace, self.name)
             .await;
-        let scale = scale.map_err(|error| error.message)?;
-        scale.ok_or_else(|| format!("{} has no scale subresource", self.kind.kind))
+        let scale = scale.map_err(AutoscaleError::Api)?;
+        scale.ok_or_else(|| AutoscaleError::NoScale(self.kind.kind.clone()))
     }
 
     /// Sets the replicas, unless another writer has changed them since `observed` was read.
-    pub async fn rescale(&self, client: &Client, observed: &Scale, replicas: i32) -> Result<(), String> {
+    pub async fn rescale(
+        &self,
+        client: &Client,
+        observed: &Scale,
+        replicas: i32,
+    ) -> Result<(), AutoscaleError> {
         let mut attempts = 0;
         loop {
             let mut scale = self.get(client).await?;
             if Scale::of(&scale).desired != observed.desired {
-                return Err("the replicas were changed in the meantime".to_owned());
+                return Err(AutoscaleError::ReplicasChanged);
             }
             skiff_resources::value::set(&mut scale, "spec.replicas", replicas);
             attempts += 1;
@@ -86,7 +92,7 @@ impl<'a> Target<'a> {
                 .update_scale(self.kind.name(), self.namespace, self.name, &scale);
             match update.await {
                 Err(error) if error.code == 409 && attempts < UPDATE_ATTEMPTS => {}
-                done => return done.map_err(|error| error.message),
+                done => return done.map_err(AutoscaleError::Api),
             }
         }
     }
@@ -102,8 +108,11 @@ pub fn group(reference: &CrossVersionObjectReference) -> &str {
 pub fn resolve(
     client: &Client,
     reference: &CrossVersionObjectReference,
-) -> Result<Arc<ResourceKind>, String> {
+) -> Result<Arc<ResourceKind>, AutoscaleError> {
     let (group, mut kinds) = (group(reference), client.api.kinds().into_iter());
     let found = kinds.find(|kind| kind.group == group && kind.kind == reference.kind);
-    found.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+    found.ok_or_else(|| AutoscaleError::UnknownKind {
+        kind: reference.kind.clone(),
+        group: group.into(),
+    })
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     behavior::History,
+    error::AutoscaleError,
     metrics::{PodSample, Reading},
     plan::{Measured, Observed, plan},
     target::Scale,
@@ -45,7 +46,7 @@ fn queue() -> Value {
 }
 
 /// The values of the first pods, in thousandths, averaged over the last ten seconds.
-fn usage(values: &[i64]) -> Result<Reading, String> {
+fn usage(values: &[i64]) -> Result<Reading, AutoscaleError> {
     let samples = values.iter().enumerate();
     let samples = samples.map(|(index, value)| {
         (
@@ -59,7 +60,15 @@ fn usage(values: &[i64]) -> Result<Reading, String> {
     Ok(Reading::PerPod(samples.collect()))
 }
 
-fn total(units: i64) -> Result<Reading, String> {
+fn down() -> AutoscaleError {
+    AutoscaleError::Api(crate::ApiError {
+        code: 503,
+        reason: "ServiceUnavailable".into(),
+        message: "down".into(),
+    })
+}
+
+fn total(units: i64) -> Result<Reading, AutoscaleError> {
     Ok(Reading::Total(units * 1000))
 }
 
@@ -87,7 +96,7 @@ impl Bench {
     }
 
     /// Runs one period, and returns the replicas.
-    fn step(&mut self, readings: Vec<Result<Reading, String>>) -> i32 {
+    fn step(&mut self, readings: Vec<Result<Reading, AutoscaleError>>) -> i32 {
         let parse = |pod: &Value| Arc::new(serde_json::from_value::<Pod>(pod.clone()).unwrap());
         let pods = self.pods.iter().map(parse).collect();
         let scale = Scale {
@@ -233,13 +242,13 @@ fn a_value_target_scales_the_ready_pods() {
 #[test]
 fn a_failed_metric_allows_scaling_up_but_not_down() {
     let mut bench = Bench::direct(4, json!([cpu(50), queue()]));
-    assert_eq!(bench.step(vec![Err("down".into()), total(0)]), 4);
+    assert_eq!(bench.step(vec![Err(down()), total(0)]), 4);
     assert_eq!(bench.condition("ScalingActive"), "False FailedGetResourceMetric");
     assert_eq!(
         bench.events,
         ["FailedGetResourceMetric", "FailedComputeMetricsReplicas"]
     );
-    assert_eq!(bench.step(vec![Err("down".into()), total(60)]), 6);
+    assert_eq!(bench.step(vec![Err(down()), total(60)]), 6);
     assert_eq!(bench.events, ["FailedGetResourceMetric", "SuccessfulRescale"]);
     assert_eq!(
         bench.status()["currentMetrics"][1]["external"]["current"]["averageValue"],
@@ -319,7 +328,7 @@ fn without_behavior_the_replicas_rise_to_the_peak_of_the_window() {
 #[test]
 fn a_failed_metric_leaves_the_desired_replicas_unset() {
     let mut bench = Bench::direct(2, json!([cpu(50)]));
-    bench.step(vec![Err("down".into())]);
+    bench.step(vec![Err(down())]);
     assert_eq!(bench.status()["desiredReplicas"], 0);
     assert_eq!(
         bench.status()["conditions"][1]["message"],

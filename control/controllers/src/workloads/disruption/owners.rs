@@ -11,15 +11,25 @@ use k8s_openapi::{
 };
 
 use crate::{
-    ResourceKind,
+    ApiError, ResourceKind,
     machinery::{Cached, Caches, Client, Object, Scalable},
 };
 
+/// A controller that is gone or cannot be scaled, such as a DaemonSet or a Job. The messages are those of Kubernetes.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum OwnerError {
+    #[error("found no controllers for pod {0:?}")]
+    Gone(String),
+    #[error("{0} does not implement the scale subresource")]
+    Unscalable(String),
+    #[error("no matches for kind {kind:?} in group {group:?}")]
+    UnknownKind { kind: String, group: String },
+    #[error("{}", .0.message)]
+    Api(ApiError),
+}
+
 /// Sums the desired replicas of the controllers of `pods`. Unmanaged pods add nothing, as in Kubernetes.
-///
-/// # Errors
-/// Kubernetes' message for a controller that is gone or cannot be scaled, such as a DaemonSet or a Job.
-pub async fn desired_replicas(client: &Client, pods: &[Arc<Pod>]) -> Result<i32, String> {
+pub async fn desired_replicas(client: &Client, pods: &[Arc<Pod>]) -> Result<i32, OwnerError> {
     let caches = &*client.caches;
     let mut owners = BTreeMap::new();
     for pod in pods {
@@ -40,8 +50,7 @@ pub async fn desired_replicas(client: &Client, pods: &[Arc<Pod>]) -> Result<i32,
             ("", "ReplicationController") => scale_of::<ReplicationController>(caches, namespace, owner),
             _ => read_scale(client, namespace, owner).await?,
         };
-        let (uid, replicas) =
-            found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
+        let (uid, replicas) = found.ok_or_else(|| OwnerError::Gone(pod.name().into()))?;
         owners.insert(uid, replicas);
     }
     Ok(owners.into_values().fold(0, i32::saturating_add))
@@ -66,27 +75,26 @@ async fn read_scale(
     client: &Client,
     namespace: &str,
     owner: &OwnerReference,
-) -> Result<Option<(String, i32)>, String> {
+) -> Result<Option<(String, i32)>, OwnerError> {
     let (group, kinds) = (group(owner), client.api.kinds());
     let unscalable = |plural: &str| {
         let dot = if group.is_empty() { "" } else { "." };
-        format!("{plural}{dot}{group} does not implement the scale subresource")
+        OwnerError::Unscalable(format!("{plural}{dot}{group}"))
     };
     let is_owners =
         |kind: &&Arc<ResourceKind>| kind.is_custom && kind.group == group && kind.kind == owner.kind;
     let Some(kind) = kinds.iter().find(is_owners) else {
-        return Err(
-            match skiff_resources::find_kind(&owner.api_version, &owner.kind) {
-                Some(row) => unscalable(&row.plural),
-                None => format!("no matches for kind {:?} in group {group:?}", owner.kind),
-            },
-        );
+        if let Some(row) = skiff_resources::find_kind(&owner.api_version, &owner.kind) {
+            return Err(unscalable(&row.plural));
+        }
+        let (kind, group) = (owner.kind.clone(), group.into());
+        return Err(OwnerError::UnknownKind { kind, group });
     };
     let namespace = if kind.namespaced { namespace } else { "" };
     let scale = match client.api.scale(kind.name(), namespace, &owner.name).await {
         Ok(scale) => scale.ok_or_else(|| unscalable(&kind.plural))?,
         Err(error) if error.code == 404 => return Ok(None),
-        Err(error) => return Err(error.message),
+        Err(error) => return Err(OwnerError::Api(error)),
     };
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     let replicas = i32::try_from(replicas).unwrap_or(i32::MAX);

@@ -14,6 +14,7 @@ use k8s_openapi::{
     },
 };
 
+use super::owners::OwnerError;
 use crate::machinery::{
     EventType, Object,
     amounts::{Round, scaled},
@@ -30,7 +31,7 @@ pub struct Observed<'a> {
     /// Pods its selector selects.
     pub pods: Vec<Arc<Pod>>,
     /// The sum of the desired replicas of the pods' controllers; an error if a controller is unknown.
-    pub wanted: Result<i32, String>,
+    pub wanted: Result<i32, OwnerError>,
 }
 
 /// The status and events to write.
@@ -56,7 +57,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
             let mut status = before;
             status.disruptions_allowed = Some(0);
             let generation = status.observed_generation;
-            set_condition(&mut status, "SyncFailed", &why, generation, now);
+            set_condition(&mut status, "SyncFailed", &why.to_string(), generation, now);
             let message = format!("Failed to calculate the number of expected pods: {why}");
             events.push((EventType::Warning, "CalculateExpectedPodCountFailed", message));
             return Plan {
@@ -140,8 +141,8 @@ fn pending_evictions(
 fn expectations(
     spec: &PodDisruptionBudgetSpec,
     pods: &[Arc<Pod>],
-    wanted: &Result<i32, String>,
-) -> Result<(i32, i32), String> {
+    wanted: &Result<i32, OwnerError>,
+) -> Result<(i32, i32), OwnerError> {
     if let Some(most) = &spec.max_unavailable {
         let wanted = wanted.clone()?;
         return Ok((wanted, (wanted - scaled(most, wanted, Round::Up)).max(0)));
