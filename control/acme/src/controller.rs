@@ -10,6 +10,7 @@ use tokio::{
     task::{self, JoinError, JoinSet},
     time::{Instant, sleep_until},
 };
+use tracing::Instrument as _;
 
 use crate::{
     Settings,
@@ -134,7 +135,9 @@ impl Queue {
     fn start(&mut self, namespace: String, issuer: Arc<Issuer>) {
         self.due.remove(&namespace);
         let name = namespace.clone();
-        let task = self.turns.spawn(async move { issuer.take_turn(&name).await });
+        let span = tracing::info_span!("reconcile", controller = "acme", key = %namespace);
+        let turn = async move { issuer.take_turn(&name).await };
+        let task = self.turns.spawn(turn.instrument(span));
         self.running.insert(task.id(), namespace);
     }
 

@@ -134,9 +134,10 @@ pub(crate) fn configured_rate(node: &NodeContext) -> Result<Option<u64>, Error> 
     }
 }
 
-/// Runs file operations on a blocking thread.
+/// Runs file operations on a blocking thread, in the caller's span.
 pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    Lane::default().run(work).await
+    let span = tracing::Span::current();
+    Lane::default().run(move || span.in_scope(work)).await
 }
 
 /// Cancels a copy's threads when their task is dropped.

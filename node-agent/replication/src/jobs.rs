@@ -136,8 +136,7 @@ impl Attempt {
             stall_timeout,
         )
         .await?;
-        let (volume, is_final) = (offer.volume, seal.is_some());
-        info!(volume, node, is_final, bytes = sent.changed_bytes, skipped = ?sent.skipped, "copied a moving volume");
+        info!(node, is_final = seal.is_some(), bytes = sent.changed_bytes, skipped = ?sent.skipped, "copied a moving volume");
         match sent.mount_point {
             Some(path) => Err(Error::MountPoint(path)),
             None => Ok(()),

@@ -10,7 +10,7 @@ use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_support::chain;
 use skiff_volume::local::{CopyKind, Info};
 use skiff_volume_plan::node::{Acceptance, View};
-use tracing::debug;
+use tracing::{Instrument as _, debug, info_span};
 
 use crate::{
     context::{CancelOnDrop, Context, unblock},
@@ -103,7 +103,8 @@ async fn receive(
         stop.cancelled().await;
         drop(cancel)
     });
-    tokio::spawn(async move {
+    let span = info_span!("volume_reception", volume = offer.volume);
+    let reception = async move {
         let _stop_on_drop = stop_on_drop;
         let receiving = unblock(move || {
             let received = held.0.receive(input, output, label.as_deref(), &control);
@@ -111,15 +112,12 @@ async fn receive(
             received
         });
         if let Err(error) = receiving.await {
-            debug!(
-                volume = offer.volume,
-                error = chain(&error),
-                "a reception failed; its sender reports it"
-            );
+            debug!(error = chain(&error), "a reception failed; its sender reports it");
         }
         if let Some(worker) = context.workers.lock().get(&offer.volume) {
             worker.send_modify(|_| {});
         }
-    });
+    };
+    tokio::spawn(reception.instrument(span));
     Ok(Response::new(body))
 }

@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, info, warn};
+use tracing::{Instrument as _, debug, info, info_span, warn};
 
 use crate::{
     context::{API_TIMEOUT, Context, unblock},
@@ -366,6 +366,7 @@ impl Worker {
                 self.wanted.push((kind, namespace.clone()));
                 continue;
             };
+            let span = info_span!("volume_job", volume = self.name, ?job);
             let attempt = Arc::new(Attempt {
                 context: Arc::clone(&self.context),
                 object: object.clone(),
@@ -375,7 +376,7 @@ impl Worker {
                 control: self.context.control(),
                 results: Default::default(),
             });
-            let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run()));
+            let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run().instrument(span)));
             self.running = Some(Running {
                 attempt,
                 occasion,

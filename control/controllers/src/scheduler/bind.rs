@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::{
     choose::Choice,
@@ -47,10 +48,11 @@ impl Work {
         };
         self.reservations.insert(reservation.clone());
         let client = self.client.clone();
-        self.tasks.spawn(async move {
+        let write = async move {
             let result = reservation.write(&client).await;
             Done::Reserved(Reserved { reservation, result })
-        });
+        };
+        self.tasks.spawn(write.in_current_span());
     }
 
     /// Starts to wait for the claims of a reservation that has been written.

@@ -38,6 +38,7 @@ use std::{
     time::Duration,
 };
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -134,6 +135,11 @@ impl Scheduler {
         });
         Self { client, inbox }
     }
+}
+
+/// Returns the span of the work on one pod, in the form of a controller's reconcile. It is a root, so that two never nest.
+fn span(pod: &Pod) -> tracing::Span {
+    tracing::info_span!(parent: None, "reconcile", controller = "scheduler", key = %pod.key())
 }
 
 impl Inbox {

@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
+use tracing::Instrument as _;
 
 use super::{
     Changes, NAME,
@@ -186,6 +187,7 @@ impl Work {
                 continue;
             }
             let (began, pod) = (Instant::now(), Arc::clone(pod));
+            let _attempt = super::span(&pod).entered();
             match self.choose(&pod) {
                 Ok(choice) => {
                     let assumed = Assumed {
@@ -257,8 +259,10 @@ impl Work {
     }
 
     fn submit(&mut self, report: Report) {
+        let pod = report.pod.clone();
         if let Some(task) = self.reporter.submit(report) {
-            self.tasks.spawn(task.map(Done::Reported));
+            self.tasks
+                .spawn(task.map(Done::Reported).instrument(super::span(&pod)));
         }
     }
 
