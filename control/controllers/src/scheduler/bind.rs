@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::{
     choose::Choice,
@@ -35,7 +36,8 @@ impl Work {
     /// Queues the pod's binding, or first reserves its volumes.
     pub fn start_binding(&mut self, pod: Arc<Pod>, Choice { node, assignments }: Choice, now: Instant) {
         if assignments.is_empty() {
-            return self.add_to_batch(pod, node);
+            self.add_to_batch(pod, node);
+            return;
         }
         let reservation = Reservation {
             pod,
@@ -46,10 +48,11 @@ impl Work {
         };
         self.reservations.insert(reservation.clone());
         let client = self.client.clone();
-        self.tasks.spawn(async move {
+        let write = async move {
             let result = reservation.write(&client).await;
             Done::Reserved(Reserved { reservation, result })
-        });
+        };
+        self.tasks.spawn(write.in_current_span());
     }
 
     /// Starts to wait for the claims of a reservation that has been written.
@@ -82,7 +85,8 @@ impl Work {
             return;
         };
         let Err(error) = state else {
-            return self.add_to_batch(pod, node);
+            self.add_to_batch(pod, node);
+            return;
         };
         self.unassume(&pod, now);
         self.fail(Report {

@@ -38,6 +38,7 @@ use std::{
     time::Duration,
 };
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -49,7 +50,6 @@ const NAME: &str = "default-scheduler";
 /// The time that the pods of one namespace get in one pass.
 const NAMESPACE_SLICE: Duration = Duration::from_millis(250);
 
-/// The scheduler.
 pub struct Scheduler {
     client: Client,
     inbox: Arc<Inbox>,
@@ -109,7 +109,6 @@ impl machinery::Controller for Scheduler {
 }
 
 impl Scheduler {
-    /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let inbox = Arc::new(Inbox::default());
         let caches = &client.caches;
@@ -136,6 +135,11 @@ impl Scheduler {
         });
         Self { client, inbox }
     }
+}
+
+/// Returns the span of the work on one pod, in the form of a controller's reconcile. It is a root, so that two never nest.
+fn span(pod: &Pod) -> tracing::Span {
+    tracing::info_span!(parent: None, "reconcile", controller = "scheduler", key = %pod.key())
 }
 
 impl Inbox {

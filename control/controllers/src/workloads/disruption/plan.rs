@@ -14,7 +14,12 @@ use k8s_openapi::{
     },
 };
 
-use crate::machinery::{EventType, Object, amounts::scaled, pods};
+use super::owners::OwnerError;
+use crate::machinery::{
+    EventType, Object,
+    amounts::{Round, scaled},
+    pods,
+};
 
 /// An evicted pod that is not terminating after this time is assumed to stay. Kubernetes: `DeletionTimeout`.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -25,8 +30,8 @@ pub struct Observed<'a> {
     pub budget: &'a PodDisruptionBudget,
     /// Pods its selector selects.
     pub pods: Vec<Arc<Pod>>,
-    /// The sum of the desired replicas of those pods' controllers; an error if a controller is unknown.
-    pub wanted: Result<i32, String>,
+    /// The sum of the desired replicas of the pods' controllers; an error if a controller is unknown.
+    pub wanted: Result<i32, OwnerError>,
 }
 
 /// The status and events to write.
@@ -52,7 +57,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
             let mut status = before;
             status.disruptions_allowed = Some(0);
             let generation = status.observed_generation;
-            set_condition(&mut status, "SyncFailed", &why, generation, now);
+            set_condition(&mut status, "SyncFailed", &why.to_string(), generation, now);
             let message = format!("Failed to calculate the number of expected pods: {why}");
             events.push((EventType::Warning, "CalculateExpectedPodCountFailed", message));
             return Plan {
@@ -136,16 +141,16 @@ fn pending_evictions(
 fn expectations(
     spec: &PodDisruptionBudgetSpec,
     pods: &[Arc<Pod>],
-    wanted: &Result<i32, String>,
-) -> Result<(i32, i32), String> {
+    wanted: &Result<i32, OwnerError>,
+) -> Result<(i32, i32), OwnerError> {
     if let Some(most) = &spec.max_unavailable {
         let wanted = wanted.clone()?;
-        return Ok((wanted, (wanted - scaled(most, wanted, true)).max(0)));
+        return Ok((wanted, (wanted - scaled(most, wanted, Round::Up)).max(0)));
     }
     match &spec.min_available {
         Some(least @ IntOrString::String(_)) => {
             let wanted = wanted.clone()?;
-            Ok((wanted, scaled(least, wanted, true)))
+            Ok((wanted, scaled(least, wanted, Round::Up)))
         }
         Some(IntOrString::Int(least)) => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), *least)),
         // A budget that expects no pods allows no disruption.
