@@ -57,7 +57,6 @@ mod watch;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
-pub use skiff_formats::yaml;
 pub use skiff_protocol::names::pki::{AUTHORITIES, AUTHORITY, NODE_KEY};
 use skiff_store::Store;
 

@@ -1,4 +1,4 @@
-//! Follows EndpointSlices: all of them through a watch, or a selection through the stream of `skiff-endpoint-protocol`. The watch is also
+//! Follows EndpointSlices: all of them through a watch, or a selection through the stream of `skiff_protocol::endpoints`. The watch is also
 //! the fallback where a server has no such stream.
 
 use std::{

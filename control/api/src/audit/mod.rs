@@ -356,7 +356,7 @@ fn parse_encoded(body: &[u8]) -> Option<Value> {
 fn parse(body: &Bytes) -> Option<Value> {
     parse_encoded(body)
         .or_else(|| {
-            crate::yaml::parse(body)
+            skiff_formats::yaml::parse(body)
                 .ok()
                 .map(|(skiff_schema::Literal(value), _)| value)
         })

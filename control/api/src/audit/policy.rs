@@ -3,6 +3,7 @@
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::Value;
 use skiff_auth::User;
+use skiff_formats::{json::list, yaml};
 
 use crate::request::RequestInfo;
 
@@ -128,9 +129,35 @@ impl Verdict {
     }
 }
 
+/// Turns the numbers in lists into strings, because a user or a namespace may be named `2024`.
+fn quote_listed_numbers(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(quote_listed_numbers),
+        Value::Array(items) => {
+            for item in items {
+                match item {
+                    Value::Number(number) => *item = number.to_string().into(),
+                    _ => quote_listed_numbers(item),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
 impl Policy {
     pub(super) fn parse(text: impl AsRef<[u8]>) -> Result<Self, PolicyError> {
-        let (policy, problems): (Self, _) = crate::yaml::parse(text.as_ref()).map_err(PolicyError::Syntax)?;
+        let syntax = |error: yaml::Error| PolicyError::Syntax(error.to_string());
+        let (mut document, problems) = yaml::parse::<Value>(text.as_ref()).map_err(syntax)?;
+        quote_listed_numbers(&mut document);
+        // Each rule is first read alone, so that an error can name it.
+        for (rule, number) in list(&document, "rules").iter().zip(1..) {
+            if let Err(error) = Rule::deserialize(rule) {
+                let reason = error.to_string();
+                return Err(PolicyError::Rule { number, reason });
+            }
+        }
+        let policy = Self::deserialize(document).map_err(|error| syntax(error.into()))?;
         for problem in problems {
             tracing::warn!(problem, "part of the audit policy is ignored");
         }
@@ -385,6 +412,14 @@ rules:
     }
 
     #[test]
+    fn a_name_may_be_a_number() {
+        let policy = Policy::parse(
+            "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, namespaces: [2024]}]}",
+        );
+        assert_eq!(policy.unwrap().rules[0].namespaces, ["2024"]);
+    }
+
+    #[test]
     fn what_is_no_policy_is_refused_with_the_reason() {
         for (text, part) in [
             ("rules: [", "invalid policy"),
@@ -392,11 +427,11 @@ rules:
             ("{apiVersion: audit.k8s.io/v1, kind: Policy}", "no rules"),
             (
                 "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Much}]}",
-                "\"Much\" is not one of None, Metadata",
+                "rule 1: unknown variant `Much`, expected one of `None`, `Metadata`",
             ),
             (
                 "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, users: jane}]}",
-                "expected a list at line 1",
+                "rule 1: invalid type: string \"jane\", expected a sequence",
             ),
             (
                 "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, omitStages: [Late]}]}",

@@ -1,4 +1,4 @@
-//! Streams the resolved Gateway API configuration to nodes. `skiff-gateway-config` describes the lines.
+//! Streams the resolved Gateway API configuration to nodes. `skiff_protocol::gateway` describes the lines.
 
 use futures::StreamExt as _;
 use http::Response;

@@ -188,7 +188,8 @@ pub fn strict(
 /// 400 when it does not parse, or has such a problem under strict validation.
 pub fn yaml(bytes: &[u8], validation: FieldValidation) -> Result<(Value, Vec<String>), Status> {
     let cannot = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
-    let (Literal(value), problems) = crate::yaml::parse(bytes).map_err(|why| cannot(&why))?;
+    let (Literal(value), problems) =
+        skiff_formats::yaml::parse(bytes).map_err(|error| cannot(&error.to_string()))?;
     Ok((value, strict(problems, validation, &cannot)?))
 }
 

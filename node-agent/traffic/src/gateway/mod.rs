@@ -1,4 +1,4 @@
-//! Serves Gateways on this node. A server has resolved them already (`skiff-gateway-config`).
+//! Serves Gateways on this node. A server has resolved them already (`skiff_protocol::gateway`).
 //!
 //! ```text
 //! server ─► stream ─► tables (translate, tls) ─┬─► skiff-ingress (HTTP, TLS, TCP)
