@@ -108,7 +108,7 @@ impl<T> Object for T where
 {
 }
 
-pub fn resource_of<T: Object>() -> ResourceName<'static> {
+pub const fn resource_of<T: Object>() -> ResourceName<'static> {
     ResourceName {
         group: T::GROUP,
         version: T::VERSION,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec},
+    api::core::v1::{Container, ContainerPort, ContainerStatus, Pod, PodCondition, PodSpec},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
@@ -36,6 +36,15 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
             .iter()
             .chain(spec.init_containers.iter().flatten())
     })
+}
+
+/// The statuses of the containers, then those of the init containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|s| [&s.container_statuses, &s.init_container_statuses]);
+    lists.flatten().flatten()
 }
 
 /// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars.

@@ -101,19 +101,12 @@ pub fn requests(pod: &Pod) -> Amounts {
         return Amounts::default();
     };
     let status = pod.status.as_ref();
-    let statuses = status.into_iter().flat_map(|s| {
-        let init = s.init_container_statuses.iter().flatten();
-        s.container_statuses.iter().flatten().chain(init)
-    });
     let resize = pods::condition(pod, "PodResizePending");
     let is_infeasible = resize.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
     let of_container = |container: &Container| {
         let mut amounts = requested(container.resources.as_ref());
-        match statuses
-            .clone()
-            .find(|s| s.name == container.name)
-            .and_then(allocated)
-        {
+        let own_status = pods::container_statuses(pod).find(|s| s.name == container.name);
+        match own_status.and_then(allocated) {
             // The node never grants an infeasible resize, so it needs no room.
             Some(allocated) if is_infeasible => amounts = allocated,
             Some(allocated) => amounts.max(&allocated),

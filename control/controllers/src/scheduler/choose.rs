@@ -103,11 +103,8 @@ impl Work {
 
     /// Returns the nodes on which a woken pod's predecessors ran.
     fn nodes_before_sleep(&self, pod: &Pod) -> BTreeSet<String> {
-        let services = self
-            .client
-            .caches
-            .services
-            .with_any(pod.namespace(), pod.labels());
+        let caches = &self.client.caches;
+        let services = caches.services.with_any(pod.namespace(), pod.labels());
         let footprints = services.iter().filter_map(|service| {
             let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
             let is_waking = conditions
@@ -131,11 +128,8 @@ impl Work {
                 .get(&owner.uid)
                 .map_or(Group::Alone, Group::Owner);
         }
-        let services = self
-            .client
-            .caches
-            .services
-            .with_any(pod.namespace(), pod.labels());
+        let caches = &self.client.caches;
+        let services = caches.services.with_any(pod.namespace(), pod.labels());
         let selectors = services.iter().filter_map(|s| s.spec.as_ref()?.selector.clone());
         let mine = selectors.filter(|s| !s.is_empty() && selector::matches_map(s, pod.labels()));
         let mine: Vec<_> = mine.collect();

@@ -95,33 +95,11 @@ impl<'a> Term<'a> {
             }
             None => {}
         }
+        let mut selector = with_match_keys(&term.label_selector, &term.match_label_keys, owner);
         // A `NotIn` requirement in the selector may be the user's own, so those of `mismatchLabelKeys` are always added.
-        let merged = merged_keys(&term.label_selector, &term.match_label_keys);
-        let keys = |list: &Option<Vec<String>>, operator: &str| {
-            let values = list.iter().flatten().filter_map(|key| {
-                let value = owner
-                    .labels()
-                    .get(key)
-                    .filter(|_| operator != "In" || !merged.contains(key))?;
-                Some(LabelSelectorRequirement {
-                    key: key.clone(),
-                    operator: operator.to_owned(),
-                    values: Some(vec![value.clone()]),
-                })
-            });
-            values.collect::<Vec<_>>()
-        };
-        let selector = term.label_selector.clone().map(|mut selector| {
-            let more = [
-                keys(&term.match_label_keys, "In"),
-                keys(&term.mismatch_label_keys, "NotIn"),
-            ]
-            .concat();
-            if !more.is_empty() {
-                selector.match_expressions.get_or_insert_default().extend(more);
-            }
-            selector
-        });
+        for key in term.mismatch_label_keys.iter().flatten() {
+            require(&mut selector, key, "NotIn", owner);
+        }
         Self {
             term,
             selector,
@@ -375,18 +353,34 @@ impl Spread<'_> {
     }
 }
 
-/// Returns the keys that a selector with `matchLabelKeys` has a value for. The API server merges them into a new pod, and that value
-/// holds even if the label changes. Pods from releases up to 0.2.0 are merged by the scheduler.
-fn merged_keys<'a>(
-    selector: &'a Option<LabelSelector>,
-    match_label_keys: &Option<Vec<String>>,
-) -> HashSet<&'a String> {
-    let selector = selector.iter().filter(|_| match_label_keys.is_some());
+/// Returns a selector with the pod's values of its `matchLabelKeys`. The API server merges them into a new pod, and that value holds even
+/// if the label changes. Only pods from releases up to 0.2.0 are merged here.
+fn with_match_keys(
+    stored: &Option<LabelSelector>,
+    keys: &Option<Vec<String>>,
+    pod: &Pod,
+) -> Option<LabelSelector> {
+    let is_merged = |key: &String| {
+        let mut known = stored.iter().flat_map(|s| s.match_expressions.iter().flatten());
+        known.any(|e| e.key == *key && e.operator == "In" && matches!(e.values.as_deref(), Some([_])))
+    };
+    let mut selector = stored.clone();
+    for key in keys.iter().flatten().filter(|key| !is_merged(key)) {
+        require(&mut selector, key, "In", pod);
+    }
     selector
-        .flat_map(|selector| selector.match_expressions.iter().flatten())
-        .filter(|e| e.operator == "In" && matches!(e.values.as_deref(), Some([_])))
-        .map(|e| &e.key)
-        .collect()
+}
+
+/// Adds a requirement on the pod's value of the label `key`, if it has that label.
+fn require(selector: &mut Option<LabelSelector>, key: &str, operator: &str, pod: &Pod) {
+    if let (Some(selector), Some(value)) = (selector, pod.labels().get(key)) {
+        let requirements = selector.match_expressions.get_or_insert_default();
+        requirements.push(LabelSelectorRequirement {
+            key: key.to_owned(),
+            operator: operator.to_owned(),
+            values: Some(vec![value.clone()]),
+        });
+    }
 }
 
 fn spread<'a>(
@@ -395,28 +389,9 @@ fn spread<'a>(
     spec: &PodSpec,
     snapshot: &Snapshot,
 ) -> Spread<'a> {
-    let mut wanted = constraint.label_selector.clone();
-    let merged = merged_keys(&constraint.label_selector, &constraint.match_label_keys);
-    for key in constraint
-        .match_label_keys
-        .iter()
-        .flatten()
-        .filter(|key| !merged.contains(key))
-    {
-        if let (Some(selector), Some(value)) = (&mut wanted, pod.labels().get(key)) {
-            selector
-                .match_expressions
-                .get_or_insert_default()
-                .push(LabelSelectorRequirement {
-                    key: key.clone(),
-                    operator: "In".to_owned(),
-                    values: Some(vec![value.clone()]),
-                });
-        }
-    }
     let mut spread = Spread {
         constraint,
-        selector: wanted,
+        selector: with_match_keys(&constraint.label_selector, &constraint.match_label_keys, pod),
         is_required: constraint.when_unsatisfiable != "ScheduleAnyway",
         counts: BTreeMap::new(),
         lowest: [0; 2],

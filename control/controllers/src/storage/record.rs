@@ -77,10 +77,11 @@ pub struct Setback {
 
 /// Whether the built-in provisioner created the volume.
 pub fn is_ours(volume: &PersistentVolume) -> bool {
-    volume
-        .annotations()
-        .get(PROVISIONED_BY)
-        .is_some_and(|name| name == PROVISIONER)
+    names_our_provisioner(volume.annotations())
+}
+
+fn names_our_provisioner(volume: &Annotations) -> bool {
+    volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER)
 }
 
 pub fn is_placed(volume: &PersistentVolume) -> bool {
@@ -205,7 +206,7 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
 /// starts a survey of the volume's copies. The arguments are the annotations of the volume and of its claim.
 pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
-    let is_ours = volume.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER);
+    let is_ours = names_our_provisioner(volume);
     if is_ours {
         volume.insert(SURVEY.into(), String::new());
     }

@@ -166,11 +166,7 @@ fn status(quota: &ResourceQuota, used: Amounts) -> ResourceQuotaStatus {
 /// Whether a pod has ended, is being deleted, or has a new spec or newly applied resources.
 fn may_change_usage(old: &Pod, new: &Pod) -> bool {
     fn applied(pod: &Pod) -> impl Iterator<Item = impl PartialEq> {
-        let lists = pod
-            .status
-            .iter()
-            .flat_map(|s| [&s.container_statuses, &s.init_container_statuses]);
-        let containers = lists.flatten().flatten().map(|container| &container.resources);
+        let containers = pods::container_statuses(pod).map(|container| &container.resources);
         containers.chain(pod.status.iter().map(|status| &status.resources))
     }
     let observed = |pod: &Pod| pod.status.as_ref()?.observed_generation.filter(|seen| *seen > 1);

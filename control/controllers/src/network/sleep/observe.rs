@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use skiff_protocol::sleep::Reason;
 use skiff_sleep_plan::{Facts, Record, Workload};
 
@@ -139,18 +139,8 @@ impl<'a> Observed<'a> {
     }
 }
 
-fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    let statuses = pod.status.iter().flat_map(|status| {
-        status
-            .init_container_statuses
-            .iter()
-            .chain(&status.container_statuses)
-    });
-    statuses.flatten()
-}
-
 fn has_restarted(pod: &Pod) -> bool {
-    container_statuses(pod).any(|container| container.restart_count > 0)
+    pods::container_statuses(pod).any(|container| container.restart_count > 0)
 }
 
 /// Returns the obstacle that keeps a pod from running: whether it is fatal, and its description.
@@ -166,7 +156,7 @@ fn obstacle(pod: &Pod) -> Option<(bool, String)> {
     {
         return Some((false, describe(&unscheduled.reason, &unscheduled.message)));
     }
-    let obstacles = container_statuses(pod).filter_map(|container| {
+    let obstacles = pods::container_statuses(pod).filter_map(|container| {
         let waiting = container.state.as_ref()?.waiting.as_ref()?;
         let is_fatal = match waiting.reason.as_deref()? {
             "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" | "CreateContainerConfigError" => {

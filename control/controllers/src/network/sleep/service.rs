@@ -15,13 +15,8 @@ use crate::machinery::{
 };
 
 pub fn condition(service: &Service) -> Option<&Condition> {
-    service
-        .status
-        .as_ref()?
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == CONDITION)
+    let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == CONDITION)
 }
 
 pub fn reason(service: &Service) -> Option<Reason> {

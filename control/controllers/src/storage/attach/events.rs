@@ -73,12 +73,8 @@ pub fn explain_conflict(client: &Client, need: &Need, other_node: &str) {
             .iter()
             .flat_map(|other| &other.pods)
             .filter(|user| user.namespace() == pod.namespace());
-        let why = match users
-            .map(|user| user.name())
-            .collect::<Vec<_>>()
-            .join(", ")
-            .as_str()
-        {
+        let names: Vec<_> = users.map(|user| user.name()).collect();
+        let why = match names.join(", ").as_str() {
             "" => "exclusively attached to one node and can't be attached to another".into(),
             names => format!("used by pod(s) {names}"),
         };

@@ -67,11 +67,8 @@ impl Pass<'_> {
     pub fn working(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
         let node = self.in_service(name)?;
         // The taints outlast the node's condition by a moment, in which no pod would fit.
-        let is_tainted = node
-            .spec
-            .iter()
-            .flat_map(|spec| spec.taints.iter().flatten())
-            .any(|taint| taint.key == NOT_READY || taint.key == UNREACHABLE);
+        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        let is_tainted = taints.any(|taint| taint.key == NOT_READY || taint.key == UNREACHABLE);
         if is_tainted || ready(&node) != Some("True") {
             return Err(Obstacle::NotReady(name.into()));
         }

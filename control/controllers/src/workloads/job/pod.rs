@@ -142,15 +142,6 @@ pub fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     }
 }
 
-/// The statuses of the containers, then those of the init containers.
-pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = pod
-        .status
-        .iter()
-        .flat_map(|s| [&s.container_statuses, &s.init_container_statuses]);
-    lists.flatten().flatten()
-}
-
 pub fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     container.state.as_ref()?.terminated.as_ref()
 }
@@ -158,7 +149,7 @@ pub fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminat
 /// The time at which the last container ended or, if none has, the pod was deleted, became unready or was created.
 pub fn finish_time(pod: &Pod) -> Timestamp {
     let metadata = &pod.metadata;
-    let ends = container_statuses(pod).filter_map(|c| Some(terminated(c)?.finished_at.as_ref()?.0));
+    let ends = pods::container_statuses(pod).filter_map(|c| Some(terminated(c)?.finished_at.as_ref()?.0));
     let grace = SignedDuration::from_secs(metadata.deletion_grace_period_seconds.unwrap_or_default());
     ends.max()
         .filter(|_| pods::is_terminal(pod))

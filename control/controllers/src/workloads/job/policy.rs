@@ -62,7 +62,7 @@ pub fn action(spec: &JobSpec, pod: &Pod) -> Action {
 /// Describes the container or condition that matches a rule.
 fn cause(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     if let Some(wanted) = &rule.on_exit_codes {
-        let (name, code) = pod::container_statuses(pod)
+        let (name, code) = pods::container_statuses(pod)
             .filter(|c| wanted.container_name.as_ref().is_none_or(|name| *name == c.name))
             .filter_map(|c| Some((&c.name, pod::terminated(c)?.exit_code)))
             .find(|(_, code)| *code != 0 && wanted.values.contains(code) == (wanted.operator == "In"))?;
@@ -147,7 +147,7 @@ fn is_past_backoff_limit(observed: &Observed<'_>, tally: &Tally) -> bool {
     let restarts_in_place = pod_spec.is_some_and(|spec| spec.restart_policy.as_deref() == Some("OnFailure"));
     let running = observed.pods.iter().filter(|pod| !pods::is_terminal(pod));
     let restarts = running
-        .flat_map(|pod| pod::container_statuses(pod))
+        .flat_map(|pod| pods::container_statuses(pod))
         .map(|c| i64::from(c.restart_count));
     tally.failed > limit || (restarts_in_place && restarts.sum::<i64>() >= limit.max(1))
 }
