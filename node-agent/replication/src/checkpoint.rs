@@ -7,17 +7,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use parking_lot::Mutex;
-use skiff_mirror::{Control, Pass, Replica};
+use skiff_mirror::{Pass, Replica};
 use skiff_protocol::volume::{Placement, Seal, encode};
 use skiff_volume::local::{Label, Pinned};
 use tokio::time::timeout;
 
-use crate::{
-    context::{Context, unblock},
-    error::Error,
-    findings::Results,
-};
+use crate::{context::unblock, error::Error, jobs::Attempt};
 
 /// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than the last.
 pub(crate) struct Convergence {
@@ -46,27 +41,23 @@ impl Convergence {
     }
 }
 
-/// The volume to copy.
-pub(crate) struct Source<'a> {
-    pub context: &'a Context,
-    pub pinned: &'a Arc<Pinned>,
-    pub placement: &'a Placement,
-    pub control: &'a Arc<Control>,
-    /// Receives the length of the pause, even of one that was too short, and any mount point that was left out.
-    pub results: &'a Mutex<Results>,
-}
-
 /// The purpose of a copy.
 pub(crate) enum Capture {
     Checkpoint,
     Clone,
 }
 
-impl Source<'_> {
-    /// Updates and seals the replica in `dir`. A clone gets no lineage, because it is another volume.
-    pub async fn capture(&self, dir: PathBuf, capture: Capture) -> Result<(Replica, Label), Error> {
-        let (pods, settings) = (&self.context.pods, &self.placement.settings);
-        pods.can_quiesce(&self.writers().await?, settings.quiesce)?;
+impl Attempt {
+    /// Copies the volume `pinned` to the replica in `dir`, and seals it. A clone gets no lineage, because it is another volume.
+    pub async fn capture(
+        &self,
+        pinned: &Arc<Pinned>,
+        placement: &Placement,
+        dir: PathBuf,
+        capture: Capture,
+    ) -> Result<(Replica, Label), Error> {
+        let (pods, settings) = (&self.context.pods, &placement.settings);
+        pods.can_quiesce(&self.writers(pinned, placement).await?, settings.quiesce)?;
         let mut replica = unblock(move || {
             std::fs::create_dir_all(&dir).map_err(Error::Checkpoint)?;
             Ok::<_, Error>(Replica::open(&dir)?)
@@ -74,19 +65,19 @@ impl Source<'_> {
         .await?;
         let mut convergence = Convergence::start();
         loop {
-            replica = self.pass(replica, Pass::Live).await?;
+            replica = self.pass(pinned, replica, Pass::Live).await?;
             if !convergence.goes_on() {
                 break;
             }
         }
-        let holds = self.context.volumes.lock_holds(&self.pinned.volume.name).await;
-        let writers = self.writers().await?;
+        let holds = self.context.volumes.lock_holds(&pinned.volume.name).await;
+        let writers = self.writers(pinned, placement).await?;
         let seal = Seal {
-            epoch: self.placement.epoch,
+            epoch: placement.epoch,
             time: Timestamp::now(),
         };
         let mut replica = if writers.is_empty() {
-            self.pass(replica, Pass::Still).await?
+            self.pass(pinned, replica, Pass::Still).await?
         } else {
             let limit = settings.max_pause();
             let asked = Instant::now();
@@ -96,7 +87,7 @@ impl Source<'_> {
             }
             let paused = paused?;
             let began = Instant::now();
-            let copied = timeout(limit, self.pass(replica, Pass::Still)).await;
+            let copied = timeout(limit, self.pass(pinned, replica, Pass::Still)).await;
             let resumed = paused.resume().await;
             self.results.lock().pause = Some(*resumed.as_ref().unwrap_or(&began.elapsed()));
             match (copied, resumed) {
@@ -106,7 +97,7 @@ impl Source<'_> {
                 (Ok(copied), resumed) => resumed.map(|_| copied)??,
             }
         };
-        let (store, pinned) = (self.context.store.clone(), Arc::clone(self.pinned));
+        let (store, pinned) = (self.context.store.clone(), Arc::clone(pinned));
         let lineage = match capture {
             Capture::Clone => None,
             Capture::Checkpoint => Some(unblock(move || store.fork(&pinned.volume)).await?),
@@ -116,16 +107,16 @@ impl Source<'_> {
         Ok(unblock(move || replica.seal(&encode(&label)).map(|()| (replica, label))).await?)
     }
 
-    async fn writers(&self) -> Result<Vec<String>, Error> {
-        if self.placement.is_snapshot {
+    async fn writers(&self, pinned: &Pinned, placement: &Placement) -> Result<Vec<String>, Error> {
+        if placement.is_snapshot {
             return Ok(Vec::new());
         }
-        let (store, name) = (self.context.store.clone(), self.pinned.volume.name.clone());
+        let (store, name) = (self.context.store.clone(), pinned.volume.name.clone());
         Ok(unblock(move || store.holders(&name)).await?)
     }
 
-    async fn pass(&self, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
-        let (pinned, control) = (Arc::clone(self.pinned), Arc::clone(self.control));
+    async fn pass(&self, pinned: &Arc<Pinned>, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
+        let (pinned, control) = (Arc::clone(pinned), Arc::clone(&self.control));
         let copied = unblock(move || {
             replica
                 .copy_from(&pinned.volume.path(), pass, &control)

@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
 use skiff_protocol::volume::{
-    Backup, Candidate, Content, Id, Installed, Origin, Placement, Quiesce, Seal, Status, Verification,
+    Backup, Candidate, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification,
 };
 use skiff_volume::local::{Label, Pinned, Staging, StoreError};
 use skiff_volume_backup::{Restored, Selection};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
-    checkpoint::{Capture, Convergence, Source},
+    checkpoint::{Capture, Convergence},
     context::{self, CancelOnDrop, Context, unblock},
     disk::checkpoint_dir,
     error::Error,
@@ -50,6 +50,7 @@ pub(crate) struct Attempt {
     pub job: Job,
     pub _slot: Slot,
     pub control: Arc<Control>,
+    /// The findings so far, which also count if the attempt fails: for example the length of a pause that was too short.
     pub results: Mutex<Results>,
 }
 
@@ -111,16 +112,6 @@ impl Attempt {
         Ok(Arc::new(unblock(move || store.pin(&name)).await?))
     }
 
-    fn source<'a>(&'a self, pinned: &'a Arc<Pinned>, placement: &'a Placement) -> Source<'a> {
-        Source {
-            context: &self.context,
-            pinned,
-            placement,
-            control: &self.control,
-            results: &self.results,
-        }
-    }
-
     async fn send_volume(&self, node: &str, seal: Option<Seal>) -> Result<(), Error> {
         let pinned = self.pin(&self.object).await?;
         let lineage = self.context.lineage(self.object.name_any()).await?;
@@ -146,9 +137,9 @@ impl Attempt {
     async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Label), Error> {
         let pinned = self.pin(&self.object).await?;
         let dir = checkpoint_dir(&pinned.volume);
+        let placement = &self.status.placement;
         let captured = self
-            .source(&pinned, &self.status.placement)
-            .capture(dir.clone(), Capture::Checkpoint)
+            .capture(&pinned, placement, dir.clone(), Capture::Checkpoint)
             .await;
         if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
             // The partial checkpoint is removed, because it would keep the disk full.
@@ -309,8 +300,8 @@ impl Attempt {
         }
         placement.settings.max_pause_millis = own.max_pause_millis.or(placement.settings.max_pause_millis);
         let pinned = self.pin(&object).await?;
-        let source = self.source(&pinned, &placement);
-        let (_, label) = source.capture(staging.dir.clone(), Capture::Clone).await?;
+        let dir = staging.dir.clone();
+        let (_, label) = self.capture(&pinned, &placement, dir, Capture::Clone).await?;
         Ok(label.seal)
     }
 }
