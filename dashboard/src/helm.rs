@@ -24,7 +24,7 @@ const MAX_REVEALED_BYTES: usize = 1 << 20;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Release {
-    chart: Head,
+    chart: Chart,
     info: Info,
     config: Option<Box<RawValue>>,
     manifest: String,
@@ -37,12 +37,9 @@ struct Info {
     notes: String,
 }
 
-/// The identifying fields of a chart or an object.
 #[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Head {
-    api_version: String,
-    kind: String,
+#[serde(default)]
+struct Chart {
     metadata: Metadata,
 }
 
@@ -50,7 +47,6 @@ struct Head {
 #[serde(default, rename_all = "camelCase")]
 struct Metadata {
     name: String,
-    namespace: Option<String>,
     version: String,
     app_version: String,
 }
@@ -98,7 +94,6 @@ impl Release {
             name,
             version,
             app_version,
-            ..
         } = self.chart.metadata;
         json!({"chart": clip(&format!("{name}-{version}")), "appVersion": clip(&app_version)})
     }
@@ -106,12 +101,22 @@ impl Release {
     /// Returns references to the first [`MAX_OBJECTS`] objects of the manifest.
     pub fn objects(self) -> Value {
         let documents = self.manifest.split("\n---").take(MAX_OBJECTS);
-        let heads =
-            documents.filter_map(|text| Some(skiff_formats::yaml::parse::<Head>(text.as_bytes()).ok()?.0));
-        Value::from_iter(heads.filter(|head| !head.kind.is_empty()).map(|head| {
-            let (name, namespace) = (clip(&head.metadata.name), head.metadata.namespace.as_deref().map(clip));
-            json!({"apiVersion": clip(&head.api_version), "kind": clip(&head.kind), "name": name, "namespace": namespace})
-        }))
+        let objects =
+            documents.filter_map(|text| Some(skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0));
+        // A template may write a name such as `2024` without quotes.
+        let text = |field: &Value| match field {
+            Value::Number(number) => Some(clip(&number.to_string())),
+            _ => field.as_str().map(clip),
+        };
+        let reference = |object: Value| {
+            let kind = text(&object["kind"]).filter(|kind| !kind.is_empty())?;
+            let api_version = text(&object["apiVersion"]).unwrap_or_default();
+            let name = text(&object["metadata"]["name"]).unwrap_or_default();
+            Some(
+                json!({"apiVersion": api_version, "kind": kind, "name": name, "namespace": text(&object["metadata"]["namespace"])}),
+            )
+        };
+        objects.filter_map(reference).collect()
     }
 
     /// Returns a part that may hold passwords. The description of a failed upgrade can quote a Secret.
@@ -150,5 +155,15 @@ mod tests {
             Release::decode(&BASE64_STANDARD.encode(BASE64_STANDARD.encode(packed)))
         };
         assert!(decode(1000).is_some() && decode(MAX_RECORD_BYTES as usize).is_none());
+    }
+
+    #[test]
+    fn an_object_whose_name_looks_like_a_number_is_listed() {
+        let manifest = "# no object\n---\napiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: 2024, version: 1.2}";
+        let release: Release = serde_json::from_value(json!({"manifest": manifest})).unwrap();
+        assert_eq!(
+            release.objects(),
+            json!([{"apiVersion": "v1", "kind": "Service", "name": "web", "namespace": "2024"}])
+        );
     }
 }

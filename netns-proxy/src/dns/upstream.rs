@@ -65,7 +65,7 @@ const FAILURE_TTL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
     pub address: SocketAddr,
-    /// The address in the node namespace from which a pod or Service is queried; with `None` the query leaves the host's namespace.
+    /// The address in the node namespace from which a pod or Service is queried; with `None` the query is sent from the host's namespace.
     pub source: Option<IpAddr>,
 }
 

@@ -41,6 +41,7 @@ impl RulesFile {
         let read = FORMAT.read(&path);
         let is_unreadable = AtomicBool::new(read.is_err());
         let rules = read.map(Option::unwrap_or_default).unwrap_or_else(|error| {
+            let error = skiff_support::chain(&error);
             error!(
                 "{error}; new connections to and from this node's pods are denied until the network policies are loaded: make \
                  sure that the API server is reachable. The file is then moved to {UNREADABLE}"

@@ -93,7 +93,7 @@ pub enum Error {
     Placement(#[from] skiff_protocol::volume::InvalidRecord),
     #[error(transparent)]
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
-    #[error("{0}; run the skiff version that wrote it")]
+    #[error(transparent)]
     NewerRecord(skiff_support::versioned::FormatError),
     #[error("{record:?} names the unknown volume plugin {plugin:?}; run the skiff version that wrote it")]
     UnknownPlugin { record: PathBuf, plugin: String },

@@ -93,7 +93,7 @@ fn read(path: &Path) -> Result<Option<Record>, Error> {
         Ok(record) => Ok(record),
         Err(error @ FormatError::Unsupported { .. }) => Err(Error::NewerRecord(error)),
         Err(error) => {
-            warn!(%error, "ignoring the record of a volume");
+            warn!(error = %skiff_support::chain(&error), "ignoring the record of a volume");
             Ok(None)
         }
     }

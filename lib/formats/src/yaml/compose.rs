@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
-use serde_saphyr::granit_parser::{self, ErrorKind, Event, Marker, Parser, ScalarStyle, StrInput};
+use serde_saphyr::granit_parser::{self, ErrorKind, Event, Marker, Parser, StrInput};
 
 use super::{Error, scalar};
 
@@ -189,7 +189,9 @@ impl<'t> Composer<'t> {
         loop {
             let key = match self.next()? {
                 Event::MappingEnd => return Ok(entries.into()),
-                Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<" => None,
+                Event::Scalar(text, style, _, tag) if scalar::is_merge_key(&text, style, tag.as_deref()) => {
+                    None
+                }
                 event => Some(self.key(event, depth)?),
             };
             let line = self.position.line();
@@ -197,6 +199,8 @@ impl<'t> Composer<'t> {
             let value = scalar::as_value(self.node(event, depth)?);
             let Some(key) = key else {
                 for (key, value) in merged_entries(value)? {
+                    // Nested merges insert an entry once for each level, so each insertion counts.
+                    self.documents.spend(key.len(), depth)?;
                     if entries.insert(key.clone(), value).is_none() {
                         merged_keys.insert(key);
                     }

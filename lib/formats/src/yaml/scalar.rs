@@ -6,9 +6,19 @@ use serde_saphyr::granit_parser::{ScalarStyle, Tag};
 
 use super::compose::Problem;
 
+const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
+
+/// Returns whether a key is `<<`, which merges other mappings into its own. yq writes it with the tag `!!merge`.
+pub(super) fn is_merge_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> bool {
+    match tag {
+        None => text == "<<" && style == ScalarStyle::Plain,
+        Some(tag) => text == "<<" && tag.suffix_in_namespace(STANDARD_TAGS).as_deref() == Some("merge"),
+    }
+}
+
 /// Returns the value of a scalar. Quotes and tags other than those of numbers, booleans and null make it a string.
 pub(super) fn resolve(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, Problem> {
-    let kind = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
+    let kind = tag.and_then(|tag| tag.suffix_in_namespace(STANDARD_TAGS));
     let has_kind: fn(&Value) -> bool = match kind.as_deref() {
         None if tag.is_none() && style == ScalarStyle::Plain => return plain(text),
         Some("binary") => {

@@ -54,6 +54,8 @@ fn refusals_say_what_is_wrong() {
     let nest = |levels, inner: &str| format!("{}{inner}{}", "[".repeat(levels), "]".repeat(levels));
     assert!(read(nest(64, "x")).is_ok());
     let deep = nest(65, "x");
+    let keys: String = (0..5000).map(|key| format!("k{key}: 1, ")).collect();
+    let merges = format!("{}{{{keys}}}{}", "{<<: ".repeat(60), "}".repeat(60));
     let deep_by_alias = format!("[&a {}, {}]", nest(40, "x"), nest(40, "*a"));
     for (bytes, part) in [
         (&b"a: b\nc: \xe9"[..], "line 2: the text is not valid UTF-8"),
@@ -62,6 +64,7 @@ fn refusals_say_what_is_wrong() {
         (b"a: .inf", "quote it if it is a string at line 1"),
         (b"a: *.example.com", "quote a string that begins with *"),
         (b"a: [b", "line 1"),
+        (merges.as_bytes(), "the document is too large"),
         (deep.as_bytes(), "nested more than 64 levels deep"),
         (deep_by_alias.as_bytes(), "nested more than 64 levels deep"),
         (laughs.as_bytes(), "aliases expand to too much"),

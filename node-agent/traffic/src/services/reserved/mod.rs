@@ -61,8 +61,10 @@ impl Observed {
     /// Reads the file. An unreadable one is replaced as soon as the API has answered.
     fn load(path: &Path) -> Option<Self> {
         let read = FORMAT.read(path);
-        read.inspect_err(|error| warn!(%error, "ignoring the saved port reservations"))
-            .ok()?
+        read.inspect_err(
+            |error| warn!(error = %skiff_support::chain(&error), "ignoring the saved port reservations"),
+        )
+        .ok()?
     }
 
     fn save(&self, path: &Path) -> io::Result<()> {

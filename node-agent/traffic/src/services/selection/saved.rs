@@ -28,9 +28,9 @@ pub(super) fn load(path: &Path) -> Option<BTreeSet<String>> {
     struct Saved {
         keys: BTreeSet<String>,
     }
-    let read = FORMAT
-        .read::<Saved>(path)
-        .inspect_err(|error| warn!(%error, "ignoring the saved list of Services in use"));
+    let read = FORMAT.read::<Saved>(path).inspect_err(
+        |error| warn!(error = %skiff_support::chain(&error), "ignoring the saved list of Services in use"),
+    );
     read.ok().flatten().map(|saved| saved.keys)
 }
 
