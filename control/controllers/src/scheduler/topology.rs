@@ -360,12 +360,13 @@ fn with_match_keys(
     keys: &Option<Vec<String>>,
     pod: &Pod,
 ) -> Option<LabelSelector> {
-    let is_merged = |key: &String| {
-        let mut known = stored.iter().flat_map(|s| s.match_expressions.iter().flatten());
-        known.any(|e| e.key == *key && e.operator == "In" && matches!(e.values.as_deref(), Some([_])))
-    };
     let mut selector = stored.clone();
-    for key in keys.iter().flatten().filter(|key| !is_merged(key)) {
+    let Some(keys) = keys else { return selector };
+    // The merged keys are a set, because a tenant chooses the lengths of both lists.
+    let expressions = stored.iter().flat_map(|s| s.match_expressions.iter().flatten());
+    let merged = expressions.filter(|e| e.operator == "In" && matches!(e.values.as_deref(), Some([_])));
+    let merged: HashSet<&String> = merged.map(|e| &e.key).collect();
+    for key in keys.iter().filter(|key| !merged.contains(key)) {
         require(&mut selector, key, "In", pod);
     }
     selector
