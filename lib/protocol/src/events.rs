@@ -28,6 +28,15 @@ const MAX_MESSAGE_CHARS: usize = 1024;
 /// The longest start of an Event's name. It leaves room for a dot and 16 hexadecimal digits in a name of 253 characters.
 const MAX_NAME_PREFIX: usize = 236;
 
+/// The `type` of an Event. The API uses the names of the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Severity {
+    /// Reports expected progress.
+    Normal,
+    /// Reports a problem.
+    Warning,
+}
+
 /// One occurrence of an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Occurrence<'a, K> {
@@ -39,8 +48,8 @@ pub struct Occurrence<'a, K> {
     pub name: &'a str,
     /// The part of the object, such as a container; empty for all of it.
     pub field_path: &'a str,
-    /// Whether the event's type is `Warning`.
-    pub is_warning: bool,
+    /// The event's type.
+    pub severity: Severity,
     /// The reason, which must come from a fixed set.
     pub reason: &'a str,
     /// The message, of any length.
@@ -107,7 +116,7 @@ impl Correlator {
     /// Counts an occurrence. Returns `None` if its object has had too many writes.
     pub fn observe(&mut self, event: &Occurrence<'_, impl Hash>) -> Option<Write> {
         let message: String = event.message.chars().take(MAX_MESSAGE_CHARS).collect();
-        let bucket_key = self.hasher.hash_one((&event.object, event.is_warning));
+        let bucket_key = self.hasher.hash_one((&event.object, event.severity));
         let series_key = self.hasher.hash_one((bucket_key, event.reason));
 
         let series = self
@@ -196,7 +205,7 @@ mod tests {
             namespace: "red",
             name: "web",
             field_path: "",
-            is_warning: true,
+            severity: Severity::Warning,
             reason,
             message,
             at: Timestamp::from_second(1_800_000_000 + second).unwrap(),
@@ -255,7 +264,7 @@ mod tests {
         assert!(correlator.observe(&evicted).is_none());
         for other in [
             Occurrence {
-                is_warning: false,
+                severity: Severity::Normal,
                 ..evicted
             },
             Occurrence { object: 1, ..evicted },

@@ -16,7 +16,10 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation};
 use skiff_node_client::NodeContext;
-use skiff_protocol::volume::{Content, HeldCopy, Lineage};
+use skiff_protocol::{
+    events::Severity,
+    volume::{Content, HeldCopy, Lineage},
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
@@ -151,7 +154,8 @@ pub async fn back_up(
             "The backup succeeded, but old data was not removed: {}",
             skiff_support::chain(&error)
         );
-        node.events.record(about, true, "BackupPruneFailed", message);
+        node.events
+            .record(about, Severity::Warning, "BackupPruneFailed", message);
     }
     Ok(saved)
 }

@@ -14,7 +14,7 @@ use kube::{
 };
 use parking_lot::Mutex;
 use serde_json::json;
-use skiff_protocol::events::{Correlator, Occurrence, Write};
+use skiff_protocol::events::{Correlator, Occurrence, Severity, Write};
 use skiff_tasks::Tasks;
 use skiff_tasks::shares::{Backlog, Limits};
 use tracing::debug;
@@ -41,7 +41,7 @@ pub struct Recorder {
 #[derive(Debug)]
 struct Queued {
     about: ObjectReference,
-    warning: bool,
+    severity: Severity,
     reason: String,
     write: Write,
 }
@@ -67,27 +67,37 @@ impl Recorder {
     }
 
     /// Records an event about a pod or, with `field`, about a part of it (`spec.containers{web}`).
-    pub fn pod(&self, pod: &Pod, field: Option<String>, warning: bool, reason: &str, message: String) {
+    pub fn pod(&self, pod: &Pod, field: Option<String>, severity: Severity, reason: &str, message: String) {
         let about = ObjectReference {
             resource_version: pod.metadata.resource_version.clone(),
             field_path: field,
             ..pod.object_ref(&())
         };
-        self.record(about, warning, reason, message);
+        self.record(about, severity, reason, message);
+    }
+
+    /// Records a warning about a pod as a whole.
+    pub fn warn_pod(&self, pod: &Pod, reason: &str, message: String) {
+        self.pod(pod, None, Severity::Warning, reason, message);
+    }
+
+    /// Records a warning about the node.
+    pub fn warn_node(&self, node: &Node, reason: &str, message: String) {
+        self.node(node, Severity::Warning, reason, message);
     }
 
     /// Records an event about a Service.
-    pub fn service(&self, service: &Service, warning: bool, reason: &str, message: String) {
-        self.record(service.object_ref(&()), warning, reason, message);
+    pub fn service(&self, service: &Service, severity: Severity, reason: &str, message: String) {
+        self.record(service.object_ref(&()), severity, reason, message);
     }
 
     /// Records an event about the node.
-    pub fn node(&self, node: &Node, warning: bool, reason: &str, message: String) {
-        self.record(node.object_ref(&()), warning, reason, message);
+    pub fn node(&self, node: &Node, severity: Severity, reason: &str, message: String) {
+        self.record(node.object_ref(&()), severity, reason, message);
     }
 
     /// Records an event about any object.
-    pub fn record(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
+    pub fn record(&self, about: ObjectReference, severity: Severity, reason: &str, message: String) {
         // The lock is held until the event is queued, so that counts are written in order.
         let mut correlator = self.correlator.lock();
         let Some(write) = correlator.observe(&Occurrence {
@@ -95,7 +105,7 @@ impl Recorder {
             namespace: about.namespace.as_deref().unwrap_or_default(),
             name: about.name.as_deref().unwrap_or_default(),
             field_path: about.field_path.as_deref().unwrap_or_default(),
-            is_warning: warning,
+            severity,
             reason,
             message: &message,
             at: Timestamp::now(),
@@ -105,7 +115,7 @@ impl Recorder {
         let namespace = about.namespace.clone().unwrap_or_default();
         let event = Queued {
             about,
-            warning,
+            severity,
             reason: reason.into(),
             write,
         };
@@ -143,7 +153,7 @@ async fn write(client: &Client, node: &str, event: Queued) -> kube::Result<()> {
             ..ObjectMeta::default()
         },
         involved_object: event.about,
-        type_: Some(if event.warning { "Warning" } else { "Normal" }.into()),
+        type_: Some(format!("{:?}", event.severity)),
         reason: Some(event.reason),
         message: Some(message),
         first_timestamp: Some(Time(first)),

@@ -10,6 +10,7 @@ use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta:
 use serde_json::{Value, json};
 use skiff_formats::quantity::Quantity;
 use skiff_plugins::Code;
+use skiff_protocol::events::Severity;
 use skiff_support::chain;
 
 use crate::{
@@ -93,7 +94,13 @@ pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Resu
     };
     if request.read_only {
         let outcome = format!("failed for volume {name:?} : the pod uses it read-only");
-        emit(operation, &claim, true, "FileSystemResizeFailed", &outcome);
+        emit(
+            operation,
+            &claim,
+            Severity::Warning,
+            "FileSystemResizeFailed",
+            &outcome,
+        );
         return Ok(None);
     }
     let path = format!("{path}/status");
@@ -136,7 +143,13 @@ pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Resu
         patch(&claim, finished(&claim, &size)).await?;
     }
     let outcome = format!("succeeded for volume {name:?} {}", context.node.name);
-    emit(operation, &claim, false, "FileSystemResizeSuccessful", &outcome);
+    emit(
+        operation,
+        &claim,
+        Severity::Normal,
+        "FileSystemResizeSuccessful",
+        &outcome,
+    );
     Ok(version)
 }
 
@@ -176,7 +189,7 @@ fn failed(claim: &Value, size: &Value, error: &Error) -> Value {
 }
 
 /// Records an event on both the pod and the claim.
-fn emit(operation: &Operation<'_>, claim: &Value, is_warning: bool, reason: &str, outcome: &str) {
+fn emit(operation: &Operation<'_>, claim: &Value, severity: Severity, reason: &str, outcome: &str) {
     let field = |name: &str| claim["metadata"][name].as_str().map(str::to_owned);
     let about = ObjectReference {
         api_version: Some("v1".into()),
@@ -190,8 +203,8 @@ fn emit(operation: &Operation<'_>, claim: &Value, is_warning: bool, reason: &str
         &operation.context.node.events,
         format!("MountVolume.NodeExpandVolume {outcome}"),
     );
-    events.record(about, is_warning, reason, message.clone());
-    events.pod(&operation.request.pod, None, is_warning, reason, message);
+    events.record(about, severity, reason, message.clone());
+    events.pod(&operation.request.pod, None, severity, reason, message);
 }
 
 #[cfg(test)]

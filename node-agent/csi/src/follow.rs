@@ -160,7 +160,7 @@ impl Follower {
                 target.name,
                 chain(error)
             );
-            self.context.node.events.pod(pod, None, true, reason, message);
+            self.context.node.events.warn_pod(pod, reason, message);
         }
     }
 }

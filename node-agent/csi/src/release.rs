@@ -69,7 +69,7 @@ pub(crate) async fn retire(context: Arc<Context>, volume: Arc<Volume>) {
         drop(state);
         let message = format!("Cannot unstage {}, will retry: {}", volume.name, chain(&error));
         if let Some(node) = context.node.object.borrow().as_ref() {
-            context.node.events.node(node, true, "FailedCleanup", message);
+            context.node.events.warn_node(node, "FailedCleanup", message);
         }
         failures += 1;
         context.back_off(failures).await;

@@ -121,7 +121,7 @@ fn fit(context: &Context, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal>
 
 /// Emits the event of a refusal and returns the pod's failure.
 pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -> (String, String) {
-    context.node.events.pod(pod, None, true, &reason, message.clone());
+    context.node.events.warn_pod(pod, &reason, message.clone());
     (reason, format!("{REJECTED}{message}"))
 }
 

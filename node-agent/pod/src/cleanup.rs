@@ -36,11 +36,11 @@ pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
         warn!(%error, "failed to remove the files of a pod");
         let message = format!("Cannot remove pod files, will retry: {error}");
         match pod {
-            Some(pod) => context.node.events.pod(pod, None, true, FAILED_CLEANUP, message),
+            Some(pod) => context.node.events.warn_pod(pod, FAILED_CLEANUP, message),
             None => {
                 let nodes: Api<Node> = Api::all(context.node.client.clone());
                 if let Ok(node) = nodes.get(&context.node.name).await {
-                    context.node.events.node(&node, true, FAILED_CLEANUP, message);
+                    context.node.events.warn_node(&node, FAILED_CLEANUP, message);
                 }
             }
         }

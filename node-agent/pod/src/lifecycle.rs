@@ -4,6 +4,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use skiff_pod_spec::pod;
+use skiff_protocol::events::Severity;
 use skiff_support::chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -72,7 +73,7 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
                 let field = pod::field_path(&stop.container, &pod);
                 // The hook's output may be secret, so it goes to the agent's log and not into an event.
                 let text = "PreStopHook failed".to_owned();
-                context.node.events.pod(&pod, Some(field), true, "FailedPreStopHook", text);
+                context.node.events.pod(&pod, Some(field), Severity::Warning, "FailedPreStopHook", text);
             },
             () = stop.exited.cancelled() => return,
             () = tokio::time::sleep_until(deadline) => {}

@@ -59,7 +59,7 @@ pub(crate) async fn create(
         context
             .node
             .events
-            .pod(pod, None, true, cgroup::LIMITS_NOT_ENFORCED, message);
+            .warn_pod(pod, cgroup::LIMITS_NOT_ENFORCED, message);
     }
     let host_network = pod::host_network(pod);
     let sysctls = spec
@@ -164,7 +164,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
             if dirs.run.join("state.json").exists() && may_be_running(&error) {
                 warn!(%error, "failed to stop a supervisor");
                 let text = format!("Cannot stop the pod sandbox, will retry: {error}");
-                context.node.events.pod(pod, None, true, "FailedKillPod", text);
+                context.node.events.warn_pod(pod, "FailedKillPod", text);
                 tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             }

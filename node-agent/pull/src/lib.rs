@@ -17,7 +17,7 @@ use kube::Api;
 use skiff_image::{Image, ImageStore, Keyring, Origin, Progress};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
-use skiff_protocol::image::Resolution;
+use skiff_protocol::{events::Severity, image::Resolution};
 use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
 
@@ -100,12 +100,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     }
     let field = Some(pod::field_path(container, pod));
     let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-    let event = |is_warning, reason, text| {
-        puller
-            .node
-            .events
-            .pod(pod, field.clone(), is_warning, reason, text)
-    };
+    let event = |severity, reason, text| puller.node.events.pod(pod, field.clone(), severity, reason, text);
     let fail =
         |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
     let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
@@ -143,19 +138,19 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         (plan @ (Plan::Present | Plan::Override | Plan::Unconfirmed), Some(image), _) => {
             if plan == Plan::Override {
                 event(
-                    true,
+                    Severity::Warning,
                     "LocalImage",
                     format!("Image \"{name}\" was imported on this node, and differs from the cluster's"),
                 );
             } else if plan == Plan::Unconfirmed {
                 event(
-                    true,
+                    Severity::Warning,
                     "ImageNotResolved",
                     format!("No server answered; using this node's copy of image \"{name}\""),
                 );
             }
             event(
-                false,
+                Severity::Normal,
                 "Pulled",
                 format!(
                     "Container image \"{name}\" already present on machine and can be accessed by the pod"
@@ -167,7 +162,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             let hint = hint(puller, &name).await;
             let message =
                 format!("Container image \"{name}\" is not present with pull policy of Never{hint}");
-            event(true, "ErrImageNeverPull", message.clone());
+            event(Severity::Warning, "ErrImageNeverPull", message.clone());
             record_failure(puller, pod, field.clone(), "ErrImageNeverPull");
             return Err(PullFailure {
                 reason: "ErrImageNeverPull",
@@ -187,7 +182,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         }
         (_, _, resolution) => resolution,
     };
-    event(false, "Pulling", format!("Pulling image \"{name}\""));
+    event(Severity::Normal, "Pulling", format!("Pulling image \"{name}\""));
     let (begin, images) = (Instant::now(), puller.images.for_namespace(pod::namespace(pod)));
     let image = if let Ok(Resolution::Found { digest, nodes, .. }) = resolution {
         images
@@ -209,7 +204,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     };
     let (took, size) = (format_duration(begin.elapsed()), image.size);
     event(
-        false,
+        Severity::Normal,
         "Pulled",
         format!(
             "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {size} bytes."
@@ -279,10 +274,13 @@ fn failed(
     let message = chain(error) + hint;
     if let skiff_image::Error::InvalidName { .. } = error {
         let text = format!("Failed to apply default image tag \"{name}\": {message}");
-        puller
-            .node
-            .events
-            .pod(pod, field.clone(), true, "InspectFailed", text.clone());
+        puller.node.events.pod(
+            pod,
+            field.clone(),
+            Severity::Warning,
+            "InspectFailed",
+            text.clone(),
+        );
         record_failure(puller, pod, field, "InvalidImageName");
         return PullFailure {
             reason: "InvalidImageName",
@@ -290,7 +288,10 @@ fn failed(
         };
     }
     let text = format!("Failed to pull image \"{name}\": {message}");
-    puller.node.events.pod(pod, field.clone(), true, "Failed", text);
+    puller
+        .node
+        .events
+        .pod(pod, field.clone(), Severity::Warning, "Failed", text);
     record_failure(puller, pod, field, "ErrImagePull");
     PullFailure {
         reason: "ErrImagePull",
@@ -300,10 +301,13 @@ fn failed(
 
 /// Records the event that ends each failed attempt to get an image.
 fn record_failure(puller: &Puller, pod: &Pod, field: Option<String>, reason: &str) {
-    puller
-        .node
-        .events
-        .pod(pod, field, true, "Failed", format!("Error: {reason}"));
+    puller.node.events.pod(
+        pod,
+        field,
+        Severity::Warning,
+        "Failed",
+        format!("Error: {reason}"),
+    );
 }
 
 fn bundle(path: PathBuf) -> Result<Source, PullFailure> {
@@ -344,10 +348,7 @@ async fn pull_secrets(puller: &Puller, pod: &Pod) -> Keyring {
             Ok(Some(secret)) => {
                 if let Err(error) = add_secret(&mut keyring, &secret) {
                     let text = format!("Image pull secret {} is invalid: {error:#}", reference.name);
-                    puller
-                        .node
-                        .events
-                        .pod(pod, None, true, "InvalidImagePullSecret", text);
+                    puller.node.events.warn_pod(pod, "InvalidImagePullSecret", text);
                 }
             }
             Ok(None) | Err(_) => {
@@ -358,7 +359,7 @@ async fn pull_secrets(puller: &Puller, pod: &Pod) -> Keyring {
                 puller
                     .node
                     .events
-                    .pod(pod, None, true, "FailedToRetrieveImagePullSecret", text);
+                    .warn_pod(pod, "FailedToRetrieveImagePullSecret", text);
             }
         }
     }

@@ -62,7 +62,7 @@ impl Attempt {
             context
                 .node
                 .events
-                .node(&node, true, "InvalidVolumeTransferRate", error.to_string());
+                .warn_node(&node, "InvalidVolumeTransferRate", error.to_string());
         }
 
         match &self.job {

@@ -10,8 +10,9 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_protocol::volume::{
-    CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode,
+use skiff_protocol::{
+    events::Severity,
+    volume::{CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode},
 };
 use skiff_streaming::transfer;
 use skiff_support::chain;
@@ -325,7 +326,7 @@ impl Worker {
         let claim = object.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
         node.events.record(
             claim.unwrap_or_else(|| object.object_ref(&())),
-            true,
+            Severity::Warning,
             reason,
             format!("Node {} {text}", node.name),
         );

@@ -35,7 +35,7 @@ pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, devices: Devices)
                 warn!(problem, "devices are not offered as configured");
                 context
                     .events
-                    .node(node, true, "DeviceUnavailable", problem.clone());
+                    .warn_node(node, "DeviceUnavailable", problem.clone());
             }
             emitted.clone_from(&report.problems);
         }

@@ -95,7 +95,7 @@ async fn collect(
     if let Ok(Err((reason, message))) = free_space.await {
         warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*collector.node.object.borrow() {
-            collector.node.events.node(node, true, reason, message);
+            collector.node.events.warn_node(node, reason, message);
         }
     }
 }

@@ -35,6 +35,7 @@ use skiff_node_client::{NodeContext, retry};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
 use skiff_protocol::{
+    events::Severity,
     names::{local_volume, node_feature, pki::NODE_KEY},
     volume,
 };
@@ -232,7 +233,7 @@ fn emit_transitions(reporter: &Reporter, node: &Node, before: Option<&NodeStatus
         reporter
             .node
             .events
-            .node(node, false, "Starting", "Starting kubelet.".into());
+            .node(node, Severity::Normal, "Starting", "Starting kubelet.".into());
     }
     for reason in status::pressures(before, status) {
         emit_status_event(reporter, node, &reason);
@@ -252,7 +253,7 @@ pub(crate) fn is_tainted_not_ready(node: &Node) -> bool {
 
 fn emit_status_event(reporter: &Reporter, node: &Node, reason: &str) {
     let text = format!("Node {} status is now: {reason}", reporter.node.name);
-    reporter.node.events.node(node, false, reason, text);
+    reporter.node.events.node(node, Severity::Normal, reason, text);
 }
 
 /// Creates the Node, or brings its labels and annotations up to date.

@@ -25,12 +25,7 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
     let (context, pod) = (Arc::clone(context), Arc::clone(pod));
     let task = tokio::spawn(async move {
         let Some(proxy) = context.proxy() else { return };
-        let failed = |message| {
-            context
-                .node
-                .events
-                .pod(&pod, None, true, "FailedHostPort", message)
-        };
+        let failed = |message| context.node.events.warn_pod(&pod, "FailedHostPort", message);
         listen(proxy, services, failed).await;
     });
     Some(task.abort_handle())

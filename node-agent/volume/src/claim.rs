@@ -220,8 +220,7 @@ async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: Fs
             "The requested fsGroup is {}, but the volume {volume} is in use with fsGroup {gid}",
             group.gid
         );
-        node.events
-            .pod(request.pod, None, true, "AlreadyMountedVolume", message);
+        node.events.warn_pod(request.pod, "AlreadyMountedVolume", message);
     }
     let own = Hold::new(&request.dirs.run, volume);
     skiff_tasks::offload::in_place(|| own.set_group(gid)).map_err(Error::io("write to", own.path()))

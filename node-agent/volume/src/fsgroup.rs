@@ -37,8 +37,7 @@ impl FsGroup {
         if let Err(error) = unblock(move || self.apply(&path)).await {
             let gid = self.gid;
             let message = format!("Cannot set the group of volume {volume} to fsGroup {gid}: {error}");
-            node.events
-                .pod(pod, None, true, "VolumePermissionChangeFailed", message);
+            node.events.warn_pod(pod, "VolumePermissionChangeFailed", message);
         }
     }
 

@@ -82,7 +82,7 @@ pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) ->
         context
             .node
             .events
-            .pod(request.pod, None, true, notice.reason(), message);
+            .warn_pod(request.pod, notice.reason(), message);
     }
     if is_above_kubelet_paths(&placed.path) {
         context.mirrors.call_once(|| {
@@ -124,7 +124,7 @@ async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Er
         .context
         .node
         .events
-        .pod(request.pod, None, true, "MountPropagationLimited", message);
+        .warn_pod(request.pod, "MountPropagationLimited", message);
     Ok(())
 }
 

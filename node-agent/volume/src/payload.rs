@@ -121,7 +121,7 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 pod,
                 source: part,
                 pod_dir: &dirs.data,
-                warn: &|reason, message| context.node.events.pod(pod, None, true, reason, message),
+                warn: &|reason, message| context.node.events.warn_pod(pod, reason, message),
             };
             let now = jiff::Timestamp::now();
             // The future is boxed, so that other sources do not pay for its size.

@@ -9,7 +9,7 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_formats::decode::Undecodable;
-use skiff_protocol::events::{Correlator, Occurrence, Write};
+use skiff_protocol::events::{Correlator, Occurrence, Severity, Write};
 use skiff_tasks::shares::{Backlog, Limits};
 use tokio_util::sync::CancellationToken;
 
@@ -30,12 +30,6 @@ pub fn report_undecodable(api: &Arc<dyn Api>, object: Undecodable) {
             tracing::debug!(%error, "event not written");
         }
     });
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum EventType {
-    Normal,
-    Warning,
 }
 
 #[derive(Clone)]
@@ -59,7 +53,7 @@ struct Identity {
     name: String,
     uid: String,
     resource_version: String,
-    event_type: EventType,
+    severity: Severity,
     reason: &'static str,
 }
 
@@ -78,7 +72,7 @@ impl Recorder {
         &self,
         client: &Client,
         object: &T,
-        event_type: EventType,
+        severity: Severity,
         reason: &'static str,
         message: String,
     ) {
@@ -89,7 +83,7 @@ impl Recorder {
             name: object.name().to_owned(),
             uid: object.uid().to_owned(),
             resource_version: object.metadata().resource_version.clone().unwrap_or_default(),
-            event_type,
+            severity,
             reason,
         };
         // The component is `From` in `kubectl describe`. The scheduler appears under its profile's name, and evictions under a separate
@@ -113,7 +107,7 @@ impl Recorder {
             namespace: &identity.namespace,
             name: &identity.name,
             field_path: "",
-            is_warning: event_type == EventType::Warning,
+            severity,
             reason,
             message: &message,
             at: self.clock.now(),
@@ -208,7 +202,7 @@ fn event_object(event: &QueuedEvent) -> Event {
         action: action(about.reason).map(str::to_owned),
         reason: Some(about.reason.to_owned()),
         message: Some(event.write.message.clone()),
-        type_: Some(format!("{:?}", about.event_type)),
+        type_: Some(format!("{:?}", about.severity)),
         count: Some(event.write.count),
         first_timestamp: Some(seconds(event.write.first)),
         last_timestamp: Some(seconds(event.write.last)),

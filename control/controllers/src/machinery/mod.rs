@@ -31,13 +31,14 @@ pub use caches::{Cached, Caches, NODE_LEASES};
 pub use client::{Client, Error};
 pub use clock::{Clock, remaining, seconds};
 pub use controller::{Controller, supervise, supervise_loop};
-pub use events::{EventType, Recorder};
+pub use events::Recorder;
 pub use meta::Meta;
 pub use metrics::Metrics;
 pub use object::{Key, Object, resource_of};
 pub use queue::Queue;
 pub use runner::{Outcome, Worker};
 pub use scalable::Scalable;
+pub use skiff_protocol::events::Severity;
 
 /// How long changes coalesce where latency does not matter. The first change after a quiet period is handled at once.
 pub const COALESCE_DELAY: Duration = Duration::from_millis(20);

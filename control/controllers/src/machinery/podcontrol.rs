@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use skiff_support::chain;
 
-use super::{Client, Error, EventType, Object};
+use super::{Client, Error, Object, Severity};
 use crate::DeleteOptions;
 
 /// Pods created or deleted at the same time.
@@ -63,7 +63,7 @@ impl Client {
                 match result {
                     Ok(pod) => {
                         let text = format!("Created pod: {}", pod.name());
-                        self.event(owner, EventType::Normal, "SuccessfulCreate", text);
+                        self.event(owner, Severity::Normal, "SuccessfulCreate", text);
                         created.pods.push(pod);
                     }
                     Err(error) => created.error = Some(error),
@@ -72,7 +72,7 @@ impl Client {
             if let Some(error) = &created.error {
                 if !error.is_namespace_terminating() {
                     let text = format!("Error creating: {}", api_message(error));
-                    self.event(owner, EventType::Warning, "FailedCreate", text);
+                    self.event(owner, Severity::Warning, "FailedCreate", text);
                 }
                 break;
             }
@@ -91,11 +91,11 @@ impl Client {
                 match result {
                     Ok(()) => {
                         let text = format!("Deleted pod: {}", pod.name());
-                        self.event(owner, EventType::Normal, "SuccessfulDelete", text);
+                        self.event(owner, Severity::Normal, "SuccessfulDelete", text);
                     }
                     Err(error) => {
                         let text = format!("Error deleting: {}", api_message(&error));
-                        self.event(owner, EventType::Warning, "FailedDelete", text);
+                        self.event(owner, Severity::Warning, "FailedDelete", text);
                         outcome = Err(error);
                     }
                 }

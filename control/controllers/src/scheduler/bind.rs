@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     ApiError, Binding,
-    machinery::{EventType, Object, pods},
+    machinery::{Object, Severity, pods},
 };
 
 /// Pods bound in one call.
@@ -138,7 +138,7 @@ impl Work {
             match results.next() {
                 Some(Ok(())) => {
                     let text = format!("Successfully assigned {} to {node}", pod.key());
-                    self.client.event(&*pod, EventType::Normal, "Scheduled", text);
+                    self.client.event(&*pod, Severity::Normal, "Scheduled", text);
                 }
                 result => {
                     tracing::debug!(pod = %pod.key(), ?result, "binding failed");

@@ -12,7 +12,7 @@ use skiff_tasks::shares::{Limiter, Limits};
 use super::{NAME, nominations::recorded_node, write::modify};
 use crate::{
     DeleteOptions,
-    machinery::{Client, Error, EventType, Object, pods},
+    machinery::{Client, Error, Object, Severity, pods},
 };
 
 /// Reports without victims written at the same time.
@@ -92,7 +92,7 @@ impl Report {
             client.delete(victim, DeleteOptions::default()).await?;
             let node = self.nominated.as_deref().unwrap_or_default();
             let text = format!("Preempted by pod {} on node {node}", self.pod.uid());
-            client.event(victim, EventType::Normal, "Preempted", text);
+            client.event(victim, Severity::Normal, "Preempted", text);
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use super::{
     reservations::Reservations,
     snapshot::{Snapshot, priority},
 };
-use crate::machinery::{Client, EventType, Key, Object, pods};
+use crate::machinery::{Client, Key, Object, Severity, pods};
 
 /// The result of a background write.
 pub enum Done {
@@ -254,7 +254,7 @@ impl Work {
     pub fn fail(&mut self, report: Report) {
         let message = report.message.clone();
         self.client
-            .event(&*report.pod, EventType::Warning, "FailedScheduling", message);
+            .event(&*report.pod, Severity::Warning, "FailedScheduling", message);
         self.submit(report);
     }
 

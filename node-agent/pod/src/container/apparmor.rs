@@ -92,10 +92,7 @@ pub(super) fn profile<'a>(
                 "Container {} runs without an AppArmor profile: {DEFAULT_NAME} is not loaded on this node",
                 container.name
             );
-            context
-                .node
-                .events
-                .pod(pod, None, true, "AppArmorNotEnforced", message);
+            context.node.events.warn_pod(pod, "AppArmorNotEnforced", message);
             Ok(None)
         }
         Request::Unset | Request::Unconfined => Ok(None),

@@ -48,10 +48,7 @@ pub(super) async fn allocate(context: &Context, pod: &Pod, container: &Container
             && !matches!(one.value.as_deref(), None | Some("" | "none" | "void"))
     }) {
         let text = "NVIDIA_VISIBLE_DEVICES gives no GPU; add nvidia.com/gpu to the container's limits";
-        context
-            .node
-            .events
-            .pod(pod, None, true, "DeviceAccess", text.into());
+        context.node.events.warn_pod(pod, "DeviceAccess", text.into());
     }
     Ok(edits)
 }
@@ -89,7 +86,7 @@ pub(super) fn apply(
         (false, false) => Users::Host,
     };
     for warning in edits.apply(spec, users)? {
-        context.node.events.pod(pod, None, true, "DeviceAccess", warning);
+        context.node.events.warn_pod(pod, "DeviceAccess", warning);
     }
     let root = match rootfs {
         RootFs::Dir(dir) => dir.clone(),

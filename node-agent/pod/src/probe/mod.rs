@@ -15,6 +15,7 @@ use k8s_openapi::{
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use skiff_pod_spec::pod;
+use skiff_protocol::events::Severity;
 use skiff_support::chain;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
@@ -252,7 +253,7 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
                     .context
                     .node
                     .events
-                    .pod(&target.pod, field, true, "ProbeWarning", text);
+                    .pod(&target.pod, field, Severity::Warning, "ProbeWarning", text);
                 Ok(())
             }
             status => Err(ProbeFailure::Failed(format!(

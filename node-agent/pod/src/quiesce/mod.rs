@@ -223,7 +223,7 @@ impl Target {
         if let Err(cause @ Cause::NotResumed(_)) = &result {
             self.node
                 .events
-                .pod(&self.state.pod(), None, true, "FailedResume", cause.to_string());
+                .warn_pod(&self.state.pod(), "FailedResume", cause.to_string());
         }
         resume_abandoned(&self.dirs).await;
         drop((turn.calls, turn.activity));

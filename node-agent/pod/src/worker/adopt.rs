@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use skiff_pod_spec::{pod, resources::pod_level};
+use skiff_protocol::events::Severity;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -96,7 +97,7 @@ impl Worker {
             Sandbox::Absent | Sandbox::Removing | Sandbox::Removed => return,
         };
         let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-        self.event(None, false, "SandboxChanged", text);
+        self.event(None, Severity::Normal, "SandboxChanged", &text);
         let uid = pod::uid(&self.pod).to_owned();
         let names: Vec<String> = self.view.containers.keys().cloned().collect();
         for name in names {

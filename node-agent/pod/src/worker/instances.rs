@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::{pod, resources::pod_level};
+use skiff_protocol::events::Severity;
 use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
@@ -44,8 +45,13 @@ impl Worker {
                     backoff_s,
                     backing_off: true,
                 };
-                self.event(Some(&container), false, "BackOff", text);
-                self.event(Some(&container), true, "Failed", "Error: ImagePullBackOff".into());
+                self.event(Some(&container), Severity::Normal, "BackOff", &text);
+                self.event(
+                    Some(&container),
+                    Severity::Warning,
+                    "Failed",
+                    "Error: ImagePullBackOff",
+                );
                 return;
             }
             Image::Failed { hold, backoff_s, .. } => {
@@ -171,7 +177,7 @@ impl Worker {
             self.view.terminating_since.get_or_insert(now);
         }
         if !told {
-            self.event(Some(&container), false, "Killing", why);
+            self.event(Some(&container), Severity::Normal, "Killing", &why);
         }
         self.end_tasks(&name);
         if let Some(stop) = self.stops.remove(&name) {
@@ -238,8 +244,8 @@ impl Worker {
         let uid = pod::uid(&self.pod).to_owned();
         if result.is_ok() {
             // The events are recorded even if the instance has exited meanwhile.
-            self.event(Some(&container), false, "Created", "Container created".into());
-            self.event(Some(&container), false, "Started", "Container started".into());
+            self.event(Some(&container), Severity::Normal, "Created", "Container created");
+            self.event(Some(&container), Severity::Normal, "Started", "Container started");
         }
         let Some(instance) = self.view.containers.get_mut(name) else {
             return;
@@ -289,7 +295,8 @@ impl Worker {
                     _ => State::Waiting,
                 };
                 instance.hold = Some(hold(error.reason(), message.clone(), 5));
-                self.event(Some(&container), true, "Failed", format!("Error: {message}"));
+                let text = format!("Error: {message}");
+                self.event(Some(&container), Severity::Warning, "Failed", &text);
             }
             Err(container::StartError::Lost) => {
                 let id = model::container_id(&uid, name, attempt);
@@ -313,8 +320,9 @@ impl Worker {
                     again: false,
                 });
                 instance.image = Image::Unknown;
-                self.event(Some(&container), false, "Created", "Container created".into());
-                self.event(Some(&container), true, "Failed", format!("Error: {message}"));
+                self.event(Some(&container), Severity::Normal, "Created", "Container created");
+                let text = format!("Error: {message}");
+                self.event(Some(&container), Severity::Warning, "Failed", &text);
             }
         }
     }
@@ -328,7 +336,12 @@ impl Worker {
                 // The hook's output may be secret, so it goes to the agent's log and not into an event.
                 warn!(container = name, error = message, "postStart hook failed");
                 let text = "PostStartHook failed".to_owned();
-                self.event(container.as_ref(), true, "FailedPostStartHook", text);
+                self.event(
+                    container.as_ref(),
+                    Severity::Warning,
+                    "FailedPostStartHook",
+                    &text,
+                );
                 if let Some(instance) = self
                     .view
                     .containers
@@ -409,7 +422,7 @@ impl Worker {
                 });
             }
             probe::Verdict::Unhealthy(message) => {
-                self.event(container.as_ref(), true, "Unhealthy", message);
+                self.event(container.as_ref(), Severity::Warning, "Unhealthy", &message);
             }
         }
     }

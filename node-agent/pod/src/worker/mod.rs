@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::RwLock;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{PodDirs, pod};
+use skiff_protocol::events::Severity;
 use skiff_runtime::supervisor::ContainerState;
 use skiff_support::chain;
 use skiff_volume::{self as volume, Mounted};
@@ -191,7 +192,7 @@ impl Worker {
     fn enforce_deadline(&mut self, now: Timestamp) {
         if plan::deadline(&self.pod, &self.view).is_some_and(|deadline| deadline <= now) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
-            self.event(None, false, "DeadlineExceeded", message.clone());
+            self.event(None, Severity::Normal, "DeadlineExceeded", &message);
             self.view.failure = Some(("DeadlineExceeded".into(), message));
         }
     }
@@ -290,7 +291,7 @@ impl Worker {
                 warn!(message, "sandbox failed");
                 if !self.leaving.is_cancelled() {
                     let text = format!("Failed to create pod sandbox: {message}");
-                    self.event(None, true, "FailedCreatePodSandBox", text);
+                    self.event(None, Severity::Warning, "FailedCreatePodSandBox", &text);
                 }
                 self.view.sandbox = Sandbox::Failed(hold("ContainerCreating", message, 5));
                 // The notice of the supervisor's exit may have arrived before its handle.
@@ -310,7 +311,7 @@ impl Worker {
             }
             Msg::Volumes(Err(failed)) => {
                 if !self.leaving.is_cancelled() {
-                    self.event(None, true, "FailedMount", failed.message.clone());
+                    self.event(None, Severity::Warning, "FailedMount", &failed.message);
                 }
                 self.view.volumes = Step::Failed(match failed.image_reason {
                     None => hold(status::CREATING, failed.message, 2),
@@ -333,7 +334,7 @@ impl Worker {
             Msg::Evicted(message) => {
                 // It replaces a failure that allows a grace period, but not the outcome of a pod that has just finished.
                 if !self.view.is_evicted() && !self.leaving.is_cancelled() {
-                    self.event(None, true, model::EVICTED, message.clone());
+                    self.event(None, Severity::Warning, model::EVICTED, &message);
                     self.view.failure = Some((model::EVICTED.into(), message));
                 }
             }
@@ -362,7 +363,7 @@ impl Worker {
                 pod::uid(&self.pod)
             );
             let container = self.container(name);
-            self.event(container.as_ref(), true, "BackOff", text);
+            self.event(container.as_ref(), Severity::Warning, "BackOff", &text);
         }
     }
 
@@ -458,12 +459,10 @@ impl Worker {
         pod::container(&self.pod, name).map(|(_, container)| container.into_owned())
     }
 
-    fn event(&self, container: Option<&Container>, warning: bool, reason: &str, message: String) {
+    fn event(&self, container: Option<&Container>, severity: Severity, reason: &str, text: &str) {
         let field = container.map(|container| pod::field_path(container, &self.pod));
-        self.context
-            .node
-            .events
-            .pod(&self.pod, field, warning, reason, message);
+        let events = &self.context.node.events;
+        events.pod(&self.pod, field, severity, reason, text.to_owned());
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_pod_spec::resources::pod_level;
+use skiff_protocol::events::Severity;
 use skiff_support::chain;
 use tracing::{info, warn};
 
@@ -51,7 +52,7 @@ impl Worker {
             self.before_resize = None;
             self.view.resize_pending = None;
             if let Some(message) = cgroup::unenforced_warning(&self.pod, &self.context.config.cgroups) {
-                self.event(None, true, cgroup::LIMITS_NOT_ENFORCED, message);
+                self.event(None, Severity::Warning, cgroup::LIMITS_NOT_ENFORCED, &message);
             }
             return;
         };
@@ -71,7 +72,7 @@ impl Worker {
             .is_none_or(|known| known.reason != reason)
         {
             let message = format!("Pod resize {}: {conflict}", reason.to_lowercase());
-            self.event(None, true, &format!("Resize{reason}"), message);
+            self.event(None, Severity::Warning, &format!("Resize{reason}"), &message);
         }
     }
 
@@ -118,13 +119,13 @@ impl Worker {
                 instance.given = Some(given);
                 instance.pod_level = Some(pod_level(pod));
                 instance.resize = Step::Absent;
-                self.event(container.as_ref(), false, "ResizeCompleted", message);
+                self.event(container.as_ref(), Severity::Normal, "ResizeCompleted", &message);
             }
             Err(error) => {
                 let message = chain(&error);
                 warn!(container = name, message, "failed to resize a container");
                 instance.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
-                self.event(container.as_ref(), true, "ResizeError", FAILED.to_owned());
+                self.event(container.as_ref(), Severity::Warning, "ResizeError", FAILED);
             }
         }
     }
@@ -152,13 +153,13 @@ impl Worker {
                 self.view.resize = Step::Absent;
                 self.view.pod_level_is_uncertain = false;
                 let message = format!("Pod resize completed: {}", serde_json::json!(self.view.pod_level));
-                self.event(None, false, "ResizeCompleted", message);
+                self.event(None, Severity::Normal, "ResizeCompleted", &message);
             }
             Err(error) => {
                 let message = chain(&error);
                 warn!(message, "failed to resize a pod");
                 self.view.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
-                self.event(None, true, "ResizeError", FAILED.to_owned());
+                self.event(None, Severity::Warning, "ResizeError", FAILED);
             }
         }
     }

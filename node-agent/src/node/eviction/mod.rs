@@ -142,7 +142,7 @@ impl Evictor {
         let shortages = self.shortages().await;
         if let (Some(low), Some(node)) = (shortages.first(), &*self.node.object.borrow()) {
             let message = format!("Attempting to reclaim {}", low.threshold.signal.resource());
-            self.node.events.node(node, true, "EvictionThresholdMet", message);
+            self.node.events.warn_node(node, "EvictionThresholdMet", message);
         }
         let is_disk = |low: &&Observation| low.threshold.signal.condition() == Condition::Disk;
         if let Some(low) = shortages.iter().find(is_disk) {

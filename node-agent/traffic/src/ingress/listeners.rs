@@ -64,7 +64,7 @@ impl Listeners {
                 context
                     .node
                     .events
-                    .node(node, true, "FailedToListen", format!("Ingress: {error}"));
+                    .warn_node(node, "FailedToListen", format!("Ingress: {error}"));
             }
         }
         self.retry = (!errors.is_empty()).then(|| Instant::now() + RETRY_INTERVAL);

@@ -239,7 +239,7 @@ pub(crate) fn start(
         for pod in local_pods() {
             if closed.iter().any(|closed| closed == namespace(&pod)) {
                 let events = &context.node.events;
-                events.pod(&pod, None, true, "NetworkPolicyTooLarge", CLOSED_MESSAGE.into());
+                events.warn_pod(&pod, "NetworkPolicyTooLarge", CLOSED_MESSAGE.into());
             }
         }
         Ok(())

@@ -35,7 +35,7 @@ use kube::{
 };
 use skiff_netns_proxy::succession::{self, Phase};
 use skiff_pod_network::PodNetwork;
-use skiff_protocol::names::load_balancer::LEASE_PREFIX;
+use skiff_protocol::{events::Severity, names::load_balancer::LEASE_PREFIX};
 use skiff_support::chain;
 use tokio::{
     sync::{oneshot, watch},
@@ -395,7 +395,7 @@ impl State {
                 if self.held.insert(address, Arc::clone(service)).is_none() {
                     info!(%address, "announcing a LoadBalancer address");
                     let text = format!("node {me} announces {address}");
-                    events.service(service, false, "AddressAnnounced", text);
+                    events.service(service, Severity::Normal, "AddressAnnounced", text);
                 }
             }
             StepOutcome::Left(address) => {
@@ -409,7 +409,7 @@ impl State {
                 if let (Some(reason), Some(service)) = (reason, wanted.get(&address)) {
                     warn!(error = reason, %address, "failed to announce a LoadBalancer address");
                     let text = format!("node {me} cannot announce {address}: {reason}");
-                    events.service(service, true, "AddressNotAnnounced", text);
+                    events.service(service, Severity::Warning, "AddressNotAnnounced", text);
                 }
             }
         }

@@ -52,12 +52,7 @@ pub(crate) async fn attach(
     if !is_outside(context, pod) {
         return Ok(());
     }
-    let limited = |text| {
-        context
-            .node
-            .events
-            .pod(pod, None, true, "HostNetworkLimited", text)
-    };
+    let limited = |text| context.node.events.warn_pod(pod, "HostNetworkLimited", text);
     let lowest = lowest_port(context);
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());

@@ -36,7 +36,10 @@ use skiff_netns_proxy::{
 use skiff_node_client::readiness::Obstacle;
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
-use skiff_protocol::names::{load_balancer::EXCLUDED, topology::ZONE};
+use skiff_protocol::{
+    events::Severity,
+    names::{load_balancer::EXCLUDED, topology::ZONE},
+};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
@@ -464,11 +467,11 @@ async fn apply_service(
         applied.warned.remove(name);
     } else if applied.warned.insert(name.to_owned()) {
         let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
-        events.service(service, true, "UnsupportedProtocol", message);
+        events.service(service, Severity::Warning, "UnsupportedProtocol", message);
     }
     for message in &failures {
         warn!(error = message, "failed to listen on a Service port");
-        events.service(service, true, "FailedToListen", message.clone());
+        events.service(service, Severity::Warning, "FailedToListen", message.clone());
     }
     failures.is_empty()
 }

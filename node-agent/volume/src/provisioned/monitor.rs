@@ -15,7 +15,7 @@ use kube::{
 };
 use serde_json::json;
 use skiff_pod_spec::quantity;
-use skiff_protocol::volume::PLACEMENT;
+use skiff_protocol::{events::Severity, volume::PLACEMENT};
 use skiff_support::Backoff;
 use skiff_support::chain;
 use tokio::sync::watch;
@@ -146,10 +146,12 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
                 volume = name,
                 "a PersistentVolume is older than its volume; the data is kept"
             );
-            context
-                .node
-                .events
-                .record(volume.object_ref(&()), true, "VolumeRetained", message);
+            context.node.events.record(
+                volume.object_ref(&()),
+                Severity::Warning,
+                "VolumeRetained",
+                message,
+            );
             return true;
         }
         _ => warn!(
@@ -247,10 +249,12 @@ fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Er
         return;
     }
     warn!(volume = name, error = message, "failed to delete a volume");
-    context
-        .node
-        .events
-        .record(volume.object_ref(&()), true, "VolumeFailedDelete", message);
+    context.node.events.record(
+        volume.object_ref(&()),
+        Severity::Warning,
+        "VolumeFailedDelete",
+        message,
+    );
 }
 
 /// Updates the volume's metrics, and warns its claim if it is over its size. Returns how long that took.
@@ -287,7 +291,7 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
         context
             .node
             .events
-            .record(claim, true, "VolumeOverCapacity", message);
+            .record(claim, Severity::Warning, "VolumeOverCapacity", message);
     }
     context.stats.set(&name, sample);
     began.elapsed()

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Caches, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods},
+    machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, pods},
 };
 use taints::Timer;
 pub use taints::tolerates;
@@ -106,7 +106,7 @@ impl Controller {
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {
         let text = format!("Marking for deletion Pod {}", pod.key());
         self.client
-            .event(pod, EventType::Normal, "TaintManagerEviction", text);
+            .event(pod, Severity::Normal, "TaintManagerEviction", text);
         let mut new = pod.clone();
         let (reason, message) = (
             "DeletionByTaintManager",

@@ -16,7 +16,7 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, pods};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, pods};
 use cidr::Allocator;
 use disruption::{Limiter, Verdict};
 use plan::{Observed, Plan, is_evicting, plan, ready};
@@ -135,7 +135,7 @@ impl Controller {
         if !is_known {
             let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
             self.client
-                .event(&*node, EventType::Normal, "RegisteredNode", text);
+                .event(&*node, Severity::Normal, "RegisteredNode", text);
         }
         let is_silent = silent_for >= self.grace;
         // A node without a Ready condition is new, and has no pods to evict.
@@ -184,7 +184,7 @@ impl Controller {
         if went_silent {
             let text = format!("Node {} status is now: NodeNotReady", key.name);
             self.client
-                .event(&*current, EventType::Normal, "NodeNotReady", text);
+                .event(&*current, Severity::Normal, "NodeNotReady", text);
         }
         if !is_ready && (is_silent || !marked) {
             for pod in caches.pods.on_node(&key.name) {
@@ -214,7 +214,7 @@ impl Controller {
             ..Node::default()
         };
         let text = format!("Node {name} event: Removing Node {name} from Controller");
-        self.client.event(&node, EventType::Normal, "RemovingNode", text);
+        self.client.event(&node, Severity::Normal, "RemovingNode", text);
     }
 
     /// Returns the time since a node's last heartbeat, and whether its pods have been marked.
@@ -309,7 +309,7 @@ impl Controller {
                 all.join(", ")
             );
             self.client
-                .event(node, EventType::Warning, "CIDRNotAvailable", text);
+                .event(node, Severity::Warning, "CIDRNotAvailable", text);
         }
         None
     }
@@ -336,7 +336,7 @@ impl Controller {
             other => other?,
         };
         let text = "Node is not ready".to_owned();
-        self.client.event(&*pod, EventType::Warning, "NodeNotReady", text);
+        self.client.event(&*pod, Severity::Warning, "NodeNotReady", text);
         Ok(None)
     }
 }

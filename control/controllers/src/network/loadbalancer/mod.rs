@@ -28,7 +28,7 @@ use skiff_protocol::names::{
     load_balancer::{EXCLUDED, FROM_POOL, LOWEST_PORT, SERVED},
 };
 
-use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker};
 pub use pool::{Pool, PoolError, Refusal};
 
 pub struct Controller {
@@ -199,8 +199,8 @@ impl Controller {
             return;
         }
         let (kind, reason) = match now.status.as_str() {
-            "True" => (EventType::Normal, "AddressAllocated"),
-            _ => (EventType::Warning, "AddressNotAllocated"),
+            "True" => (Severity::Normal, "AddressAllocated"),
+            _ => (Severity::Warning, "AddressNotAllocated"),
         };
         self.client.event(service, kind, reason, now.message.clone());
     }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ApiError,
-    machinery::{Client, EventType, Object},
+    machinery::{Client, Object, Severity},
 };
 
 /// The reason why an attempt left its group awake. The next reconcile restores the endpoints.
@@ -74,7 +74,7 @@ impl Attempt<'_> {
         for member in drained.members.values() {
             self.client.event(
                 &*member.service,
-                EventType::Normal,
+                Severity::Normal,
                 "Asleep",
                 "Scaled its idle workloads to zero".into(),
             );

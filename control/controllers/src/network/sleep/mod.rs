@@ -23,7 +23,7 @@ use skiff_sleep_plan::Questions;
 use tokio::time::Instant;
 
 use crate::machinery::{
-    self, Client, EventType, Key, Object, Outcome, Worker, client::api_error, resource_of,
+    self, Client, Key, Object, Outcome, Severity, Worker, client::api_error, resource_of,
 };
 use attempt::{Attempt, Setback};
 use group::Blocker;
@@ -107,7 +107,7 @@ impl Controller {
                 _ => None,
             };
             if let Some(message) = failure {
-                client.event(&*service, EventType::Warning, "WakeFailed", message);
+                client.event(&*service, Severity::Warning, "WakeFailed", message);
             }
             committed.map_err(api_error(
                 "update",

@@ -6,7 +6,7 @@ use super::{
     demand::{Demand, Need},
     plan,
 };
-use crate::machinery::{Client, EventType, Object, remaining};
+use crate::machinery::{Client, Object, Severity, remaining};
 
 /// How long an attacher may be silent before pods get a warning, and how often warnings repeat.
 pub const ATTACH_TIMEOUT_SECONDS: u32 = 120;
@@ -21,7 +21,7 @@ pub fn announce(client: &Client, need: &Need, before: &Node) {
                 "AttachVolume.Attach succeeded for volume {:?} ",
                 need.volume.name()
             );
-            client.event(&**pod, EventType::Normal, "SuccessfulAttachVolume", message);
+            client.event(&**pod, Severity::Normal, "SuccessfulAttachVolume", message);
         }
     }
 }
@@ -33,7 +33,7 @@ pub fn report_failure(client: &Client, need: &Need, why: &str) {
             "AttachVolume.Attach failed for volume {:?} : {why}",
             need.volume.name()
         );
-        client.event(&**pod, EventType::Warning, FAILED, message);
+        client.event(&**pod, Severity::Warning, FAILED, message);
     }
 }
 
@@ -82,6 +82,6 @@ pub fn explain_conflict(client: &Client, need: &Need, other_node: &str) {
             "Multi-Attach error for volume {:?} Volume is already {why}",
             need.volume.name()
         );
-        client.event(&**pod, EventType::Warning, FAILED, message);
+        client.event(&**pod, Severity::Warning, FAILED, message);
     }
 }

@@ -23,7 +23,7 @@ use skiff_support::chain;
 use self::plan::{Reclaim, Refusal};
 use crate::{
     DeleteOptions,
-    machinery::{self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen},
+    machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},
     storage::{
         record::{self, COPIES_FINALIZER},
         volume::matching::{self, SELECTED_NODE},
@@ -94,7 +94,7 @@ impl Controller {
                 && let Some(message) = plan::restore_warning(volume)
             {
                 self.client
-                    .event(&**volume, EventType::Warning, "VolumeRetained", message);
+                    .event(&**volume, Severity::Warning, "VolumeRetained", message);
             }
             return match volume {
                 Some(volume) if record::is_ours(&volume) => self.reclaim(&volume).await,
@@ -126,13 +126,13 @@ impl Controller {
                 "failed to provision volume with StorageClass {:?}: {why}",
                 class.name()
             );
-            client.event(claim, EventType::Warning, "ProvisioningFailed", message);
+            client.event(claim, Severity::Warning, "ProvisioningFailed", message);
         };
         match volume {
             Ok(volume) => match client.create(&volume).await {
                 Ok(_) => {
                     let message = format!("Successfully provisioned volume {}", volume.name());
-                    client.event(claim, EventType::Normal, "ProvisioningSucceeded", message);
+                    client.event(claim, Severity::Normal, "ProvisioningSucceeded", message);
                 }
                 Err(error) if error.is_already_exists() => {}
                 Err(error) => {
@@ -170,7 +170,7 @@ impl Controller {
         client.patch(&*volume, &new_volume, "").await?;
         client.patch(claim, &new_claim, "status").await?;
         let message = format!("Resize volume {} succeeded", volume.name());
-        client.event(claim, EventType::Normal, "VolumeResizeSuccessful", message);
+        client.event(claim, Severity::Normal, "VolumeResizeSuccessful", message);
         Ok(None)
     }
 

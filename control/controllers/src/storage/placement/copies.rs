@@ -8,7 +8,7 @@ use skiff_volume_plan::controller;
 use super::pass::{Pass, WARNING_PERIOD};
 use crate::{
     lifecycle::node::plan::ready,
-    machinery::{Caches, EventType, Object},
+    machinery::{Caches, Object, Severity},
     storage::record::inventory,
 };
 
@@ -114,7 +114,7 @@ impl Pass<'_> {
             && self.timers.every(condition(), WARNING_PERIOD)
         {
             volume.warnings.push((
-                EventType::Warning,
+                Severity::Warning,
                 problem.reason,
                 format!("The volume is not in use: {}", problem.message),
             ));

@@ -8,7 +8,7 @@ use skiff_resources::local_volume::{DRAIN_FINALIZER, DRAIN_SEEN};
 use skiff_volume_plan::controller::Step;
 
 use super::{obstacle::Obstacle, pass::Pass};
-use crate::machinery::{EventType, Object, pods};
+use crate::machinery::{Object, Severity, pods};
 
 /// How long a pod is unschedulable before its volume leaves a node that is not cordoned.
 const PENDING_DELAY: Duration = Duration::from_secs(30);
@@ -98,7 +98,7 @@ impl Pass<'_> {
             let message = format!("The volume cannot follow its pod: {obstacle}");
             self.volumes[index]
                 .warnings
-                .push((EventType::Warning, "VolumeNotMoved", message));
+                .push((Severity::Warning, "VolumeNotMoved", message));
         }
     }
 

@@ -14,7 +14,7 @@ use skiff_volume_plan::controller::{self, Step};
 
 use super::{copies::Inventories, namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
 use crate::{
-    machinery::{Caches, EventType, Object, pods},
+    machinery::{Caches, Object, Severity, pods},
     storage::{record, volume::matching},
 };
 
@@ -162,7 +162,7 @@ impl<'a> Pass<'a> {
             format!("{} {reason} {message}", volume.stored.name()),
             WARNING_PERIOD,
         ) {
-            volume.warnings.push((EventType::Warning, reason, message));
+            volume.warnings.push((Severity::Warning, reason, message));
         }
     }
 

@@ -9,7 +9,7 @@ use skiff_resources::local_volume::{CREATED, DRAIN};
 use skiff_volume_plan::controller;
 
 use crate::{
-    machinery::{Caches, EventType, Object},
+    machinery::{Caches, Object, Severity},
     storage::{
         record::{self, COPIES_FINALIZER, Notes, Setback},
         volume::matching,
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The type, reason and message of an event.
-pub type Event = (EventType, &'static str, String);
+pub type Event = (Severity, &'static str, String);
 
 /// A provisioned volume.
 pub struct Volume {
@@ -126,12 +126,12 @@ impl Volume {
     }
 
     pub fn announce(&mut self, reason: &'static str, message: String) {
-        self.events.push((EventType::Normal, reason, message));
+        self.events.push((Severity::Normal, reason, message));
     }
 
     /// Like [`Self::announce`], for a warning.
     pub fn alert(&mut self, reason: &'static str, message: String) {
-        self.events.push((EventType::Warning, reason, message));
+        self.events.push((Severity::Warning, reason, message));
     }
 
     /// Abandons the handover, if there is one.
@@ -191,10 +191,10 @@ impl Volume {
             return;
         };
         let (kind, reason) = match (answer.is_success, ended.standby) {
-            (true, None) => (EventType::Normal, "VolumeMoved"),
-            (true, Some(_)) => (EventType::Warning, "VolumeFailedOver"),
-            (false, None) => (EventType::Warning, "VolumeMoveCancelled"),
-            (false, Some(_)) => (EventType::Warning, "VolumeFailoverCancelled"),
+            (true, None) => (Severity::Normal, "VolumeMoved"),
+            (true, Some(_)) => (Severity::Warning, "VolumeFailedOver"),
+            (false, None) => (Severity::Warning, "VolumeMoveCancelled"),
+            (false, Some(_)) => (Severity::Warning, "VolumeFailoverCancelled"),
         };
         let age = answer
             .data_time

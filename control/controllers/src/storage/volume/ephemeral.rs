@@ -9,7 +9,7 @@ use k8s_openapi::{
 use skiff_support::chain;
 
 use super::matching;
-use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, pods};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, listen, pods};
 
 /// The controller. Its keys are pods.
 pub struct Controller {
@@ -60,7 +60,7 @@ impl Controller {
                 let volume = &used.name[pod.name().len() + 1..];
                 let message = format!("ephemeral volume {volume}: {problem}");
                 self.client
-                    .event(&*pod, EventType::Warning, "FailedBinding", message);
+                    .event(&*pod, Severity::Warning, "FailedBinding", message);
             };
             match caches.claims.get(pod.namespace(), &used.name) {
                 Some(claim) if matching::is_controlled_by(&claim, &pod) => {}

@@ -11,7 +11,7 @@ use k8s_openapi::{
 };
 
 use super::{error::AutoscaleError, metrics::Source, plan::Rescale};
-use crate::machinery::{EventType, seconds};
+use crate::machinery::{Severity, seconds};
 
 pub const ABLE_TO_SCALE: &str = "AbleToScale";
 pub const SCALING_ACTIVE: &str = "ScalingActive";
@@ -40,7 +40,7 @@ impl Failure {
 /// The status and events to write at the end of a period.
 pub struct Report {
     pub status: HorizontalPodAutoscalerStatus,
-    pub events: Vec<(EventType, &'static str, String)>,
+    pub events: Vec<(Severity, &'static str, String)>,
     previous: Vec<HorizontalPodAutoscalerCondition>,
     now: Time,
 }
@@ -80,7 +80,7 @@ impl Report {
     }
 
     pub fn warn(&mut self, reason: &'static str, message: String) {
-        self.events.push((EventType::Warning, reason, message));
+        self.events.push((Severity::Warning, reason, message));
     }
 
     pub fn scale_unreadable(&mut self, error: &AutoscaleError) {
@@ -96,7 +96,7 @@ impl Report {
         );
         self.set_condition(ABLE_TO_SCALE, true, "SucceededRescale", message);
         self.events
-            .push((EventType::Normal, "SuccessfulRescale", rescale.to_string()));
+            .push((Severity::Normal, "SuccessfulRescale", rescale.to_string()));
         if rescale.replicas == 0 {
             self.set_condition(
                 SCALED_TO_ZERO,

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::{
     DeleteOptions,
     machinery::{
-        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, podcontrol::api_message,
+        self, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, listen, podcontrol::api_message,
     },
 };
 use plan::{Notice, Plan, plan};
@@ -82,14 +82,14 @@ impl Controller {
                 Ok(job) => {
                     let message = format!("Created job {}", job.name());
                     self.client
-                        .event(cron, EventType::Normal, "SuccessfulCreate", message);
+                        .event(cron, Severity::Normal, "SuccessfulCreate", message);
                     plan::add_active(&mut plan.status, &job);
                 }
                 Err(error) if error.is_namespace_terminating() => {}
                 Err(error) => {
                     let message = format!("Error creating job: {}", api_message(&error));
                     self.client
-                        .event(cron, EventType::Warning, "FailedCreate", message);
+                        .event(cron, Severity::Warning, "FailedCreate", message);
                     outcome = Err(error);
                 }
             }
@@ -103,12 +103,12 @@ impl Controller {
             written => written?,
         };
         for (reason, message) in plan.ended {
-            self.client.event(cron, EventType::Normal, reason, message);
+            self.client.event(cron, Severity::Normal, reason, message);
         }
         for name in plan.unexpected {
             let message = format!("Saw a job that the controller did not create or forgot: {name}");
             self.client
-                .event(cron, EventType::Warning, "UnexpectedJob", message);
+                .event(cron, Severity::Warning, "UnexpectedJob", message);
         }
         // Only now: until the status is written, these Jobs are the only record of their runs.
         self.delete(cron, &plan.prune).await?;
@@ -124,12 +124,12 @@ impl Controller {
             if let Err(error) = self.client.delete(&**job, options).await {
                 let message = format!("Error deleting job: {}", api_message(&error));
                 self.client
-                    .event(cron, EventType::Warning, "FailedDelete", message);
+                    .event(cron, Severity::Warning, "FailedDelete", message);
                 return Err(error);
             }
             let message = format!("Deleted job {}", job.name());
             self.client
-                .event(cron, EventType::Normal, "SuccessfulDelete", message);
+                .event(cron, Severity::Normal, "SuccessfulDelete", message);
         }
         Ok(())
     }

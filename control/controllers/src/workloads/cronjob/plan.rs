@@ -14,7 +14,7 @@ use k8s_openapi::{
 use skiff_resources::kinds::cron_job::{Schedule, ScheduleError};
 
 use crate::{
-    machinery::{EventType, Object, remaining},
+    machinery::{Object, Severity, remaining},
     workloads::job::conditions::{self, COMPLETE, FAILED},
 };
 
@@ -30,7 +30,7 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 /// An event about a run that did not start on time.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Notice {
-    pub type_: EventType,
+    pub type_: Severity,
     pub reason: &'static str,
     pub message: String,
     /// The run that it is about.
@@ -204,7 +204,7 @@ impl Plan {
             Some("Forbid") if self.status.active.is_some() => {
                 let message =
                     "Not starting job because prior execution is running and concurrency policy is Forbid";
-                self.notify(EventType::Normal, "JobAlreadyActive", message.into(), Some(run));
+                self.notify(Severity::Normal, "JobAlreadyActive", message.into(), Some(run));
                 return;
             }
             Some("Replace") => {
@@ -227,10 +227,10 @@ impl Plan {
     }
 
     fn warn(&mut self, reason: &'static str, message: String, run: Option<Timestamp>) {
-        self.notify(EventType::Warning, reason, message, run);
+        self.notify(Severity::Warning, reason, message, run);
     }
 
-    fn notify(&mut self, type_: EventType, reason: &'static str, message: String, run: Option<Timestamp>) {
+    fn notify(&mut self, type_: Severity, reason: &'static str, message: String, run: Option<Timestamp>) {
         self.notice = Some(Notice {
             type_,
             reason,

@@ -23,7 +23,7 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 
 use crate::machinery::{
-    self, Client, EventType, Key, Object, Outcome, Queue, Worker,
+    self, Client, Key, Object, Outcome, Queue, Severity, Worker,
     history::{REVISION_LABEL, Revisioned},
     listen, pods,
     replica::Replica,
@@ -173,7 +173,7 @@ impl Controller {
             self.with_backoff(set, |backoff| backoff.record(node, now));
             let (kind, reason, text) = match pods::phase(pod) {
                 "Failed" => (
-                    EventType::Warning,
+                    Severity::Warning,
                     "FailedDaemonPod",
                     format!(
                         "Found failed daemon pod {} on node {node}, will try to kill it",
@@ -181,7 +181,7 @@ impl Controller {
                     ),
                 ),
                 _ => (
-                    EventType::Normal,
+                    Severity::Normal,
                     "SucceededDaemonPod",
                     format!(
                         "Found succeeded daemon pod {} on node {node}, will try to delete it",

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use crate::{
     DeleteOptions,
     machinery::{
-        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership,
+        self, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, listen, ownership,
         selector::{self, Labels},
     },
 };
@@ -63,7 +63,7 @@ impl Controller {
         if selector::is_empty(&deployment.spec.selector) {
             let text = "This deployment is selecting all pods. A non-empty selector is required.";
             self.client
-                .event(&*deployment, EventType::Warning, "SelectingAll", text.to_owned());
+                .event(&*deployment, Severity::Warning, "SelectingAll", text.to_owned());
             return Ok(None);
         }
         let mut candidates = caches
@@ -112,7 +112,7 @@ impl Controller {
                     self.client.patch(&*old, &*new, "").await?;
                     if let Some(text) = event {
                         self.client
-                            .event(&*deployment, EventType::Normal, "ScalingReplicaSet", text);
+                            .event(&*deployment, Severity::Normal, "ScalingReplicaSet", text);
                     }
                 }
                 Action::Delete(set) => {
@@ -136,7 +136,7 @@ impl Controller {
         if replicas > 0 {
             let text = format!("Scaled up replica set {} from 0 to {replicas}", set.name());
             self.client
-                .event(deployment, EventType::Normal, "ScalingReplicaSet", text);
+                .event(deployment, Severity::Normal, "ScalingReplicaSet", text);
         }
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Controller {
                 );
             }
             self.client
-                .event(&**deployment, EventType::Warning, reason, message);
+                .event(&**deployment, Severity::Warning, reason, message);
         }
         self.client.patch(&**deployment, &new, "status").await?;
         Err(error)

@@ -16,7 +16,7 @@ use k8s_openapi::{
 
 use super::owners::OwnerError;
 use crate::machinery::{
-    EventType, Object,
+    Object, Severity,
     amounts::{Round, scaled},
     pods,
 };
@@ -40,7 +40,7 @@ pub struct Plan {
     /// The time until the next evicted pod times out.
     pub again: Option<Duration>,
     /// Type, reason and message of the events to record if the status changes.
-    pub events: Vec<(EventType, &'static str, String)>,
+    pub events: Vec<(Severity, &'static str, String)>,
 }
 
 /// Plans the status of a budget. Source: `pkg/controller/disruption/disruption.go`.
@@ -59,7 +59,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
             let generation = status.observed_generation;
             set_condition(&mut status, "SyncFailed", &why.to_string(), generation, now);
             let message = format!("Failed to calculate the number of expected pods: {why}");
-            events.push((EventType::Warning, "CalculateExpectedPodCountFailed", message));
+            events.push((Severity::Warning, "CalculateExpectedPodCountFailed", message));
             return Plan {
                 status,
                 again,
@@ -101,15 +101,15 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
 fn selection_events(
     spec: &PodDisruptionBudgetSpec,
     pods: &[Arc<Pod>],
-) -> Vec<(EventType, &'static str, String)> {
+) -> Vec<(Severity, &'static str, String)> {
     let needs_scale =
         spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
     if pods.is_empty() {
-        vec![(EventType::Normal, "NoPods", "No matching pods found".into())]
+        vec![(Severity::Normal, "NoPods", "No matching pods found".into())]
     } else if needs_scale && pods.iter().any(|pod| pod.controller().is_none()) {
         let message = "Pods selected by this PodDisruptionBudget were found to be unmanaged and are not counted as \
                        expected pods; set .spec.minAvailable to an integer to account for them";
-        vec![(EventType::Warning, "UnmanagedPods", message.into())]
+        vec![(Severity::Warning, "UnmanagedPods", message.into())]
     } else {
         Vec::new()
     }

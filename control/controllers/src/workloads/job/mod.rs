@@ -29,7 +29,7 @@ use k8s_openapi::{
 };
 
 use crate::machinery::{
-    self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership, selector,
+    self, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, listen, ownership, selector,
 };
 use plan::{Observed, Plan, plan};
 use tracker::Tracker;
@@ -238,8 +238,7 @@ impl Controller {
 
     fn record_transitions(&self, old: &Job, new: &Job) {
         let gained = |type_| conditions::get(new, type_).filter(|_| conditions::get(old, type_).is_none());
-        let normal =
-            |reason, message: &str| self.client.event(old, EventType::Normal, reason, message.into());
+        let normal = |reason, message: &str| self.client.event(old, Severity::Normal, reason, message.into());
         if gained(conditions::SUSPENDED).is_some() {
             normal("Suspended", "Job suspended");
         }
@@ -254,7 +253,7 @@ impl Controller {
         if let Some(failed) = gained(conditions::FAILED) {
             let message = failed.message.clone().unwrap_or_default();
             self.client
-                .event(old, EventType::Warning, policy::event_reason(failed), message);
+                .event(old, Severity::Warning, policy::event_reason(failed), message);
         }
     }
 }

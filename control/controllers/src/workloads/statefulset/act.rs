@@ -13,7 +13,7 @@ use k8s_openapi::{
 use super::{claims, identity};
 use crate::{
     DeleteOptions,
-    machinery::{Client, Error, EventType, Object, podcontrol::api_message, pods, replica::Replica},
+    machinery::{Client, Error, Object, Severity, podcontrol::api_message, pods, replica::Replica},
     network::sleep,
     storage::volume::matching::is_controlled_by,
 };
@@ -122,7 +122,7 @@ impl Writer<'_> {
                 claim.name()
             );
             self.client
-                .event(self.set, EventType::Warning, "ConflictingController", text);
+                .event(self.set, Severity::Warning, "ConflictingController", text);
         }
         if let Some(new) = claims::with_owner(claim, self.set, pod_name, owner) {
             self.client.patch(claim, &new, "").await?;
@@ -170,7 +170,7 @@ impl Writer<'_> {
         match &result {
             Ok(()) => {
                 let text = format!("{action} in StatefulSet {} {success}", self.set.name());
-                self.client.event(self.set, EventType::Normal, reasons.0, text);
+                self.client.event(self.set, Severity::Normal, reasons.0, text);
             }
             Err(error) if error.is_namespace_terminating() => {}
             Err(error) => self.failed(reasons.1, action, &api_message(error)),
@@ -183,6 +183,6 @@ impl Writer<'_> {
             "{action} in StatefulSet {} failed error: {error}",
             self.set.name()
         );
-        self.client.event(self.set, EventType::Warning, reason, text);
+        self.client.event(self.set, Severity::Warning, reason, text);
     }
 }

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
 };
 
 use super::matching::{self, claim_ref, volume_name};
-use crate::machinery::{self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, pods};
+use crate::machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen, pods};
 
 /// The binder. A key with a namespace is a claim, one without is a volume.
 pub struct Controller {
@@ -35,7 +35,7 @@ enum Write {
 /// An event about the reconciled object.
 #[derive(Debug, PartialEq)]
 struct Event {
-    kind: EventType,
+    kind: Severity,
     reason: &'static str,
     message: String,
 }
@@ -43,7 +43,7 @@ struct Event {
 impl Event {
     fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
-            kind: EventType::Normal,
+            kind: Severity::Normal,
             reason,
             message: message.into(),
         }
@@ -51,7 +51,7 @@ impl Event {
 
     fn warning(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
-            kind: EventType::Warning,
+            kind: Severity::Warning,
             ..Self::normal(reason, message)
         }
     }
