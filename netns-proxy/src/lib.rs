@@ -323,7 +323,7 @@ impl Proxy {
     }
 
     /// Listens on an address of the host for another server in this process. Like a node port, the socket survives an
-    /// agent restart. A `foreign` address need not be the host's yet. `siblings` are the server's other sockets with this port, whose
+    /// agent restart. `siblings` are the server's other sockets with this port, whose
     /// addresses may overlap with the new one: the more specific socket gets a connection.
     ///
     /// # Errors
@@ -331,7 +331,7 @@ impl Proxy {
     pub async fn host_listener(
         &self,
         address: SocketAddr,
-        foreign: bool,
+        locality: netns::Locality,
         siblings: &[&std::net::TcpListener],
     ) -> io::Result<std::net::TcpListener> {
         let Environment { listeners, host, .. } = &*self.environment;
@@ -341,7 +341,7 @@ impl Proxy {
             set_socket_reuseport(socket, true)?;
         }
         let bind = netns::Bind {
-            foreign,
+            locality,
             overlapping: !siblings.is_empty(),
         };
         let listener = listeners.listener(host, address, bind).await;

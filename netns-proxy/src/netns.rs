@@ -155,11 +155,20 @@ impl SharedThread {
     }
 }
 
+/// Whether the address that a socket binds must be assigned in its namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Locality {
+    /// The address must be assigned, or be the wildcard.
+    #[default]
+    Assigned,
+    /// The address need not be assigned yet.
+    Foreign,
+}
+
 /// Options for binding a TCP listener.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bind {
-    /// Whether the address may be one that is not assigned in the namespace yet.
-    pub foreign: bool,
+    pub locality: Locality,
     /// Whether the address may overlap with those of sockets that have `SO_REUSEPORT`.
     pub overlapping: bool,
 }
@@ -296,7 +305,7 @@ impl Namespace {
             let socket = tcp_socket(address)?;
             socket.set_reuse_address(true)?;
             socket.set_reuse_port(bind.overlapping)?;
-            if bind.foreign {
+            if bind.locality == Locality::Foreign {
                 set_free_bind(&socket, address)?;
             }
             if address.is_ipv6() {
@@ -356,7 +365,7 @@ impl Namespace {
     /// Tests whether a listener could have `address`, without accepting anything.
     pub(crate) async fn try_bind(&self, protocol: crate::Protocol, address: SocketAddr) -> io::Result<()> {
         if protocol == crate::Protocol::Udp {
-            return self.udp(address, true).await.map(drop);
+            return self.udp(address, Locality::Foreign).await.map(drop);
         }
         self.run(move || {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
@@ -372,18 +381,18 @@ impl Namespace {
     /// # Errors
     /// As bind(2).
     pub async fn udp_socket(&self, bind: SocketAddr) -> io::Result<UdpSocket> {
-        self.udp(bind, false).await
+        self.udp(bind, Locality::Assigned).await
     }
 
-    /// Creates a socket like [`Self::udp_socket`]. A `foreign` address need not be assigned in this namespace yet.
-    pub(crate) async fn udp(&self, bind: SocketAddr, foreign: bool) -> io::Result<UdpSocket> {
+    /// Creates a socket like [`Self::udp_socket`], whose address may be foreign.
+    pub(crate) async fn udp(&self, bind: SocketAddr, locality: Locality) -> io::Result<UdpSocket> {
         self.run(move || {
             let socket = Socket::new(
                 Domain::for_address(bind),
                 Type::DGRAM.nonblocking(),
                 Some(Protocol::UDP),
             )?;
-            if foreign {
+            if locality == Locality::Foreign {
                 set_free_bind(&socket, bind)?;
             }
             if bind.is_ipv6() {

@@ -20,7 +20,7 @@ use crate::{
     hold::{Gate, Gates, Via, Visit},
     kernel::{Carrier, Counts, Front},
     metrics::{BackendReport, PortMetrics, PortReport},
-    netns::{Bind, Namespace},
+    netns::{Bind, Locality, Namespace},
     parking::Parking,
     predial::ClientKey,
     succession::Task,
@@ -449,11 +449,14 @@ impl RunningPort {
         let namespace = environment.namespace(place);
         let shared = Arc::clone(&self.shared);
         let inside = place == ListenerScope::Node;
-        let foreign = place == ListenerScope::External;
+        let locality = match place {
+            ListenerScope::External => Locality::Foreign,
+            _ => Locality::Assigned,
+        };
         match shared.protocol {
             Protocol::Tcp => {
                 let bind = Bind {
-                    foreign,
+                    locality,
                     overlapping: false,
                 };
                 let listen = |address| environment.listeners.listener(namespace, address, bind);
@@ -468,7 +471,7 @@ impl RunningPort {
             }
             Protocol::Udp => {
                 let flows = Arc::new(udp::Flows::new(inside));
-                let mut socket = udp::listen(namespace, address, foreign).await?;
+                let mut socket = udp::listen(namespace, address, locality).await?;
                 socket.inside = inside;
                 let task = Task::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
                 Ok(Listener::Udp { task, flows })

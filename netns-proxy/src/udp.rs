@@ -31,7 +31,7 @@ use crate::{
     accept::is_local_failure,
     balance::Requester,
     metrics::add,
-    netns::{Namespace, unspecified},
+    netns::{Locality, Namespace, unspecified},
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, SlotLimiter},
@@ -68,13 +68,13 @@ pub(crate) struct ServiceSocket {
     pub inside: bool,
 }
 
-/// Listens on `address` in `namespace`; `foreign`: it need not have that address yet.
+/// Listens on `address` in `namespace`.
 pub(crate) async fn listen(
     namespace: &Namespace,
     address: SocketAddr,
-    foreign: bool,
+    locality: Locality,
 ) -> io::Result<ServiceSocket> {
-    let socket = sockets::udp_socket(namespace, address, foreign).await?;
+    let socket = sockets::udp_socket(namespace, address, locality).await?;
     let socket = in_runtime(|| UdpSocket::from_std(socket))?;
     let wildcard = address.ip().is_unspecified();
     match address {

@@ -28,8 +28,16 @@ const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
 /// An entry of one of the lists `clusters`, `users` and `contexts`.
 type Entry = (&'static str, Value);
 
-/// Merges `own`, a kubeconfig with one user, as the context `name`. One that `is_pinned` never counts as stale.
-pub fn run(paths: &Paths, own: &str, name: &str, is_pinned: bool) -> Result<()> {
+/// The origin of the server's address in a merged context.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Address {
+    Default,
+    /// The user chose the address, so the context never counts as stale.
+    Pinned,
+}
+
+/// Merges `own`, a kubeconfig with one user, as the context `name`.
+pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()> {
     let target = output::regular_file(&target(paths)?, "the kubeconfig must be a regular file")?;
     let dir = target.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
@@ -40,7 +48,9 @@ pub fn run(paths: &Paths, own: &str, name: &str, is_pinned: bool) -> Result<()> 
     };
     let mut entries = entries(&parse(own)?, name, &paths.data);
     let [(_, cluster), ..] = &mut entries;
-    if is_pinned && let Some(extensions) = cluster["cluster"]["extensions"].as_array_mut() {
+    if address == Address::Pinned
+        && let Some(extensions) = cluster["cluster"]["extensions"].as_array_mut()
+    {
         extensions.push(json!({"name": PINNED, "extension": {}}));
     }
     let merged =

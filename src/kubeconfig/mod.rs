@@ -52,12 +52,11 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs, cluster: Option<&str>) -> Resul
     let text = current(paths, &read(paths)?, args.server.as_deref().or(shared.as_deref()))?;
     if args.merge {
         let default = cluster.map_or("skiff".into(), |name| format!("skiff-{name}"));
-        return merge::run(
-            paths,
-            &text,
-            args.context.as_ref().unwrap_or(&default),
-            args.server.is_some(),
-        );
+        let address = match args.server {
+            Some(_) => merge::Address::Pinned,
+            None => merge::Address::Default,
+        };
+        return merge::run(paths, &text, args.context.as_ref().unwrap_or(&default), address);
     }
     crate::output::write(format_args!("{text}"));
     Ok(())
@@ -69,7 +68,7 @@ pub fn refresh_merged(paths: &Paths) -> Result<()> {
     merge::stale_contexts(paths, &own)
         .iter()
         .flatten()
-        .try_for_each(|name| merge::run(paths, &own, name, false))
+        .try_for_each(|name| merge::run(paths, &own, name, merge::Address::Default))
 }
 
 /// Returns the path of the administrator's kubeconfig, after selecting a context that answers.

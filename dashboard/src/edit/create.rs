@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Change, digest, parse, secret, shown, to_yaml, write_url};
+use super::{Change, Mode, digest, parse, secret, shown, to_yaml, write_url};
 use crate::{
     api::{Api, Failure, JSON, Resource},
     object::Object as _,
@@ -68,7 +68,7 @@ impl Creation {
             } else if !object.name().is_empty() && objects[..index].iter().any(is_same) {
                 change.failure = Some(Failure::Refused("the text has this object twice".into()));
             } else {
-                match (create(api, object, true).await, prerequisite(index)) {
+                match (create(api, object, Mode::DryRun).await, prerequisite(index)) {
                     (Ok(checked), _) => change = checked,
                     (Err(failure @ (Failure::NotFound(_) | Failure::Forbidden(_))), Some(earlier)) => {
                         change.warnings.push(format!(
@@ -91,7 +91,7 @@ impl Creation {
         {
             let deadline = Instant::now() + PREREQUISITE_TIMEOUT;
             *change = loop {
-                match create(api, &objects[index], false).await {
+                match create(api, &objects[index], Mode::Save).await {
                     Ok(created) => {
                         break Change {
                             receipt: Some(receipt(index)),
@@ -140,7 +140,7 @@ fn needs(object: &Value, earlier: &Value) -> bool {
     object.at(reference) == earlier.name()
 }
 
-async fn create(api: &Api, object: &Value, is_dry_run: bool) -> Result<Change, Failure> {
+async fn create(api: &Api, object: &Value, mode: Mode) -> Result<Change, Failure> {
     let (api_version, kind) = (object.text("apiVersion"), object.text("kind"));
     let discovery = match api.get(&Resource::new(api_version, "").discovery()).await {
         Err(Failure::NotFound(_)) => Value::Null,
@@ -156,13 +156,13 @@ async fn create(api: &Api, object: &Value, is_dry_run: bool) -> Result<Change, F
     }
     let path = Resource::new(api_version, entry.text("name")).collection(object.namespace());
     let reply = api
-        .send(Method::POST, &write_url(&path, is_dry_run), JSON, &object)
+        .send(Method::POST, &write_url(&path, mode), JSON, &object)
         .await?
         .checked()?;
     Ok(Change {
         after: to_yaml(&shown(&reply.body)),
         warnings: reply.warnings,
-        is_saved: !is_dry_run,
+        is_saved: mode == Mode::Save,
         ..untried(&reply.body)
     })
 }

@@ -37,14 +37,15 @@ pub struct Change {
 
 /// Writes YAML that reads back as the same value, also after a browser has normalised its line ends.
 pub fn to_yaml(value: &Value) -> String {
-    let write = |quote_all| {
-        let options = serde_saphyr::ser_options! { quote_all: quote_all, folded_wrap_chars: usize::MAX };
+    let plain = serde_saphyr::ser_options! { quote_all: false, folded_wrap_chars: usize::MAX };
+    let quoted = serde_saphyr::ser_options! { quote_all: true, folded_wrap_chars: usize::MAX };
+    let write = |options| {
         let text = serde_saphyr::to_string_with_options(value, options).ok()?;
         let is_same = skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0 == *value;
         (is_same && !text.contains('\r')).then_some(text)
     };
-    write(false)
-        .or_else(|| write(true))
+    write(plain)
+        .or_else(|| write(quoted))
         .unwrap_or_else(|| format!("{value:#}\n"))
 }
 
@@ -94,8 +95,14 @@ fn shown(object: &Value) -> Value {
     object
 }
 
-fn write_url(path: &str, is_dry_run: bool) -> String {
-    let dry_run = if is_dry_run { "All" } else { "" };
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Save,
+}
+
+fn write_url(path: &str, mode: Mode) -> String {
+    let dry_run = if mode == Mode::DryRun { "All" } else { "" };
     url(
         path,
         [

@@ -3,7 +3,7 @@
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::{Change, digest, merge, parse, secret, shown, to_yaml, without_server_fields, write_url};
+use super::{Change, Mode, digest, merge, parse, secret, shown, to_yaml, without_server_fields, write_url};
 use crate::{
     api::{Api, Failure, MERGE_PATCH},
     object::Object as _,
@@ -63,8 +63,9 @@ impl Edit {
 
             let receipt = (!conflicts.is_empty()).then(|| digest(&format!("{conflicts:?}")));
             let is_saved = self.save && receipt.iter().all(|receipt| self.receipts.contains(receipt));
+            let mode = if is_saved { Mode::Save } else { Mode::DryRun };
             let reply = api
-                .send(Method::PATCH, &write_url(path, !is_saved), MERGE_PATCH, &patch)
+                .send(Method::PATCH, &write_url(path, mode), MERGE_PATCH, &patch)
                 .await?;
             if reply.status == StatusCode::CONFLICT {
                 continue;

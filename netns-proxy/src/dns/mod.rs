@@ -21,6 +21,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
     Fetch, Protocol, netns,
+    netns::Locality,
     succession::{Task, in_runtime, sockets},
 };
 
@@ -196,7 +197,7 @@ async fn bind(
     namespace: &netns::Namespace,
     address: SocketAddr,
 ) -> io::Result<(SocketAddr, UdpSocket, TcpListener)> {
-    let udp = sockets::udp_socket(namespace, address, false).await?;
+    let udp = sockets::udp_socket(namespace, address, Locality::Assigned).await?;
     let udp = in_runtime(|| UdpSocket::from_std(udp))?;
     // TCP uses the same port, even if the kernel chose it.
     let address = udp.local_addr()?;

@@ -20,7 +20,7 @@ use rustix::{
     process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open},
 };
 
-use crate::netns::Namespace;
+use crate::netns::{Locality, Namespace};
 
 /// Device and inode.
 pub(crate) type FileId = (u64, u64);
@@ -123,15 +123,19 @@ pub async fn tcp_listener(namespace: &Namespace, address: SocketAddr) -> io::Res
     super::in_runtime(|| tokio::net::TcpListener::from_std(listener))
 }
 
-/// Binds like [`Namespace::udp_socket`], but the socket passes from process to process. A `foreign` address need not be assigned yet.
+/// Binds like [`Namespace::udp_socket`], but the socket passes from process to process.
 ///
 /// # Errors
 /// As bind(2).
-pub async fn udp_socket(namespace: &Namespace, address: SocketAddr, foreign: bool) -> io::Result<UdpSocket> {
+pub async fn udp_socket(
+    namespace: &Namespace,
+    address: SocketAddr,
+    locality: Locality,
+) -> io::Result<UdpSocket> {
     let id = namespace.id()?;
     let socket = match claim(&format!("udp/{id}/{address}")) {
         Some(inherited) => UdpSocket::from(inherited),
-        None => namespace.udp(address, foreign).await?,
+        None => namespace.udp(address, locality).await?,
     };
     offer(format!("udp/{id}/{}", socket.local_addr()?), &socket);
     Ok(socket)
@@ -144,14 +148,14 @@ mod tests {
     #[tokio::test]
     async fn a_socket_is_offered_until_it_is_closed_and_is_claimed_by_its_address() {
         let here = Namespace::current("test").unwrap();
-        let old = udp_socket(&here, ([127, 0, 0, 1], 0).into(), false)
+        let old = udp_socket(&here, ([127, 0, 0, 1], 0).into(), Locality::Assigned)
             .await
             .unwrap();
         let (address, id) = (old.local_addr().unwrap(), file_id(&old));
         let name = format!("udp/{}/{address}", here.id().unwrap());
         let find = || offered().unwrap().flatten().find(|(offered, _)| *offered == name);
         inherit(name.clone(), find().unwrap().1);
-        let new = udp_socket(&here, address, false).await.unwrap();
+        let new = udp_socket(&here, address, Locality::Assigned).await.unwrap();
         assert_eq!(file_id(&new), id);
         drop((old, new));
         let _same_number = std::fs::File::open("/dev/null").unwrap();

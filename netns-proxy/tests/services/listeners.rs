@@ -6,7 +6,7 @@ use rustix::{
     event::{PollFd, PollFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags},
 };
-use skiff_netns_proxy::{Claimant, PortGuard, Reserved};
+use skiff_netns_proxy::{Claimant, PortGuard, Reserved, netns::Locality};
 use tokio::{io::Interest, net::UnixDatagram};
 
 use super::*;
@@ -206,7 +206,12 @@ async fn a_reserved_port_is_closed_and_stays_closed_while_the_cluster_address_wo
     let error = proxy.set(web).await.unwrap_err();
     ensure!(error.address == external && error.source.to_string() == "the port is reserved for the test");
     ensure!(ask(external).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
-    ensure!(proxy.host_listener(external, false, &[]).await.is_err());
+    ensure!(
+        proxy
+            .host_listener(external, Locality::Assigned, &[])
+            .await
+            .is_err()
+    );
     ensure!(ask(to).await? == 1);
     Ok(())
 }

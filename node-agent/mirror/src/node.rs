@@ -182,7 +182,7 @@ impl Node<'_> {
         // The attributes are read back, because filesystems round times and drop bits without an error.
         let mut stored = attributes(&self.existing()?);
         if !wanted.xattrs.is_empty() {
-            stored.xattrs = xattr::read(&self.pinned(), false).at("inspect", path)?;
+            stored.xattrs = xattr::read(&self.pinned(), xattr::Symlink::Itself).at("inspect", path)?;
         }
         if stored != *wanted {
             let what = if stored.mtime == wanted.mtime {

@@ -29,6 +29,7 @@ use crate::{
     node,
     record::{BlockHash, Content, Field as _, Record},
     tree::Tree,
+    xattr::Symlink,
 };
 
 /// The age from which a change time is trusted. It exceeds the tick of any filesystem, and the duration of a direct write.
@@ -101,7 +102,7 @@ impl<'a> Source<'a> {
             }
             if is_overflow(entry.attributes.owner)
                 && let Some(node) = walk.cursor.find(&entry.path)?
-                && has_unmapped_owner(&node.pinned(), entry.attributes.owner, false)
+                && has_unmapped_owner(&node.pinned(), entry.attributes.owner, Symlink::Itself)
                     .at("check the owner of", &entry.path)?
             {
                 let reason =
@@ -346,11 +347,12 @@ fn is_overflow((uid, gid): (u32, u32)) -> bool {
 
 /// Tells a file of the user `nobody` from one whose owner is unmapped. The kernel never stores a capability whose root is -1, but it
 /// first checks that both of the file's IDs are mapped. Source: `cap_convert_nscap` in security/commoncap.c.
-pub fn has_unmapped_owner(path: &Path, owner: (u32, u32), follow: bool) -> io::Result<bool> {
+pub fn has_unmapped_owner(path: &Path, owner: (u32, u32), symlink: Symlink) -> io::Result<bool> {
     if !is_overflow(owner) {
         return Ok(false);
     }
     let invalid = [0x0300_0000, 0, 0, 0, 0, u32::MAX].map(u32::to_le_bytes);
+    let follow = symlink == Symlink::Target;
     let set = if follow { fs::setxattr } else { fs::lsetxattr };
     match set(
         path,

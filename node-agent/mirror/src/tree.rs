@@ -147,7 +147,7 @@ impl Cursor<'_> {
         if !matches!(entry.kind, Kind::Link(_))
             && let Some(node) = self.find(&entry.path)?
         {
-            match xattr::read(&node.pinned(), false) {
+            match xattr::read(&node.pinned(), xattr::Symlink::Itself) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 read => entry.attributes.xattrs = read.at("inspect", &entry.path)?,
             }

@@ -16,6 +16,15 @@ const MAX_BYTES: usize = 256 << 10;
 /// The kernel's limit for a value, and for a list of names.
 const KERNEL_MAX_BYTES: usize = 64 << 10;
 
+/// Selects the file that is meant by the path of a symlink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Symlink {
+    /// The symlink itself.
+    Itself,
+    /// The file that the symlink leads to.
+    Target,
+}
+
 /// Whether an attribute belongs to the file, and not to the host's security module or filesystem.
 pub fn is_portable(name: &[u8]) -> bool {
     !matches!(name, b"security.selinux" | b"security.ima" | b"security.evm")
@@ -25,8 +34,9 @@ pub fn is_portable(name: &[u8]) -> bool {
         && !name.starts_with(b"trusted.SGI_ACL_")
 }
 
-/// Reads the portable attributes of a file. A symlink's own are read unless `follow` is set.
-pub fn read(path: &Path, follow: bool) -> io::Result<Xattrs> {
+/// Reads the portable attributes of a file.
+pub fn read(path: &Path, symlink: Symlink) -> io::Result<Xattrs> {
+    let follow = symlink == Symlink::Target;
     let length = if follow {
         fs::listxattr_query(path)
     } else {
@@ -62,7 +72,7 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Xattrs> {
 
 /// Makes `wanted` the portable attributes of a file or of a symlink itself. Returns whether that changed any.
 pub fn replace(path: &Path, wanted: &Xattrs) -> io::Result<bool> {
-    let present = read(path, false)?;
+    let present = read(path, Symlink::Itself)?;
     // Removals come first, because an inode has little room.
     for (name, _) in present
         .iter()

@@ -69,7 +69,7 @@ pub use peer_network::public_key;
 pub use routes::{HostNetwork, HostRoutes};
 pub use stand_in::stand_in_files;
 pub use translate::Translation;
-pub use tunnel::{Kind as TunnelKind, Peer};
+pub use tunnel::{CarryUntil, Kind as TunnelKind, Peer};
 
 /// Every pod's gateway.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);

@@ -16,7 +16,7 @@ use skiff_netns_proxy::netns::Namespace;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
-    Error, PodNetwork, TunnelKind,
+    CarryUntil, Error, PodNetwork, TunnelKind,
     egress::host,
     link::Segments,
     pod::{self, LinkSettings},
@@ -179,8 +179,7 @@ impl PodNetwork {
             .unwrap_or_default()
     }
 
-    /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted. Returns when the stream
-    /// or the peer ends, or, with `until_direct`, when UDP has got through for a while.
+    /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted. `until` says when this returns.
     ///
     /// # Errors
     /// `NotFound` for a peer that is not known; those of the stream.
@@ -188,10 +187,10 @@ impl PodNetwork {
         &self,
         peer: &str,
         stream: impl AsyncRead + AsyncWrite,
-        until_direct: bool,
+        until: CarryUntil,
     ) -> std::io::Result<()> {
         let tunnel = self.peer_network.tunnel().ok_or(std::io::ErrorKind::NotFound)?;
-        tunnel.carry(peer, stream, until_direct).await
+        tunnel.carry(peer, stream, until).await
     }
 
     /// Returns the largest pod packet that fits the paths to these hosts.

@@ -41,7 +41,8 @@ fn has_listener(context: &Context, pod: &Pod) -> bool {
         .unwrap_or_default();
     pod::containers(pod).into_iter().any(|(_, container)| {
         let own = container.security_context.unwrap_or_default();
-        let filter = seccomp::filter(&context.config.dirs.data, false, &of_pod, &own);
+        let is_default_on = false;
+let filter = seccomp::filter(&context.config.dirs.data, is_default_on, &of_pod, &own);
         matches!(filter, Ok(Filter::Profile(profile)) if profile["listenerPath"].as_str().is_some_and(|path| !path.is_empty()))
     })
 }

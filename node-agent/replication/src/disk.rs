@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use skiff_mirror::Replica;
 use skiff_protocol::volume::{Content, Id, Installed, Lineage, Seal, VOLUME_ID};
 use skiff_sys::tree;
-use skiff_volume::local::{CopyKind, Label, Store, StoreError, Volume};
+use skiff_volume::local::{CopyKind, Label, Role, Store, StoreError, Volume};
 use skiff_volume_plan::node::{Change, Disk};
 
 use crate::error::Error;
@@ -28,13 +28,13 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Finds the volume and its copies in the store. See [`Volume::held`] for `is_owner` and `epoch`.
-    pub fn find(store: &Store, name: &str, is_owner: bool, epoch: u64) -> Result<Self, Error> {
+    /// Finds the volume and its copies in the store. See [`Volume::held`] for `role` and `epoch`.
+    pub fn find(store: &Store, name: &str, role: Role, epoch: u64) -> Result<Self, Error> {
         let (volume, others) = store.copies(name)?;
         let copies = volume
             .iter()
             .chain(others.values())
-            .map(|copy| copy.held(is_owner, epoch));
+            .map(|copy| copy.held(role, epoch));
         let updated = others.iter().filter(|(_, copy)| is_updated(copy));
         let disk = Disk {
             copies: copies.collect::<Result<_, _>>()?,
@@ -113,7 +113,7 @@ impl Copies {
         };
         let mut content = match (&replica, copy.copy_of()) {
             (None, None) => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
-            _ => copy.held(false, u64::MAX)?.content,
+            _ => copy.held(Role::Other, u64::MAX)?.content,
         }
         .ok_or(Error::NoCopy)?;
         let label = replica

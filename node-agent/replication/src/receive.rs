@@ -8,7 +8,7 @@ use skiff_mirror::Replica;
 use skiff_protocol::volume::{Lineage, encode};
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_support::chain;
-use skiff_volume::local::{CopyKind, Info};
+use skiff_volume::local::{CopyKind, Info, Role};
 use skiff_volume_plan::node::{Acceptance, View};
 use tracing::{Instrument as _, debug, info_span};
 
@@ -42,7 +42,7 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
     context.volumes.has_placement().cancel();
     let (store, name) = (context.store.clone(), offer.volume.clone());
     let epoch = status.placement.epoch;
-    let disk = unblock(move || Copies::find(&store, &name, false, epoch))
+    let disk = unblock(move || Copies::find(&store, &name, Role::Other, epoch))
         .await?
         .disk;
     let view = View {

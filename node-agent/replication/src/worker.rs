@@ -16,7 +16,7 @@ use skiff_protocol::{
 };
 use skiff_streaming::transfer;
 use skiff_support::chain;
-use skiff_volume::local::StoreError;
+use skiff_volume::local::{Role, StoreError};
 use skiff_volume_plan::node::{Change, Disk, Job, View};
 use tokio::{
     sync::watch,
@@ -250,13 +250,11 @@ impl Worker {
         }
         loop {
             let (store, name) = (self.context.store.clone(), self.name.clone());
-            let (is_owner, epoch, claim) = (
-                status.owner == node,
-                placement.epoch,
-                skiff_volume::info(object).claim,
-            );
+            let is_owner = status.owner == node;
+            let role = if is_owner { Role::Owner } else { Role::Other };
+            let (epoch, claim) = (placement.epoch, skiff_volume::info(object).claim);
             let copies = match unblock(move || {
-                Ok(Copies::find(&store, &name, is_owner, epoch)?.without_strangers(&claim))
+                Ok(Copies::find(&store, &name, role, epoch)?.without_strangers(&claim))
             })
             .await
             {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use skiff_ingress::Server;
-use skiff_netns_proxy::Proxy;
+use skiff_netns_proxy::{Proxy, netns::Locality};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -99,8 +99,11 @@ impl HttpPorts {
 }
 
 async fn bind(binder: &Proxy, place: Place, port: u16, siblings: &[&TcpListener]) -> io::Result<TcpListener> {
-    let listen =
-        |ip: IpAddr| binder.host_listener((ip, port).into(), matches!(place, Place::Pool(_)), siblings);
+    let locality = match place {
+        Place::Pool(_) => Locality::Foreign,
+        _ => Locality::Assigned,
+    };
+    let listen = |ip: IpAddr| binder.host_listener((ip, port).into(), locality, siblings);
     if let Place::Pool(ip) | Place::Node(Some(ip)) = place {
         return listen(ip).await;
     }

@@ -67,7 +67,8 @@ impl Plugin for Nfs {
 
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
         let source = request.volume.nfs.clone().unwrap_or_default();
-        mount(request, &source, "", false).await
+        let read_only = false;
+        mount(request, &source, "", read_only).await
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {

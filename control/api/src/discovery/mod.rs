@@ -90,11 +90,11 @@ impl Discovery {
             }
         }
         extension::merge(&mut names, &extensions);
-        let aggregate = |core: bool| {
+        let aggregate = |includes: fn(&str) -> bool| {
             AGGREGATED.map(|form| {
                 let items: Vec<Value> = names
                     .iter()
-                    .filter(|(group, _)| group.is_empty() == core)
+                    .filter(|(group, _)| includes(group))
                     .map(|(group, versions)| aggregated_group(&catalog, &extensions, group, versions))
                     .collect();
                 Document::new(&json!({
@@ -106,8 +106,8 @@ impl Discovery {
             })
         };
         Self {
-            core: aggregate(true),
-            groups: aggregate(false),
+            core: aggregate(str::is_empty),
+            groups: aggregate(|group| !group.is_empty()),
             names,
             extensions,
             catalog,

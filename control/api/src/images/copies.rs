@@ -126,7 +126,8 @@ async fn repair(
             continue;
         }
         if let Some(node) = add(service, &image).await {
-            note(service, &image, &node, true).await?;
+            let is_whole = true;
+            note(service, &image, &node, is_whole).await?;
             info!(node, digest = image.digest, "copied an image");
         } else {
             failed.insert(attempt);

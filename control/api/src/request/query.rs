@@ -171,11 +171,7 @@ pub enum VersionMatch {
 }
 
 impl ListOptions {
-    /// Parses the query parameters.
-    ///
-    /// # Errors
-    /// 400 for malformed values, 422 for invalid combinations.
-    pub fn from_query(query: &Query, watch: bool) -> Result<Self, Status> {
+    fn parse(query: &Query) -> Result<Self, Status> {
         let resource_version = parse_version(query.get("resourceVersion"))?;
         let version_match = match query.get("resourceVersionMatch") {
             None => None,
@@ -191,7 +187,7 @@ impl ListOptions {
                 ));
             }
         };
-        let options = Self {
+        Ok(Self {
             label_selector: query.get("labelSelector").unwrap_or_default().to_owned(),
             field_selector: query.get("fieldSelector").unwrap_or_default().to_owned(),
             resource_version,
@@ -201,74 +197,74 @@ impl ListOptions {
             timeout_seconds: query.number("timeoutSeconds")?,
             bookmarks: query.flag("allowWatchBookmarks"),
             send_initial_events: query.choice("sendInitialEvents"),
-        };
-        options.check(watch)?;
-        Ok(options)
+        })
     }
 
-    fn check(&self, watch: bool) -> Result<(), Status> {
-        let forbidden = |field: &str, why: &str| {
-            Err(invalid_option(
-                "FieldValueForbidden",
-                field,
-                format!("Forbidden: {why}"),
-            ))
-        };
-        if watch {
-            match (self.send_initial_events, self.version_match) {
-                (Some(_), Some(VersionMatch::NotOlderThan)) | (None, None) => {}
-                (Some(_), None) => {
-                    return forbidden(
-                        "resourceVersionMatch",
-                        "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
-                    );
-                }
-                (Some(_), Some(VersionMatch::Exact)) => {
-                    return Err(invalid_option(
-                        "FieldValueNotSupported",
-                        "resourceVersionMatch",
-                        "Unsupported value: \"Exact\": supported values: \"NotOlderThan\"".into(),
-                    ));
-                }
-                (None, Some(_)) => {
-                    return forbidden(
-                        "resourceVersionMatch",
-                        "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-                    );
-                }
-            }
-            return Ok(());
+    /// Parses the query parameters of a watch.
+    ///
+    /// # Errors
+    /// 400 for malformed values, 422 for invalid combinations.
+    pub fn for_watch(query: &Query) -> Result<Self, Status> {
+        let options = Self::parse(query)?;
+        match (options.send_initial_events, options.version_match) {
+            (Some(_), Some(VersionMatch::NotOlderThan)) | (None, None) => Ok(options),
+            (Some(_), None) => forbidden(
+                "resourceVersionMatch",
+                "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+            ),
+            (Some(_), Some(VersionMatch::Exact)) => Err(invalid_option(
+                "FieldValueNotSupported",
+                "resourceVersionMatch",
+                "Unsupported value: \"Exact\": supported values: \"NotOlderThan\"".into(),
+            )),
+            (None, Some(_)) => forbidden(
+                "resourceVersionMatch",
+                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+            ),
         }
-        if self.send_initial_events.is_some() {
+    }
+
+    /// Parses the query parameters of a list.
+    ///
+    /// # Errors
+    /// 400 for malformed values, 422 for invalid combinations.
+    pub fn for_list(query: &Query) -> Result<Self, Status> {
+        let options = Self::parse(query)?;
+        if options.send_initial_events.is_some() {
             return forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list");
         }
-        if self.version_match.is_some() {
-            if self.resource_version.is_none() {
+        if options.version_match.is_some() {
+            if options.resource_version.is_none() {
                 return forbidden(
                     "resourceVersionMatch",
                     "resourceVersionMatch is forbidden unless resourceVersion is provided",
                 );
             }
-            if self.continue_token.is_some() {
+            if options.continue_token.is_some() {
                 return forbidden(
                     "resourceVersionMatch",
                     "resourceVersionMatch is forbidden when continue is provided",
                 );
             }
-            if self.version_match == Some(VersionMatch::Exact) && self.resource_version == Some(0) {
+            if options.version_match == Some(VersionMatch::Exact) && options.resource_version == Some(0) {
                 return forbidden(
                     "resourceVersionMatch",
                     "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"",
                 );
             }
         }
-        if self.continue_token.is_some() && self.resource_version.is_some_and(|v| v != 0) {
+        if options.continue_token.is_some() && options.resource_version.is_some_and(|v| v != 0) {
             return Err(Status::bad_request(
                 "specifying resource version is not allowed when using continue",
             ));
         }
-        Ok(())
+        Ok(options)
     }
+}
+
+fn forbidden<T>(field: &str, why: &str) -> Result<T, Status> {
+    let message = format!("Forbidden: {why}");
+    Err(invalid_option("FieldValueForbidden", field, message))
 }
 
 fn invalid_option(reason: &'static str, field: &str, message: String) -> Status {
@@ -319,15 +315,13 @@ mod tests {
 
     #[test]
     fn initial_events_need_not_older_than() {
-        let parse = |q: &str, watch| ListOptions::from_query(&Query::parse(q), watch);
-        assert!(parse("sendInitialEvents=true&resourceVersionMatch=NotOlderThan", true).is_ok());
-        assert_eq!(parse("sendInitialEvents=true", true).unwrap_err().code, 422);
-        let exact = parse("sendInitialEvents=true&resourceVersionMatch=Exact", true);
+        let watch = |q: &str| ListOptions::for_watch(&Query::parse(q));
+        let list = |q: &str| ListOptions::for_list(&Query::parse(q));
+        assert!(watch("sendInitialEvents=true&resourceVersionMatch=NotOlderThan").is_ok());
+        assert_eq!(watch("sendInitialEvents=true").unwrap_err().code, 422);
+        let exact = watch("sendInitialEvents=true&resourceVersionMatch=Exact");
         assert_eq!(exact.unwrap_err().code, 422);
-        assert_eq!(parse("resourceVersionMatch=Exact", false).unwrap_err().code, 422);
-        assert_eq!(
-            parse("continue=x&resourceVersion=5", false).unwrap_err().code,
-            400
-        );
+        assert_eq!(list("resourceVersionMatch=Exact").unwrap_err().code, 422);
+        assert_eq!(list("continue=x&resourceVersion=5").unwrap_err().code, 400);
     }
 }

@@ -90,6 +90,15 @@ pub(crate) struct Tunnel {
     threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
 }
 
+/// The condition on which a stream stops carrying the packets of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CarryUntil {
+    /// The stream ends, or the peer is removed.
+    Closed,
+    /// As `Closed`, or earlier once UDP has got through for a while or the peer is idle.
+    Direct,
+}
+
 impl Tunnel {
     /// Creates the device in `node` and starts without peers. `socket` belongs to the host namespace.
     pub async fn start(
@@ -225,13 +234,12 @@ impl Tunnel {
         links.map(|link| link.peer.name.clone()).collect()
     }
 
-    /// Has `stream` carry the packets of a peer until it ends, the peer goes, or, with `until_direct`, UDP gets through or the
-    /// peer is idle.
+    /// Sends the packets of a peer through `stream`, for as long as `until` says.
     pub async fn carry(
         &self,
         name: &str,
         stream: impl AsyncRead + AsyncWrite,
-        until_direct: bool,
+        until: CarryUntil,
     ) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let link = shared.peers.read().by_name(name).cloned();
@@ -253,7 +261,7 @@ impl Tunnel {
                     .by_key(&link.peer.key)
                     .is_some_and(|now| Arc::ptr_eq(now, &link));
                 let is_needless = link.carriers.is_settled() || !peers.keeps_alive(&link, Instant::now());
-                if !is_known || until_direct && is_needless {
+                if !is_known || until == CarryUntil::Direct && is_needless {
                     return Ok(());
                 }
             }

@@ -71,7 +71,8 @@ impl Hooks {
         };
         let id = running.iter().map(|state| &state.id).find(is_named);
         let container = id.ok_or(Cause::NotRunning(self.container))?.clone();
-        let process = exec::process(dirs, &container, self.pre, false)
+        let tty = false;
+        let process = exec::process(dirs, &container, self.pre, tty)
             .await
             .map_err(io::Error::other)?;
         let pre = Box::new(Exec { container, process });

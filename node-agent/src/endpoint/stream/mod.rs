@@ -15,6 +15,7 @@ use skiff_pod::{
     Handle, PodState, Pods, exec,
     model::{self, Instance, State},
 };
+use skiff_pod_network::CarryUntil;
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::Exec;
 use skiff_streaming::{
@@ -262,7 +263,7 @@ impl Node for Streams {
     async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError> {
         let network = self.traffic.network().await;
         network
-            .carry(from, stream, false)
+            .carry(from, stream, CarryUntil::Closed)
             .await
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => failed(404, format!("node \"{from}\" is not known here")),

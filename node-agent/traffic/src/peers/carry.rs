@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skiff_pod_network::PodNetwork;
+use skiff_pod_network::{CarryUntil, PodNetwork};
 use skiff_streaming::tunnel;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
@@ -61,7 +61,7 @@ async fn carry(context: Arc<Context>, network: Arc<PodNetwork>, node: String) {
                 node,
                 "UDP does not get through; relaying packets through the server"
             );
-            let ended = network.carry(&node, stream, true).await;
+            let ended = network.carry(&node, stream, CarryUntil::Direct).await;
             info!(node, ?ended, "stopped relaying packets through the server");
         }
         Err(error) => debug!(node, %error, "no stream for packets"),

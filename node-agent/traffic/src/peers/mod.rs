@@ -25,6 +25,7 @@ use kube::{
 use serde_json::json;
 use skiff_netns_proxy::{
     dns::Dns,
+    netns::Locality,
     succession::{self, Task, sockets},
 };
 use skiff_node_client::retry;
@@ -268,7 +269,7 @@ async fn open_listeners(
     let mut key = Key::load_or_generate(&file).with_context(|| format!("the tunnel's key {file:?}"))?;
     let port = key.port;
     let host = network.host();
-    let bind = |port| sockets::udp_socket(&host, (Ipv4Addr::UNSPECIFIED, port).into(), false);
+    let bind = |port| sockets::udp_socket(&host, (Ipv4Addr::UNSPECIFIED, port).into(), Locality::Assigned);
     let socket = match bind(port).await {
         Ok(socket) => socket,
         Err(_) => bind(0).await.context("a UDP socket for the tunnel")?,

@@ -442,7 +442,11 @@ mod tests {
             id: Id(2),
             seal: seal(),
         };
-        let content = volume.held(true, 0).unwrap().content.unwrap();
+        let content = volume
+            .held(crate::local::Role::Owner, 0)
+            .unwrap()
+            .content
+            .unwrap();
         let copy = store
             .pin_copy(NAME, CopyKind::Standby, Id(1), &Info::default())
             .unwrap()

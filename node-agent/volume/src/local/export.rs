@@ -18,7 +18,7 @@ use skiff_protocol::volume::Lineage;
 use tar::{Builder, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{
-    Store, StoreError, Volume,
+    Role, Store, StoreError, Volume,
     archive::{BLOCK, MAX_EXTENTS, pax},
 };
 use crate::walk::{Entry, at, walk};
@@ -39,7 +39,8 @@ impl Store {
     fn lineage_for_export(&self, volume: &Volume) -> Result<Option<Lineage>, StoreError> {
         let _lock = self.lock()?;
         let is_in_use = self.is_in_use(&volume.name);
-        let content = volume.held(is_in_use, u64::MAX)?.content;
+        let role = if is_in_use { Role::Owner } else { Role::Other };
+        let content = volume.held(role, u64::MAX)?.content;
         // A volume in use begins a new generation, because the pod's later writes are not in the archive.
         if is_in_use {
             self.check_own(volume)?;
@@ -57,8 +58,8 @@ fn export(dir: &Path, mut comment: Option<String>, mut out: impl Write) -> io::R
     for entry in [Entry::root(dir)].into_iter().chain(walk(&root)?) {
         let entry = entry?;
         // The check fails on a read-only filesystem, which must still be exported.
-        if has_unmapped_owner(&entry.pinned(), (entry.stat.st_uid, entry.stat.st_gid), true).unwrap_or(false)
-        {
+        let owner = (entry.stat.st_uid, entry.stat.st_gid);
+        if has_unmapped_owner(&entry.pinned(), owner, xattr::Symlink::Target).unwrap_or(false) {
             warnings.push(format!(
                 "{:?} has an owner or group outside your ranges, which is stored as nobody",
                 entry.path
@@ -144,7 +145,7 @@ fn append_pax(builder: &mut Builder<impl Write>, entry: &Entry, comment: Option<
         tv_nsec: entry.stat.st_mtime_nsec as _,
     };
     // Following the link in /proc ends at the inode, also if that is a symlink.
-    let xattrs = xattr::read(&entry.pinned(), true)?;
+    let xattrs = xattr::read(&entry.pinned(), xattr::Symlink::Target)?;
     let records = pax::encode(mtime, &xattrs, comment);
     if records.is_empty() {
         return Ok(());

@@ -52,14 +52,23 @@ struct Record {
     time: Timestamp,
 }
 
+/// Whether a node has the current content of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The node's directory is the one that pods write to.
+    Owner,
+    /// The node's directory is left over from an earlier time.
+    Other,
+}
+
 impl Volume {
     /// Returns the label of an incoming or standby copy. One whose state is unreadable counts as incomplete, so that it can be discarded.
     pub fn label(&self) -> Option<Label> {
         Label::parse(&Replica::label_of(&self.dir).ok()??)
     }
 
-    /// Describes the directory for a report. `is_owner` and the placement's `epoch` matter only for a directory of an earlier release.
-    pub fn held(&self, is_owner: bool, epoch: u64) -> Result<HeldCopy, StoreError> {
+    /// Describes the directory for a report. `role` and the placement's `epoch` matter only for a directory of an earlier release.
+    pub fn held(&self, role: Role, epoch: u64) -> Result<HeldCopy, StoreError> {
         let of_label = |Label { seal, lineage }| Content {
             lineage: lineage.unwrap_or_else(|| match seal.epoch > epoch {
                 true => Lineage::of_old_copy_from_later_owner(seal.time),
@@ -68,8 +77,8 @@ impl Volume {
             time: seal.time,
         };
         let (kind, id, content) = match self.copy_of() {
-            None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(is_owner)?),
-            Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(false)?),
+            None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(role)?),
+            Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(Role::Other)?),
             Some((_, CopyKind::Incoming, id)) => {
                 (protocol::CopyKind::Incoming, id, self.label().map(of_label))
             }
@@ -80,10 +89,10 @@ impl Volume {
 
     /// Returns the lineage of the owner's volume; `None` if its files are gone.
     pub fn lineage(&self) -> Result<Option<Lineage>, StoreError> {
-        Ok(self.content(true)?.map(|content| content.lineage))
+        Ok(self.content(Role::Owner)?.map(|content| content.lineage))
     }
 
-    fn content(&self, is_current: bool) -> Result<Option<Content>, StoreError> {
+    fn content(&self, role: Role) -> Result<Option<Content>, StoreError> {
         if !self.path().is_dir() {
             return Ok(None);
         }
@@ -92,10 +101,9 @@ impl Volume {
         }
         let seal = self.installed()?.map(|installed| installed.seal);
         let time = seal.or_else(|| Some(self.label()?.seal)).unwrap_or_default().time;
-        let lineage = if is_current {
-            Lineage::of_old_volume()
-        } else {
-            Lineage::of_old_directory(time)
+        let lineage = match role {
+            Role::Owner => Lineage::of_old_volume(),
+            Role::Other => Lineage::of_old_directory(time),
         };
         Ok(Some(Content { lineage, time }))
     }
@@ -298,7 +306,7 @@ mod tests {
         let old_backup = Lineage::of_old_copy(Timestamp::now());
         assert!(
             !volume
-                .held(false, 0)
+                .held(Role::Other, 0)
                 .unwrap()
                 .content
                 .unwrap()

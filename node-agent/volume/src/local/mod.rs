@@ -18,7 +18,7 @@ mod tests;
 pub use self::{
     copies::{CopyKind, Pinned, Staging},
     files::StoreError,
-    lineage::Label,
+    lineage::{Label, Role},
     owner::Owner,
     store::{Info, Store, Volume, check_name},
 };

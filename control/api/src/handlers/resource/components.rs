@@ -25,7 +25,7 @@ pub(super) fn answer(app: &App, call: &Call, resource: &Resource) -> Result<Resp
         let found = found.ok_or_else(|| Status::not_found(resource, name))?;
         view.object(resource, &found.to_string().into(), || found, Columns::Defined)
     } else {
-        let options = ListOptions::from_query(&call.query, false)?;
+        let options = ListOptions::for_list(&call.query)?;
         let selector = Selector::parse(&options.label_selector, &options.field_selector, resource)?;
         components.retain(|found| {
             selector.matches(resource, found.to_string().as_bytes(), || found.clone().into())

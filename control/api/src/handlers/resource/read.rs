@@ -57,7 +57,7 @@ static RENDERING: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(
 
 pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
     let (accepted, mut view) = view(&call, resource)?;
-    let options = ListOptions::from_query(&call.query, false)?;
+    let options = ListOptions::for_list(&call.query)?;
     view.redacted = redact::applies(
         &app.registry,
         &call,
@@ -133,7 +133,7 @@ pub(super) async fn watch(
     if accepted.format == Format::Yaml {
         return Err(Status::not_acceptable());
     }
-    let mut options = ListOptions::from_query(&call.query, true)?;
+    let mut options = ListOptions::for_watch(&call.query)?;
     // GET /…/{name}?watch=true is the old way to watch one object.
     if !call.info.name.is_empty() {
         options.field_selector = format!("metadata.name={}", call.info.name);

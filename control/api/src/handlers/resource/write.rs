@@ -112,7 +112,7 @@ pub(super) async fn delete_collection(
     resource: &Resource,
 ) -> Result<Response<Body>, Status> {
     let mut ctx = context(&call)?;
-    let list = ListOptions::from_query(&call.query, false)?;
+    let list = ListOptions::for_list(&call.query)?;
     let info = call.info.clone();
     let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
