@@ -98,9 +98,15 @@ mod tests {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.spawn_blocking(|| std::thread::sleep(Duration::MAX));
         match fault {
-            "task" => drop(runtime.spawn(async { panic!("on purpose") })),
-            "blocking" => drop(runtime.spawn_blocking(|| panic!("on purpose"))),
-            "thread" => drop(std::thread::spawn(|| panic!("on purpose"))),
+            "task" => {
+                runtime.spawn(async { panic!("on purpose") });
+            }
+            "blocking" => {
+                runtime.spawn_blocking(|| panic!("on purpose"));
+            }
+            "thread" => {
+                std::thread::spawn(|| panic!("on purpose"));
+            }
             "essential" => runtime.block_on(async {
                 let tasks = Tasks::default();
                 tasks.spawn_essential("on purpose", async {});

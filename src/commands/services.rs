@@ -99,7 +99,9 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
             let key = (port.service.clone(), port.port, port.protocol.clone());
             match sums.get_mut(&key) {
                 Some(sum) => sum.add(port),
-                None => _ = sums.insert(key, port),
+                None => {
+                    sums.insert(key, port);
+                }
             }
         }
     }

@@ -113,7 +113,9 @@ impl Applier {
             self.applied.remove(&manifest.key);
             let applied = timeout(OBJECT_TIMEOUT, apply(&manifest, &mut kinds, &mut inventory)).await;
             match applied.context("no answer").and_then(|applied| applied) {
-                Ok(()) => _ = self.applied.insert(manifest.key.clone(), manifest.digest),
+                Ok(()) => {
+                    self.applied.insert(manifest.key.clone(), manifest.digest);
+                }
                 Err(error) => errors.push(format!("{manifest}: {}", error_chain(&error))),
             }
         }

@@ -125,7 +125,9 @@ fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Resul
                     reached = entry;
                 }
             }
-            Component::ParentDir => drop(reached.pop()),
+            Component::ParentDir => {
+                reached.pop();
+            }
             Component::RootDir => reached = "/".into(),
             Component::CurDir | Component::Prefix(_) => {}
         }

@@ -137,12 +137,10 @@ impl Server {
             members: config.members,
             // The leader counts relayed reads among this member's connections, and Raft's connections must still fit.
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
-            audit: config
-                .audit
-                .as_ref()
-                .map(|config| audit::Audit::open(config, &tasks))
-                .transpose()?
-                .map(Arc::new),
+            audit: match &config.audit {
+                Some(config) => Some(Arc::new(audit::Audit::open(config, &tasks)?)),
+                None => None,
+            },
             images: ImageService::new(storage, dialer.clone(), config.exposes_registry),
             stop: stop.clone(),
             shards: Shards::start(&dropped).map_err(StartError::Threads)?,

@@ -355,7 +355,9 @@ impl World {
             }
             6 if node.is_holding => self.serve(index, arrival),
             7 if rng.random_bool(0.4) && node.open.pop().is_some() => node.last_used = self.now,
-            8 if rng.random_bool(0.1) => drop(self.terminating.pop_first()),
+            8 if rng.random_bool(0.1) => {
+                self.terminating.pop_first();
+            }
             _ => {}
         }
     }

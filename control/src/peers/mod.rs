@@ -456,7 +456,7 @@ mod tests {
             .send_replace(other.local_addr().unwrap());
         let tunnels = TunnelLocations::default();
         tokio::select! {
-         accepted = other.accept() => drop(accepted.unwrap()),
+         accepted = other.accept() => { accepted.unwrap(); }
          _ = tunnels.open(&peers, "node") => panic!("no member was asked"),
         }
     }

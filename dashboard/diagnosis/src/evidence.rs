@@ -65,7 +65,9 @@ impl<'a> Evidence<'a> {
             Some(Failure::Forbidden(_)) => self.skip(what, "forbidden"),
             Some(_) => self.skip(what, "unavailable"),
             None if snapshot.loaded => {}
-            None => _ = self.loading.borrow_mut().insert(what.into()),
+            None => {
+                self.loading.borrow_mut().insert(what.into());
+            }
         }
         snapshot.loaded.then_some(snapshot.data)
     }

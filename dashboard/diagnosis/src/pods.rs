@@ -49,9 +49,15 @@ pub fn check(case: &Case, report: &mut Report) {
         }
         groups.insert(group, report.problems.len());
         match (fault, crash) {
-            _ if was_ended => _ = report.add(subject, tone, reason, pod.text("status.message")),
-            (Some((_, why)), _) => _ = report.add(subject, tone, reason, why),
-            (None, None) => _ = report.add(subject, tone, reason, explain_wait(case, pod)),
+            _ if was_ended => {
+                report.add(subject, tone, reason, pod.text("status.message"));
+            }
+            (Some((_, why)), _) => {
+                report.add(subject, tone, reason, why);
+            }
+            (None, None) => {
+                report.add(subject, tone, reason, explain_wait(case, pod));
+            }
             (None, Some((status, exit))) => {
                 let problem = report.add(subject, tone, reason, explain_exit(case, pod, status, exit));
                 logs += 1;

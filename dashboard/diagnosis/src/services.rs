@@ -22,8 +22,12 @@ pub fn check(case: &Case, report: &mut Report) {
                 ));
             }
             Some((Reason::Asleep | Reason::Draining | Reason::Waking, _)) => {}
-            Some((Reason::WakeFailed, why)) => _ = report.add(subject, Tone::Bad, "CannotWake", why),
-            Some((Reason::Stopped, why)) => _ = report.add(subject, Tone::Warn, "CannotWake", why),
+            Some((Reason::WakeFailed, why)) => {
+                report.add(subject, Tone::Bad, "CannotWake", why);
+            }
+            Some((Reason::Stopped, why)) => {
+                report.add(subject, Tone::Warn, "CannotWake", why);
+            }
             // A rollout blocks sleep only until it ends. If it is stuck, a pod shows the problem.
             Some((Reason::Blocked, _)) if is_rolling_out(case, &subject.object) => {
                 endpoints(case, subject, report)

@@ -106,7 +106,9 @@ impl<'a> Locks<'a> {
                 source,
                 ..
             }) if source.kind() == ErrorKind::PermissionDenied => is_locked = true,
-            read => _ = read?,
+            read => {
+                read?;
+            }
         }
         abandoned
             .iter()

@@ -139,7 +139,9 @@ impl Peer {
     fn extend(&self, headers: &mut HeaderMap, authority: &HeaderValue, trusted: &[IpNet]) -> Origin {
         if !headers.contains_key(X_FORWARDED_FOR) {
             match headers.get(X_REAL_IP).cloned() {
-                Some(client) => _ = headers.insert(X_FORWARDED_FOR, client),
+                Some(client) => {
+                    headers.insert(X_FORWARDED_FOR, client);
+                }
                 None => translate_forwarded(headers),
             }
         }

@@ -119,7 +119,9 @@ impl Worker {
         match pair.pump() {
             Ok(Progress::Blocked) => {}
             Ok(Progress::Again) => self.again.push(index),
-            Ok(Progress::Closed) => drop(self.remove(index)),
+            Ok(Progress::Closed) => {
+                self.remove(index);
+            }
             Err(error) => {
                 pair.blame();
                 abort(&pair.client);

@@ -32,7 +32,9 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
     let socket = match opened {
         Ok(Connection::Stream(stream)) => {
             match (attempt.taken(Transport::Stream(stream)), attempt.client) {
-                (Some(dialled), Client::Pending(sender)) => drop(sender.send(dialled)),
+                (Some(dialled), Client::Pending(sender)) => {
+                    let _ = sender.send(dialled);
+                }
                 (
                     Some(BackendConnection {
                         held,

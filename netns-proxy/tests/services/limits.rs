@@ -131,7 +131,9 @@ async fn connections_opened_and_dropped_at_any_moment_leave_no_descriptor() -> R
             match (round + number) % 4 {
                 0 => {}
                 1 => stream.write_all(&[1; 10]).await?,
-                2 => drop(stream.read_u8().await?),
+                2 => {
+                    stream.read_u8().await?;
+                }
                 _ => socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?,
             }
             io::Result::Ok(())

@@ -111,7 +111,9 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
     match config.pod_cidr.v6 {
         Some(_) => set_up_ipv6()?,
         // One address family less to guard. Not there when booted without it.
-        None => _ = link::sysctl("ipv6/conf/default/disable_ipv6", "1"),
+        None => {
+            let _ = link::sysctl("ipv6/conf/default/disable_ipv6", "1");
+        }
     }
     let _ = link::sysctl("ipv4/ip_unprivileged_port_start", "0");
     link::set_congestion_control();

@@ -91,7 +91,9 @@ impl Attempt {
             Job::Fill(id, origin) => self.fill(*id, origin).await?,
             Job::Backup(order) => self.back_up(*order).await?,
             Job::Verify(order) => self.verify(*order).await?,
-            Job::Inspect => _ = timeout(INSPECTION_TIMEOUT, self.inspect()).await??,
+            Job::Inspect => {
+                timeout(INSPECTION_TIMEOUT, self.inspect()).await??;
+            }
         }
         Ok(())
     }

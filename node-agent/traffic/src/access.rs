@@ -64,7 +64,9 @@ fn has_outer_alternative(pattern: &str) -> bool {
     let (mut depth, mut is_in_class, mut bytes) = (0, false, pattern.bytes());
     while let Some(byte) = bytes.next() {
         match byte {
-            b'\\' => _ = bytes.next(),
+            b'\\' => {
+                bytes.next();
+            }
             b'[' | b']' => is_in_class = byte == b'[',
             _ if is_in_class => {}
             b'(' => depth += 1,

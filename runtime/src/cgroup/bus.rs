@@ -255,9 +255,15 @@ impl Manager {
             match (code, &*reader.signature()?) {
                 (MEMBER, "s") => message.member = reader.text()?,
                 (REPLY_SERIAL, "u") => message.answers = reader.u32()?,
-                (_, "s" | "o") => drop(reader.text()?),
-                (_, "g") => drop(reader.signature()?),
-                (_, "u") => drop(reader.u32()?),
+                (_, "s" | "o") => {
+                    reader.text()?;
+                }
+                (_, "g") => {
+                    reader.signature()?;
+                }
+                (_, "u") => {
+                    reader.u32()?;
+                }
                 _ => return Err(malformed()),
             }
         }

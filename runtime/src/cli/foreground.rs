@@ -161,7 +161,9 @@ fn copy(from: impl AsFd, to: impl AsFd) -> bool {
         match rustix::io::read(&from, &mut buffer) {
             Err(rustix::io::Errno::INTR) => (),
             // Another process may have made the descriptor non-blocking.
-            Err(rustix::io::Errno::AGAIN) => drop(wait(from.as_fd(), PollFlags::IN)),
+            Err(rustix::io::Errno::AGAIN) => {
+                let _ = wait(from.as_fd(), PollFlags::IN);
+            }
             // An error means a terminal whose other end is closed.
             Ok(0) | Err(_) => return false,
             Ok(n) => break n,
@@ -172,7 +174,9 @@ fn copy(from: impl AsFd, to: impl AsFd) -> bool {
         match rustix::io::write(&to, left) {
             Ok(n) => left = &left[n..],
             Err(rustix::io::Errno::INTR) => (),
-            Err(rustix::io::Errno::AGAIN) => drop(wait(to.as_fd(), PollFlags::OUT)),
+            Err(rustix::io::Errno::AGAIN) => {
+                let _ = wait(to.as_fd(), PollFlags::OUT);
+            }
             Err(_) => return false,
         }
     }

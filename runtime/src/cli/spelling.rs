@@ -338,7 +338,9 @@ impl<'de> Visitor<'de> for Target<'_> {
                     map.next_value_seed(Target(&mut value, Shape::Struct))?;
                     object.insert(key, value);
                 }
-                Shape::Verbatim => drop(object.insert(key, map.next_value()?)),
+                Shape::Verbatim => {
+                    object.insert(key, map.next_value()?);
+                }
             }
         }
         self.set(object)

@@ -73,7 +73,9 @@ fn accept(gate: &OwnedFd) -> io::Result<OwnedFd> {
         };
         match wire::receive::<ToChild>(&starter) {
             Ok((ToChild::Start, _)) => return Ok(starter),
-            Ok((ToChild::Show, _)) => _ = show_namespaces(&starter),
+            Ok((ToChild::Show, _)) => {
+                let _ = show_namespaces(&starter);
+            }
             _ => (),
         }
     }

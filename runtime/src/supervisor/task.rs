@@ -93,7 +93,9 @@ impl Task {
         };
         while !self.typed.is_empty() {
             match rustix::io::write(&stream.fd, &self.typed) {
-                Ok(n) => _ = self.typed.drain(..n),
+                Ok(n) => {
+                    self.typed.drain(..n);
+                }
                 Err(rustix::io::Errno::INTR) => (),
                 Err(rustix::io::Errno::AGAIN) => break,
                 Err(_) => self.typed.clear(),

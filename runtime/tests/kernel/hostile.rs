@@ -303,7 +303,9 @@ fn waiting(world: &World) -> Outcome {
         for entry in fs::read_dir(format!("{second}/fd"))? {
             let entry = entry?;
             let is_stream = ["0", "1", "2"].iter().any(|name| entry.file_name() == *name);
-            open.extend((!is_stream).then(|| fs::read_link(entry.path())).transpose()?);
+            if !is_stream {
+                open.push(fs::read_link(entry.path())?);
+            }
         }
         ensure!(
             open.len() == 1 && open[0].to_string_lossy().starts_with("socket:"),

@@ -103,7 +103,9 @@ pub fn quote(word: &OsStr) -> String {
         match byte {
             b'%' => quoted.push_str("%%"),
             _ if byte.is_ascii_alphanumeric() || b"-_=/.,:@+".contains(&byte) => quoted.push(byte.into()),
-            _ => drop(write!(quoted, "\\x{byte:02x}")),
+            _ => {
+                let _ = write!(quoted, "\\x{byte:02x}");
+            }
         }
     }
     quoted

@@ -150,8 +150,12 @@ impl Outbox {
         let mut unsent = self.unsent.lock();
         for (id, json) in changes {
             match unsent.entry(id) {
-                Entry::Occupied(opposite) => _ = opposite.remove(),
-                Entry::Vacant(entry) => _ = entry.insert(json),
+                Entry::Occupied(opposite) => {
+                    opposite.remove();
+                }
+                Entry::Vacant(entry) => {
+                    entry.insert(json);
+                }
             }
         }
         drop(unsent);

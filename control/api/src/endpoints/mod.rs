@@ -41,7 +41,9 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
     let (store, barrier) = (hub.storage.store().clone(), hub.storage.fresh(None));
     match subscription.revision {
-        Some(seen) if seen <= store.revision() => _ = timeout(BARRIER_TIMEOUT, barrier).await,
+        Some(seen) if seen <= store.revision() => {
+            let _ = timeout(BARRIER_TIMEOUT, barrier).await;
+        }
         _ => barrier.await?,
     }
     let subscriber = hub.subscribe(node, subscription).await;

@@ -16,7 +16,9 @@ impl Tally {
     pub fn add(&mut self, reason: &str, nodes: usize) {
         match self.0.get_mut(reason) {
             Some(count) => *count += nodes,
-            None if nodes > 0 => _ = self.0.insert(reason.to_owned(), nodes),
+            None if nodes > 0 => {
+                self.0.insert(reason.to_owned(), nodes);
+            }
             None => {}
         }
     }

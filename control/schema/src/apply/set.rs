@@ -32,7 +32,9 @@ impl FieldSet {
         for (edge, child) in &other.children {
             match self.children.get_mut(edge) {
                 Some(mine) => mine.union(child),
-                None => _ = self.children.insert(edge.clone(), child.clone()),
+                None => {
+                    self.children.insert(edge.clone(), child.clone());
+                }
             }
         }
     }

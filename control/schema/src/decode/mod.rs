@@ -438,8 +438,12 @@ impl Seed<'_> {
                 findings: &mut *self.findings,
             };
             match source.next_value_seed(seed)? {
-                Value::Null => _ = object.remove(&key),
-                value => _ = object.insert(key, value),
+                Value::Null => {
+                    object.remove(&key);
+                }
+                value => {
+                    object.insert(key, value);
+                }
             }
         }
         Ok(Value::Object(object))

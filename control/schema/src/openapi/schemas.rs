@@ -221,16 +221,24 @@ fn property(of: &Struct, field: &Field, format: Format, texts: &Texts) -> Value 
         // The `items` of a list kind are never merged.
         Shape::List(_) if field.name == "items" && of.name.ends_with("List") => {}
         Shape::List(list) => match list.kind {
-            ListKind::Atomic => _ = extra.insert("x-kubernetes-list-type", "atomic".into()),
-            ListKind::Set => _ = extra.insert("x-kubernetes-list-type", "set".into()),
+            ListKind::Atomic => {
+                extra.insert("x-kubernetes-list-type", "atomic".into());
+            }
+            ListKind::Set => {
+                extra.insert("x-kubernetes-list-type", "set".into());
+            }
             ListKind::Keyed(keys) => {
                 extra.insert("x-kubernetes-list-type", "map".into());
                 let keys: Vec<&str> = keys.iter().map(|key| key.0).collect();
                 extra.insert("x-kubernetes-list-map-keys", keys.into());
             }
         },
-        Shape::Map(map) if map.atomic => _ = extra.insert("x-kubernetes-map-type", "atomic".into()),
-        Shape::Granular(_) => _ = extra.insert("x-kubernetes-map-type", "granular".into()),
+        Shape::Map(map) if map.atomic => {
+            extra.insert("x-kubernetes-map-type", "atomic".into());
+        }
+        Shape::Granular(_) => {
+            extra.insert("x-kubernetes-map-type", "granular".into());
+        }
         _ => {}
     }
     // In version 3 a reference may have no siblings.

@@ -119,11 +119,10 @@ impl Node {
                 }
                 "items" => node.items = Some(Box::new(Self::new(value))),
                 "description" | "title" | "example" | "externalDocs" | "x-kubernetes-list-map-keys" => {}
-                _ => drop(
-                    node.constraints
-                        .get_or_insert_default()
-                        .insert(keyword.clone(), value.clone()),
-                ),
+                _ => {
+                    let constraints = node.constraints.get_or_insert_default();
+                    constraints.insert(keyword.clone(), value.clone());
+                }
             }
         }
         node

@@ -488,8 +488,12 @@ impl World {
                 });
                 self.create_volume(at, lineage, rows);
             }
-            Change::Discard(id) => drop(node.remove(id)),
-            Change::Delete(_) => drop(node.remove(VOLUME_ID)),
+            Change::Discard(id) => {
+                node.remove(id);
+            }
+            Change::Delete(_) => {
+                node.remove(VOLUME_ID);
+            }
         }
         true
     }

@@ -152,8 +152,12 @@ impl World {
         let (at, id) = (self.rng.random_range(0..3), self.new_id());
         let (status, node) = (&mut self.control.status, &mut self.nodes[at]);
         match self.rng.random_range(0..27) {
-            0..5 => drop(controller::start_move(status, id, NAMES[at], None, None)),
-            5 => drop(controller::cancel(status, "cancelled")),
+            0..5 => {
+                let _ = controller::start_move(status, id, NAMES[at], None, None);
+            }
+            5 => {
+                let _ = controller::cancel(status, "cancelled");
+            }
             6 => {
                 let tenure = status.lineage().map(|lineage| lineage.tenure);
                 if controller::start_failover(status, id, None).is_ok() {

@@ -84,7 +84,9 @@ fn start_thread(number: usize, worker: Arc<Worker>, stopped: CancellationToken) 
             runtime.spawn(async move { worker.pool.sweep(worker.timeouts().backend_idle).await });
             runtime.block_on(stopped.cancelled());
         }
-        Err(error) => _ = started.send(Err(error)),
+        Err(error) => {
+            let _ = started.send(Err(error));
+        }
     };
     std::thread::Builder::new()
         .name(format!("ingress-{number}"))

@@ -70,7 +70,9 @@ pub(super) fn edit_request(
     for filter in target.filters(choice) {
         match filter {
             Filter::RequestHeaders(edits) => edit(&mut head.headers, edits),
-            Filter::RewriteHost(host) => _ = head.headers.insert(HOST, host.clone()),
+            Filter::RewriteHost(host) => {
+                head.headers.insert(HOST, host.clone());
+            }
             Filter::RewritePath(rewrite) => {
                 head.uri = url::target(url::rewrite(rewrite, &target.route, facts)?, None)?
             }
@@ -92,8 +94,12 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
     }
     for (name, value) in &exchange.cors {
         match *name {
-            VARY => _ = headers.append(name, value.clone()),
-            _ => _ = headers.insert(name, value.clone()),
+            VARY => {
+                headers.append(name, value.clone());
+            }
+            _ => {
+                headers.insert(name, value.clone());
+            }
         }
     }
     if let Some(auth) = rule.guards.as_ref().and_then(|guards| guards.external.as_ref())

@@ -103,7 +103,9 @@ pub(crate) async fn handle(
     match rest {
         Rest::Nothing => {}
         Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),
-        Rest::Tunnel(client, backend) => _ = tokio::spawn(stream::tunnel(exchange, client, backend)),
+        Rest::Tunnel(client, backend) => {
+            tokio::spawn(stream::tunnel(exchange, client, backend));
+        }
     }
     Ok(response)
 }
@@ -132,7 +134,9 @@ fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Fact
 
     // The framing is rebuilt from what hyper parsed, so that the backend cannot read it differently.
     match length {
-        Some(length) if had_length => _ = head.headers.insert(CONTENT_LENGTH, length.into()),
+        Some(length) if had_length => {
+            head.headers.insert(CONTENT_LENGTH, length.into());
+        }
         Some(_) => {}
         None => {
             let chunked = HeaderValue::from_static("chunked");

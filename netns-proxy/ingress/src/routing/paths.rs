@@ -149,7 +149,9 @@ impl Paths {
             match target.route.path {
                 PathMatch::Pattern(_) => paths.patterns.push(Arc::clone(target)),
                 PathMatch::Default => paths.defaults.push(Arc::clone(target)),
-                PathMatch::Passthrough => _ = paths.passthrough.get_or_insert_with(|| Arc::clone(target)),
+                PathMatch::Passthrough => {
+                    paths.passthrough.get_or_insert_with(|| Arc::clone(target));
+                }
                 PathMatch::Prefix(_) if target.route.pattern().is_some() => {
                     paths.confined.push(Arc::clone(target))
                 }

@@ -73,7 +73,9 @@ impl Source {
         match result {
             Ok(value) if failure.is_none() && !self.backend.is_closed() => return Some(value),
             Ok(_) => {}
-            Err(error) => _ = failure.get_or_insert(error),
+            Err(error) => {
+                failure.get_or_insert(error);
+            }
         }
         None
     }

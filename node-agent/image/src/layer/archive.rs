@@ -159,10 +159,11 @@ impl<R: BufRead> Archive<R> {
             },
             device: (device.0.unwrap_or(0), device.1.unwrap_or(0)),
             xattrs: Vec::new(),
-            sparse: kind
-                .is_gnu_sparse()
-                .then(|| self.gnu_sparse(header))
-                .transpose()?,
+            sparse: if kind.is_gnu_sparse() {
+                Some(self.gnu_sparse(header)?)
+            } else {
+                None
+            },
         })
     }
 

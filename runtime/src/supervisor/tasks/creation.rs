@@ -65,9 +65,10 @@ impl Tasks<'_> {
             .as_ref()
             .ok_or_else(|| invalid("the configuration has no process"))?;
         let terminal = process.terminal().unwrap_or(false);
-        let log = log
-            .map(|path| Log::open(&path, log_max_bytes, log_files))
-            .transpose()?;
+        let log = match log {
+            Some(path) => Some(Log::open(&path, log_max_bytes, log_files)?),
+            None => None,
+        };
         let seccomp = self.filter(&spec)?;
         let domain = Domain::of(&spec);
         let keyring = container::keyring::unique_name(&id)?;

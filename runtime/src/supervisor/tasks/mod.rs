@@ -78,7 +78,10 @@ impl<'a> Tasks<'a> {
         pid: u32,
         start_time: u64,
     ) -> io::Result<Self> {
-        let cgroup = sandbox.cgroup.as_deref().map(Cgroup::create).transpose()?;
+        let cgroup = match sandbox.cgroup.as_deref() {
+            Some(path) => Some(Cgroup::create(path)?),
+            None => None,
+        };
         let mut tasks = Tasks {
             sandbox,
             redirect,

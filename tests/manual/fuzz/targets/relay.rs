@@ -38,8 +38,12 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         };
         let mut server = join(data, sink());
         match wire::ask(&mut server, request).await {
-            Ok(Ok(())) => drop(stream(server).read_to_end(&mut Vec::new()).await),
-            Ok(Err(refusal)) => drop(refusal.to_string()),
+            Ok(Ok(())) => {
+                let _ = stream(server).read_to_end(&mut Vec::new()).await;
+            }
+            Ok(Err(refusal)) => {
+                let _ = refusal.to_string();
+            }
             Err(_) => {}
         }
         check_round_trip(data).await;

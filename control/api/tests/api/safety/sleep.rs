@@ -406,15 +406,23 @@ async fn no_writes_of_the_saved_replicas_get_a_workload_past_a_policy() -> Resul
         let owned = json!({"metadata": {"ownerReferences": rng.random_bool(0.5).then_some(owner)}});
         let apply = format!("{WORKLOAD}?fieldManager=test&force=true");
         match rng.random_range(0..7) {
-            0 => drop(tenant.put(WORKLOAD, &exported(saved)).await?),
-            1 => drop(tenant.patch(WORKLOAD, MERGE, &exported(saved)).await?),
-            2 => drop(tenant.patch(&apply, APPLY, &exported(saved)).await?),
-            3 => drop(
+            0 => {
+                tenant.put(WORKLOAD, &exported(saved)).await?;
+            }
+            1 => {
+                tenant.patch(WORKLOAD, MERGE, &exported(saved)).await?;
+            }
+            2 => {
+                tenant.patch(&apply, APPLY, &exported(saved)).await?;
+            }
+            3 => {
                 tenant
                     .patch(WORKLOAD, MERGE, &annotated(SAVED_REPLICAS, saved))
-                    .await?,
-            ),
-            4 => drop(tenant.patch(WORKLOAD, MERGE, &owned).await?),
+                    .await?;
+            }
+            4 => {
+                tenant.patch(WORKLOAD, MERGE, &owned).await?;
+            }
             5 => registry.restore_abandoned(&ctx, "").await?,
             _ => {
                 let metadata = &admin.get(WORKLOAD).await?.json()["metadata"];

@@ -496,7 +496,9 @@ impl<T: Object> Cache<T> {
         for (key, uid) in suspects {
             match api.get(resource_of::<T>(), &key.namespace, &key.name).await {
                 // An undecodable object is ignored here, because the watch reports it.
-                Ok(value) => _ = self.applied(value.to_string().into()),
+                Ok(value) => {
+                    self.applied(value.to_string().into());
+                }
                 Err(error) if error.code == 404 => self.forget(&key, &uid),
                 Err(_) => continue,
             }

@@ -96,8 +96,12 @@ impl Controller {
         };
         annotate(&mut new.metadata, trigger);
         match existing {
-            Some(old) => _ = self.client.patch(&*old, &new, "").await?,
-            None => _ = self.client.create(&new).await?,
+            Some(old) => {
+                self.client.patch(&*old, &new, "").await?;
+            }
+            None => {
+                self.client.create(&new).await?;
+            }
         }
         Ok(None)
     }

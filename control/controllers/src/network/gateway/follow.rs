@@ -77,7 +77,9 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
                     WatchEvent::Listing => return,
                     WatchEvent::Applied(json) => objects.push((kind, json, true)),
                     WatchEvent::Deleted(json) => objects.push((kind, json, false)),
-                    WatchEvent::Synced => _ = unlisted.remove(&kind),
+                    WatchEvent::Synced => {
+                        unlisted.remove(&kind);
+                    }
                 }
             }
         }

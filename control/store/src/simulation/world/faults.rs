@@ -87,7 +87,9 @@ impl World {
         match fault {
             Fault::Crash(id) => return self.crash(id),
             Fault::Outage => self.outage = true,
-            Fault::Cut(from, to) => drop(self.cut.insert((from, to))),
+            Fault::Cut(from, to) => {
+                self.cut.insert((from, to));
+            }
             Fault::Isolate(id) => {
                 for other in self.members.keys().copied().filter(|other| *other != id) {
                     self.cut.extend([(id, other), (other, id)]);
@@ -140,7 +142,9 @@ impl World {
         match fault {
             Fault::Crash(member) => self.start(member),
             Fault::Outage => self.outage = false,
-            Fault::Cut(from, to) => drop(self.cut.remove(&(from, to))),
+            Fault::Cut(from, to) => {
+                self.cut.remove(&(from, to));
+            }
             Fault::Isolate(id) => self.cut.retain(|(from, to)| *from != id && *to != id),
             Fault::Slow(id) => self
                 .members

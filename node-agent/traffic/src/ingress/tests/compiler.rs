@@ -44,7 +44,9 @@ fn a_translation_compiles_nothing_and_a_light_namespace_never_waits() {
             let key = format!("a/i{}", random.random_range(0..5));
             match random.random_range(0..4) {
                 _ if step >= 60 => {}
-                0 => drop(all.remove(&key)),
+                0 => {
+                    all.remove(&key);
+                }
                 1 => {
                     let ingress = costly_ingress(&key, random);
                     ever.push(Arc::clone(&ingress));
