@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::{
     actions::Action,
-    api::{Api, CLAIMS, DAEMON_SETS, Failure, JSON, PODS, Resource},
+    api::{Api, CLAIMS, DAEMON_SETS, Failure, JSON, PODS, Resource, url},
     object::Object as _,
-    route::{Target, url},
+    route::Target,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -13,8 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    api::{Api, Failure},
-    route::url,
+    api::{Api, Failure, url},
     styled::LogStyler,
 };
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
-pub use skiff_diagnosis::api::url;
 use url::form_urlencoded;
 
-use crate::api::{Resource, escape};
+use crate::api::{Resource, escape, url};
 
 /// Stands for the core group, and for the namespace of a cluster-scoped object. Neither can have this name.
 const NONE: &str = "-";

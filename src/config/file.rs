@@ -14,11 +14,11 @@ const MAX_BYTES: u64 = 1 << 20;
 pub struct Setting {
     pub key: String,
     pub line: usize,
-    /// One per occurrence of the flag. A mapping gives `KEY=VALUE` for each entry.
+    /// The values, one per occurrence of the flag. A mapping gives `KEY=VALUE` for each entry.
     pub values: Vec<String>,
 }
 
-/// The parser's events that matter.
+/// An event of the YAML parser, reduced to the kinds that the file uses.
 enum Token {
     Text(String),
     Null,

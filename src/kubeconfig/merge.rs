@@ -76,8 +76,8 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
     Ok(())
 }
 
-/// Returns the merged contexts of this data directory that lead to loopback, and differ from `own` in their port or CA. Those for other
-/// addresses, and those of a cluster with several servers, may still work.
+/// Returns the merged contexts of this data directory that lead to loopback, and differ from `own` in their port or CA. Contexts for
+/// other addresses, or of a cluster with several servers, are left out because they may still work.
 pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
     let target = target(paths).ok().filter(|path| path.is_file())?;
     let merged = parse(&crate::text_file::read(&target, MAX_BYTES).ok()?).ok()?;
@@ -235,7 +235,7 @@ fn merge(old: &str, entries: &[Entry; 3]) -> Result<MergeOutput> {
     Ok(MergeOutput { text, is_reformatted })
 }
 
-/// Folding would put spaces into base64.
+/// Returns options that keep long strings on one line, because folding would put spaces into base64.
 fn unfolded() -> serde_saphyr::SerializerOptions {
     serde_saphyr::ser_options! { prefer_block_scalars: false }
 }

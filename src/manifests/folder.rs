@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::trust::Trust;
 
-/// Of files and directories, with those that are ignored.
+/// The limit on files and directories, including the ignored ones.
 const MAX_ENTRIES: usize = 10_000;
 const MAX_DEPTH: usize = 8;
 const MAX_BYTES: u64 = 32 << 20;
@@ -26,23 +26,24 @@ const MAX_BYTES: u64 = 32 << 20;
 pub struct Key {
     pub group: String,
     pub kind: String,
-    /// `default` if the file names none, even for a cluster-scoped kind.
+    /// The namespace, or `default` if the file names none, even for a cluster-scoped kind.
     pub namespace: String,
     pub name: String,
 }
 
 pub struct Manifest {
-    /// Relative to the folder.
+    /// The path of the file, relative to the folder.
     pub file: PathBuf,
     pub key: Key,
     pub version: String,
     pub object: Value,
-    /// The SHA-256 and the length of the object as JSON.
+    /// The SHA-256 of the object as JSON.
     pub digest: [u8; 32],
+    /// The length of the object as JSON.
     bytes: u64,
 }
 
-/// The files of a folder. It differs from an earlier listing if any of them has changed.
+/// The files of a folder. Two listings differ if any file has changed between them.
 #[derive(PartialEq, Eq)]
 pub struct Listing {
     dir: PathBuf,
@@ -58,8 +59,8 @@ struct Stamp {
 }
 
 impl Listing {
-    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks. Fails if a
-    /// stranger could write any of them.
+    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks. Fails if an
+    /// untrusted user could write any of them.
     pub fn of(dir: &Path) -> Result<Self> {
         let trust = Trust::of(dir)?;
         let (mut files, mut count) = (BTreeMap::new(), 0);
@@ -151,7 +152,7 @@ impl Listing {
                 first.insert(manifest.key.clone(), (manifest.file.clone(), manifest.digest));
                 return true;
             };
-            // Bundles often repeat their Namespace.
+            // An identical repeat is no error, because bundles often repeat their Namespace.
             if *digest != manifest.digest {
                 errors.push(format!("{manifest}: {} defines it differently", file.display()));
             }
@@ -162,7 +163,7 @@ impl Listing {
 }
 
 fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>> {
-    // The path may lead elsewhere since it was listed, even to a FIFO.
+    // The path may lead elsewhere since it was listed, even to a FIFO, so the open must not block and the file is checked again.
     let opened = File::options()
         .read(true)
         .custom_flags(OFlag::O_NONBLOCK.bits())
@@ -205,7 +206,7 @@ impl Manifest {
                 namespace => text(namespace, "metadata.namespace")?,
             },
         };
-        // They become parts of a URL.
+        // These names become segments of a URL.
         for part in [group, version, &key.namespace, &key.name] {
             ensure!(
                 !part.contains(['/', '%', '?', '#']),

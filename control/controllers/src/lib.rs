@@ -25,7 +25,7 @@ pub use skiff_control_client::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use access::certificate::{CertificateAuthority, Usage};
+pub use access::certificate::{CertificateAuthority, IssueError, Usage};
 pub use lifecycle::crd::Definition;
 pub use lifecycle::node::ranges as pod_ranges;
 use machinery::{Caches, Client, Clock, Recorder};

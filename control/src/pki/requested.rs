@@ -9,7 +9,7 @@ use rcgen::{
     CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
     SerialNumber, SigningKey as _, SubjectPublicKeyInfo,
 };
-use skiff_controllers::{CertificateAuthority, Usage};
+use skiff_controllers::{CertificateAuthority, IssueError, Usage};
 use skiff_resources::kinds::certificate_signing_request::{Request, expiry};
 
 use super::Pki;
@@ -30,9 +30,9 @@ impl fmt::Debug for Pki {
 }
 
 impl CertificateAuthority for Pki {
-    fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, String> {
-        let key = SubjectPublicKeyInfo::from_der(&request.public_key)
-            .map_err(|_| "unsupported public key: use RSA, Ed25519, or ECDSA on P-256 or P-384")?;
+    fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, IssueError> {
+        let key =
+            SubjectPublicKeyInfo::from_der(&request.public_key).map_err(|_| IssueError::UnsupportedKey)?;
         let (keyring, now) = (self.keyring(), SystemTime::now());
         let ca_end = expiry(keyring.trusted[0].pem.as_bytes()).map(SystemTime::from);
         let end = ca_end.into_iter().fold(now + lifetime, Ord::min);
@@ -42,7 +42,7 @@ impl CertificateAuthority for Pki {
             let draft = params.signed_by(&key, &keyring.issuer)?;
             with_subject(draft.der(), &request.subject, keyring.issuer.key())
         };
-        let der = signed().map_err(|error| format!("cannot create the certificate: {error}"))?;
+        let der = signed().map_err(|error| IssueError::Create(Box::new(error)))?;
         let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Ok(keyring.with_cross(&pem::encode_config(&pem::Pem::new("CERTIFICATE", der), lines)))
     }

@@ -7,9 +7,8 @@ use serde_json::Value;
 use skiff_diagnosis::cache::{Kind, Kinds};
 
 use crate::{
-    api::{Api, Failure, JSON, PODS},
+    api::{Api, Failure, JSON, PODS, url},
     object::{Object as _, plain},
-    route::url,
 };
 
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";

@@ -14,14 +14,14 @@ use crate::{
 };
 
 const MAX_OBJECTS: usize = 200;
-/// For a new CustomResourceDefinition or other prerequisite to take effect.
+/// How long to wait for a new CustomResourceDefinition or other prerequisite to take effect.
 const PREREQUISITE_TIMEOUT: Duration = Duration::from_secs(5);
 const PREREQUISITE_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
 pub struct Creation {
     text: String,
-    /// For objects that name none.
+    /// The namespace of the objects that name none.
     namespace: String,
     save: bool,
     receipts: Vec<String>,
@@ -43,7 +43,7 @@ impl Creation {
                 skiff_formats::json::set(object, "metadata.namespace", &*self.namespace);
             }
         }
-        // Documents with `generateName` can be equal.
+        // Documents with `generateName` can be equal, so a receipt also counts the earlier copies of its document.
         let receipt = |index: usize| {
             let copies = objects[..index]
                 .iter()
@@ -126,7 +126,7 @@ fn untried(object: &Value) -> Change {
     }
 }
 
-/// Whether the server may refuse `object` until `earlier` exists.
+/// Returns whether the server may refuse `object` until `earlier` exists.
 fn needs(object: &Value, earlier: &Value) -> bool {
     let reference = match earlier.text("kind") {
         "CustomResourceDefinition" => return object["kind"] == *earlier.at("spec.names.kind"),

@@ -12,7 +12,7 @@ pub struct Conflict {
     pub theirs: Option<Value>,
 }
 
-/// Merges the original, our and their version of a field. In a conflict, ours is taken.
+/// Merges three versions of a field: the original, ours and theirs. In a conflict, our version wins.
 pub fn merge(path: &str, versions: [Option<&Value>; 3], conflicts: &mut Vec<Conflict>) -> Option<Value> {
     let [base, ours, theirs] = versions;
     match versions {
@@ -56,7 +56,7 @@ pub fn merge(path: &str, versions: [Option<&Value>; 3], conflicts: &mut Vec<Conf
     }
 }
 
-/// Returns the names of a list's items, if each has its own.
+/// Returns the names of a list's items, if every item has a name and no two are equal.
 fn names(list: Option<&Value>) -> Option<Vec<&str>> {
     let names: Vec<_> = list?
         .as_array()?

@@ -9,9 +9,12 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub use self::merge::Conflict;
-use crate::{api::Failure, object::Object as _, route::url};
+use crate::{
+    api::{Failure, url},
+    object::Object as _,
+};
 
-/// The server sets these, so the editor leaves them out.
+/// The fields that the server sets. The editor leaves them out.
 const SERVER_FIELDS: [&str; 6] = [
     "status",
     "metadata.creationTimestamp",
@@ -31,7 +34,7 @@ pub struct Change {
     pub conflicts: Vec<Conflict>,
     pub failure: Option<Failure>,
     pub is_saved: bool,
-    /// The browser returns it with its next request. It names the conflicts that the user saw, or a document that was created.
+    /// A digest of the conflicts that the user saw, or of a document that was created. The browser returns it with its next request.
     pub receipt: Option<String>,
 }
 

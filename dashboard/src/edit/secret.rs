@@ -21,7 +21,7 @@ fn entries<'a>(object: &'a mut Value, part: &str) -> impl Iterator<Item = (&'a S
         .flatten()
 }
 
-/// Replaces the values, and the annotations in which `kubectl apply` and similar tools keep a copy of them.
+/// Replaces a Secret's values, and the annotations in which `kubectl apply` and similar tools keep a copy of them.
 fn hide(secret: &mut Value, placeholder: impl Fn(&str, &Value) -> String) {
     for part in PARTS {
         for (key, value) in entries(secret, part) {
@@ -37,7 +37,7 @@ pub fn redact(secret: &mut Value) {
     hide(secret, |_, _| format!("{PLACEHOLDER})"));
 }
 
-/// Changes with the value, so that diffs and conflicts work. The salt prevents guessing the value from it.
+/// Returns a placeholder that changes with the value, so that diffs and conflicts work. The salt prevents guessing the value from it.
 fn placeholder(key: &str, value: &Value) -> String {
     static SALT: LazyLock<u128> = LazyLock::new(rand::random);
     format!(
@@ -46,14 +46,14 @@ fn placeholder(key: &str, value: &Value) -> String {
     )
 }
 
-/// Hides the values for the editor, if this is a Secret.
+/// Hides a Secret's values for the editor. Leaves other objects unchanged.
 pub(super) fn mask(object: &mut Value) {
     if is_secret(object) {
         hide(object, placeholder);
     }
 }
 
-/// Replaces each placeholder by its value in `live`, and refuses one that has none.
+/// Replaces each placeholder by its value in `live`, and refuses a placeholder that matches no value there.
 pub(super) fn unmask(object: &mut Value, live: &Value) -> Result<(), Failure> {
     if !is_secret(object) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Edits one object. The edit is merged into the current version, and written on condition that this is still current.
+//! Edits one object. The edit is merged into the current version, and written on condition that this version is still current.
 
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -9,7 +9,7 @@ use crate::{
     object::Object as _,
 };
 
-/// A controller may write the status between the read and the write.
+/// The limit on attempts to save. An attempt fails if a controller writes the status between the read and the write.
 const MAX_ATTEMPTS: usize = 10;
 
 #[derive(Deserialize)]
@@ -27,7 +27,7 @@ pub async fn open(api: &Api, path: &str, uid: &str) -> Result<String, Failure> {
 }
 
 impl Edit {
-    /// Saves the edit if that is asked for and the user has seen its conflicts. Otherwise this is a dry run.
+    /// Saves the edit if `save` is set and the user has seen its conflicts. Otherwise makes a dry run.
     pub async fn apply(&self, api: &Api, path: &str, uid: &str) -> Result<Change, Failure> {
         let (Ok([base]), Ok([ours])) = (
             <[_; 1]>::try_from(parse(&self.base)?),

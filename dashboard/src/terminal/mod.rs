@@ -23,9 +23,8 @@ use self::{
     screen::{Screen, Size},
 };
 use crate::{
-    api::{Api, Failure, PODS},
+    api::{Api, Failure, PODS, url},
     object::Object as _,
-    route::url,
 };
 
 type Socket = tokio_tungstenite::WebSocketStream<TokioIo<Upgraded>>;

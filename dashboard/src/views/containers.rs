@@ -7,10 +7,9 @@ use serde_json::{Value, json};
 
 use super::{Context, widgets, workload::Workload};
 use crate::{
-    api::PODS,
+    api::{PODS, url},
     logs::{Run, Source},
     object::{Object as _, container_statuses},
-    route::url,
 };
 
 /// The most pods that a list offers.

@@ -4,9 +4,9 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::{Context, FAST_POLL, widgets};
 use crate::{
-    api::{self, NAMESPACES},
+    api::{self, NAMESPACES, url},
     object::{Object as _, Tone},
-    route::{Page, list_path, url},
+    route::{Page, list_path},
 };
 
 const LOGO: &str = "M12 3v12H5zM15 7l4 8h-4zM3 18h18l-3 3H6z";

@@ -65,7 +65,7 @@ impl Registry {
         strategy.default_within_limit(&mut object)?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
         if tracking == Tracking::Needed {
-            track(ctx, resource, "", None, &mut object)?;
+            track(ctx, resource, "", None, &mut object);
         }
         let attributes = Attributes::create(self, ctx, resource, namespace);
         self.admission.mutate(&attributes, &mut object).await?;

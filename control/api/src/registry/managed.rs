@@ -4,7 +4,7 @@ use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_schema::Writer;
 
-use crate::{request::RequestContext, status::Status, storage::meta};
+use crate::{request::RequestContext, storage::meta};
 
 /// Whether managed fields still need updating, or the patch has updated them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +24,10 @@ pub(crate) fn track(
     subresource: &str,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<(), Status> {
+) {
     let api_version = super::api_version_of(resource);
     let Some(ty) = resource.schema.layout() else {
-        return Ok(());
+        return;
     };
     let time = match (old, meta::text(new, "metadata.creationTimestamp")) {
         (Some(_), _) | (_, "") => meta::rfc3339(meta::now()),
@@ -41,12 +41,12 @@ pub(crate) fn track(
         ignored: resource.unowned_fields(subresource),
     };
     let Some(mut tracked) = resource.strategy.tracked_form(new) else {
-        return skiff_schema::track(old, new, ty, &writer).map_err(Status::patch);
+        skiff_schema::track(old, new, ty, &writer);
+        return;
     };
     let converted = old.and_then(|old| resource.strategy.tracked_form(old));
-    skiff_schema::track(converted.as_ref().or(old), &mut tracked, ty, &writer).map_err(Status::patch)?;
+    skiff_schema::track(converted.as_ref().or(old), &mut tracked, ty, &writer);
     skiff_formats::json::carry("metadata.managedFields", &tracked, new);
-    Ok(())
 }
 
 /// Whether an update changed nothing: the times of managed fields don't count (Kubernetes, `SkipNonApplied`).

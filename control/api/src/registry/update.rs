@@ -257,8 +257,8 @@ impl Registry {
         strategy.default_within_limit(new)?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
         match update.tracking {
-            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,
-            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new)?,
+            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new),
+            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new),
             Tracking::Done => {}
         }
         let attributes = Attributes {

@@ -141,15 +141,7 @@ pub fn apply<'a>(
 /// A client that sends an empty `managedFields: [{}]` resets them; one that sends none keeps the stored ones; through
 /// a sub-resource they can't be changed. An object whose managed fields were reset is not tracked until it is applied
 /// to.
-///
-/// # Errors
-/// Never fails.
-pub fn track<'a>(
-    old: Option<&Value>,
-    new: &mut Value,
-    layout: impl Into<Layout<'a>>,
-    writer: &Writer<'_>,
-) -> Result<(), PatchError> {
+pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<'a>>, writer: &Writer<'_>) {
     let layout = layout.into();
     let scope = Scope::new(layout, writer);
     let stored = old
@@ -158,7 +150,7 @@ pub fn track<'a>(
     let mut sent = take_managed(new);
     let is_reset = writer.subresource.is_empty() && managers::is_reset(sent.as_ref());
     if is_reset && old.is_some() {
-        return Ok(());
+        return;
     }
     // A patch, or a client that has read the object, sends an unchanged copy of the stored entries. That counts as sending none.
     let copy = sent.take_if(|sent| Some(&*sent) == stored);
@@ -167,14 +159,14 @@ pub fn track<'a>(
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
         let managed = made_by(writer, new, &zero(layout), scope);
         put_managed(new, managed);
-        return Ok(());
+        return;
     }
     let zero = old.is_none().then(|| zero(layout));
     let delta = compare(old.or(zero.as_ref()), Some(new), scope.shape);
     let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
     if sent.is_none() && changed.is_empty() && removed.is_empty() && old.is_some() {
         put_managed(new, stored());
-        return Ok(());
+        return;
     }
     let sent = sent
         .and_then(|sent| managers::parse(Some(sent)))
@@ -187,11 +179,11 @@ pub fn track<'a>(
             .any(|entry| !entry.is_convertible_to(writer.api_version))
     {
         put_managed(new, stored());
-        return Ok(());
+        return;
     }
     let mut entries = sent.or_else(|| managers::parse(stored())).unwrap_or_default();
     if entries.is_empty() && old.is_some() {
-        return Ok(());
+        return;
     }
     entries.retain(|entry| entry.is_convertible_to(writer.api_version));
     let mut mine = Entry::new(writer, Operation::Update, FieldSet::default());
@@ -211,7 +203,6 @@ pub fn track<'a>(
     }
     managers::cap(&mut entries);
     put_managed(new, managers::print(entries));
-    Ok(())
 }
 
 /// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with `zero` gives the same

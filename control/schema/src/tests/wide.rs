@@ -98,7 +98,7 @@ fn tracking_is_linear_in_the_managers_that_a_client_sends() {
     let entry = |n: usize| json!({"manager": "other", "operation": "Update", "apiVersion": format!("extensions/v{}", n / 2), "fieldsType": "FieldsV1", "fieldsV1": {"f:metadata": {"f:finalizers": {"v:0": {}}}}});
     let managers: Value = (0..WIDE / 2).map(entry).collect();
     let mut new = json!({"metadata": {"finalizers": names(0..WIDE), "managedFields": managers}});
-    track(Some(&json!({"metadata": {}})), &mut new, pod(), &WRITER).unwrap();
+    track(Some(&json!({"metadata": {}})), &mut new, pod(), &WRITER);
     // One for each version, and the writer's.
     assert_eq!(
         new["metadata"]["managedFields"].as_array().unwrap().len(),

@@ -36,6 +36,16 @@ impl Reason {
         }
     }
 
+    /// Returns whether the Service has gone to sleep and has not become awake since.
+    pub fn is_asleep_or_waking(self) -> bool {
+        matches!(self, Self::Asleep | Self::Waking | Self::WakeFailed)
+    }
+
+    /// Returns whether the Service is in a state that a successful wake ends.
+    pub fn expects_endpoints(self) -> bool {
+        matches!(self, Self::Draining | Self::Asleep | Self::Waking)
+    }
+
     /// Returns the reason with this name.
     pub fn parse(name: &str) -> Option<Self> {
         use Reason::*;

@@ -36,7 +36,7 @@ pub(super) enum FileError {
     Field(#[from] InvalidField),
 }
 
-/// Unknown fields are errors, because a device may not work without them.
+/// The content of a CDI file. Unknown fields are errors, because a device may not work without them.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Spec {
@@ -128,7 +128,7 @@ fn yaml(text: &str) -> Result<Value, FileError> {
     Ok(document)
 }
 
-/// Accepts what Go's decoder does: null for an absent field, and an unquoted number as a name or argument. Drops annotations,
+/// Rewrites the forms that Go's decoder accepts: null for an absent field, and an unquoted number as a name or argument. Drops annotations,
 /// which do not affect containers.
 fn normalize(value: &mut Value) {
     let quote = |value: &mut Value| {
@@ -162,7 +162,7 @@ fn is_word(text: &str, between: &str) -> bool {
 /// Returns whether `name` is valid for an extended resource.
 pub fn is_resource_name(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, rest)| {
-        // A quota prefixes it with `requests.`.
+        // A quota prefixes the name with `requests.`, and the domain must then still fit in 253 characters.
         domain.len() <= 244
             && domain
                 .split('.')

@@ -37,7 +37,7 @@ impl Table {
 /// Whether a Service is asleep or waking. The two are not told apart, because a woken pod may arrive before its Service's new state.
 fn is_asleep_or_waking(service: &Service) -> bool {
     let reason = crate::sleep::state(service).and_then(Reason::parse);
-    matches!(reason, Some(Reason::Asleep | Reason::Waking | Reason::WakeFailed))
+    reason.is_some_and(Reason::is_asleep_or_waking)
 }
 
 #[cfg(test)]

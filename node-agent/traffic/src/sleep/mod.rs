@@ -223,10 +223,8 @@ fn withdrawal<'a>(slices: &[&'a EndpointSlice]) -> Option<&'a String> {
 }
 
 fn expects_endpoints(service: &Service) -> bool {
-    matches!(
-        state(service).and_then(Reason::parse),
-        Some(Reason::Draining | Reason::Asleep | Reason::Waking)
-    )
+    let reason = state(service).and_then(Reason::parse);
+    reason.is_some_and(Reason::expects_endpoints)
 }
 
 fn has_ready_endpoint(slices: &[&EndpointSlice]) -> bool {

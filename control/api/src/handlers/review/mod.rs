@@ -37,7 +37,7 @@ pub(crate) async fn answer(
     if !errors.is_empty() {
         return Err(Status::invalid(resource, "", &errors));
     }
-    managed::track(ctx, resource, "", None, &mut object)?;
+    managed::track(ctx, resource, "", None, &mut object);
     let user = &*ctx.user;
     let status = match &*resource.plural {
         "selfsubjectreviews" => {

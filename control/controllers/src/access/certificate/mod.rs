@@ -19,7 +19,18 @@ pub trait CertificateAuthority: std::fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The reason, for the `Failed` condition. The request is not tried again.
-    fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, String>;
+    fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, IssueError>;
+}
+
+/// The reason why the CA issued no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum IssueError {
+    /// The CA cannot sign a key of this type.
+    #[error("unsupported public key: use RSA, Ed25519, or ECDSA on P-256 or P-384")]
+    UnsupportedKey,
+    /// Encoding or signing failed.
+    #[error("cannot create the certificate: {0}")]
+    Create(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// The values of `spec.usages` that a built-in signer may grant.

@@ -34,7 +34,7 @@ pub(super) enum SigningError {
     #[error("subject {0} is reserved for the API servers")]
     ReservedSubject(String),
     #[error("{0}")]
-    Authority(String),
+    Authority(super::IssueError),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

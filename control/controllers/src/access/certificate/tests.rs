@@ -19,7 +19,12 @@ aGFabGE1YjR5ZkhRMUttc3d4a1B4akM4TWhaR0JmeUEKLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVT
 struct DescribingAuthority;
 
 impl CertificateAuthority for DescribingAuthority {
-    fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, String> {
+    fn issue(
+        &self,
+        request: &Request,
+        usages: &[Usage],
+        lifetime: Duration,
+    ) -> Result<String, super::IssueError> {
         Ok(format!("{:?} {usages:?} {lifetime:?}", request.common_names[0]))
     }
 }

@@ -33,7 +33,7 @@ fn apply_as(live: Option<&Value>, applied: &Value, manager: &str, time: &str) ->
 }
 
 fn track_as(old: Option<&Value>, mut new: Value, manager: &str, time: &str) -> Value {
-    track(old, &mut new, ty(), &writer(manager, time)).unwrap();
+    track(old, &mut new, ty(), &writer(manager, time));
     new
 }
 
@@ -190,7 +190,7 @@ fn a_conflict_with_a_sub_resource_says_so() {
         subresource: "scale",
         ..writer("hpa", "t1")
     };
-    track(None, &mut live, ty(), &scale).unwrap();
+    track(None, &mut live, ty(), &scale);
     let refused = apply_as(Some(&live), &deployment(json!({"replicas": 2})), "me", "t2");
     let owner = "conflict with \"hpa\" with subresource \"scale\" using apps/v1";
     assert_eq!(conflicts(refused), [(owner.into(), ".spec.replicas".into())]);
@@ -306,7 +306,7 @@ fn writes_through_the_status_sub_resource_own_status_alone() {
         subresource: "status",
         ..writer("controller", "t2")
     };
-    track(Some(&live), &mut new, ty(), &status).unwrap();
+    track(Some(&live), &mut new, ty(), &status);
     assert_eq!(
         entry(&new, "controller"),
         &json!({"manager": "controller", "operation": "Update", "apiVersion": "apps/v1", "time": "t2",
@@ -418,7 +418,7 @@ fn managed_fields_can_be_reset_and_edited_but_not_lost_by_accident() {
         subresource: "status",
         ..writer("two", "t2")
     };
-    track(Some(&live), &mut through_status, ty(), &status).unwrap();
+    track(Some(&live), &mut through_status, ty(), &status);
     assert_eq!(through_status, live);
 }
 
@@ -513,8 +513,7 @@ fn an_update_of_a_pod_status_is_cheap() {
             time,
             ignored: &[],
         },
-    )
-    .unwrap();
+    );
     let kubelet = Writer {
         manager: "kubelet",
         subresource: "status",
@@ -529,7 +528,7 @@ fn an_update_of_a_pod_status_is_cheap() {
         new["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "conditions": [
             {"type": "Ready", "status": if round % 2 == 0 { "True" } else { "False" }},
             {"type": "Initialized", "status": "True"}], "startTime": time});
-        track(Some(&live), &mut new, pod, &kubelet).unwrap();
+        track(Some(&live), &mut new, pod, &kubelet);
         live = new;
     }
     println!("one pod status update: {:?}", started.elapsed() / rounds);
