@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     io::{self, IoSlice, IoSliceMut},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsRawFd,
     sync::Arc,
     time::{Duration, Instant as Clock},
@@ -111,7 +111,7 @@ impl ServiceSocket {
                 Some(&mut control),
                 MsgFlags::MSG_DONTWAIT,
             )?;
-            let client = received.address.as_ref().and_then(plain);
+            let client = received.address.as_ref().and_then(skiff_socket::ip_address);
             let client = client.ok_or(io::ErrorKind::InvalidData)?;
             let asked = received.cmsgs()?.find_map(|message| match message {
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
@@ -163,13 +163,6 @@ impl ServiceSocket {
                 .map(drop),
         }
     }
-}
-
-fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = address
-        .as_sockaddr_in()
-        .map(|from| SocketAddrV4::from(*from).into());
-    v4.or_else(|| Some(SocketAddrV6::from(*address.as_sockaddr_in6()?).into()))
 }
 
 /// Waits until a connected socket has a datagram.

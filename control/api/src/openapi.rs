@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, header};
 use serde_json::Value;
 use skiff_resources::{Resource, value::list};
 use skiff_schema::openapi::{self, CustomRow, Row, Subresource};
@@ -219,18 +219,6 @@ fn off_loop<T>(build: impl FnOnce() -> T) -> T {
 fn cached(document: &Document, kind: &'static str, headers: &HeaderMap) -> Response<Body> {
     let etag = format!("\"{}\"", document.hash);
     let same = header_text(headers, header::IF_NONE_MATCH).is_some_and(|v| v.contains(&etag));
-    let mut response = if same {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response
-    } else {
-        response::with_type(200, document.bytes.clone(), kind, headers)
-    };
-    if let Ok(etag) = HeaderValue::from_str(&etag) {
-        response.headers_mut().insert(header::ETAG, etag);
-    }
-    response
-        .headers_mut()
-        .append(header::VARY, HeaderValue::from_static("Accept"));
-    response
+    let modified = (!same).then(|| response::with_type(200, document.bytes.clone(), kind, headers));
+    response::with_etag(modified, &etag)
 }

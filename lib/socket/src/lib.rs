@@ -1,17 +1,25 @@
 //! Sockets for servers and agents. [`settle`] makes a TCP connection to another host detect a dead peer, and [`budget`] limits how
-//! many sockets clients and tenants can make a process open.
+//! many sockets clients and tenants can make a process open. [`tls`] verifies servers by a custom rule.
 
 mod ahead;
 pub mod budget;
 mod dead_peer;
 #[cfg(test)]
 mod testing;
+pub mod tls;
 
-use std::{io, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
+use nix::sys::socket::SockaddrStorage;
 use tokio::net::TcpStream;
 
 pub use self::{ahead::BufferedSocket, dead_peer::DeadPeerDetector};
+
+/// Converts an address that `recvmsg` returned. Returns `None` unless its family is IPv4 or IPv6.
+pub fn ip_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::V4((*v4).into()));
+    v4.or_else(|| Some(SocketAddr::V6((*address.as_sockaddr_in6()?).into())))
+}
 
 /// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect that after `gone_after`, which
 /// must be at least four seconds.

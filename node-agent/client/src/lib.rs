@@ -10,7 +10,6 @@ pub mod items;
 pub mod readiness;
 pub mod retry;
 mod servers;
-pub mod tls;
 
 use std::{
     fs::File,

@@ -7,15 +7,13 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{self, WebPkiSupportedAlgorithms},
+    CertificateError, ClientConfig, Error, RootCertStore,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
+use skiff_socket::tls::{PresentedChain, RuleVerifier};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate, time::ASN1Time};
 
@@ -68,11 +66,16 @@ impl Trust {
             roots,
             algorithms: *super::ecdsa::ALGORITHMS,
         };
+        let verifying = CryptoProvider {
+            signature_verification_algorithms: verifier.algorithms,
+            ..crypto::ring::default_provider()
+        };
+        let verifier = RuleVerifier::new(verifying.into(), move |chain| verifier.verify(chain));
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(verifier);
         let config = match identity {
             Some(Identity { certificate, key }) => {
                 let key = PrivatePkcs8KeyDer::from(key.to_vec());
@@ -93,7 +96,6 @@ impl Trust {
 
 /// Verifies as webpki does, but like Go also accepts a server certificate that is itself in the bundle, and one with `CA:TRUE`
 /// that a root has signed. `openssl req -x509` sets that by default.
-#[derive(Debug)]
 struct Verifier {
     /// `None`: any certificate is accepted.
     roots: Option<Vec<CertificateDer<'static>>>,
@@ -138,26 +140,18 @@ impl Verifier {
                     && has_signed(&root)
             })
     }
-}
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    fn verify(&self, chain: PresentedChain<'_>) -> Result<(), Error> {
+        let (leaf, now) = (chain.certificate, chain.now);
         let Some(roots) = &self.roots else {
-            return Ok(ServerCertVerified::assertion());
+            return Ok(());
         };
         let (parsed, mut anchors) = (ParsedCertificate::try_from(leaf)?, RootCertStore::empty());
         anchors.add_parsable_certificates(roots.iter().cloned());
         match verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &anchors,
-            intermediates,
+            chain.intermediates,
             now,
             self.algorithms.all,
         ) {
@@ -172,30 +166,7 @@ impl ServerCertVerifier for Verifier {
             )) => return Err(Error::General(UNSUPPORTED_ALGORITHM.into())),
             verdict => verdict?,
         }
-        verify_server_name(&parsed, name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, leaf, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, leaf, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        verify_server_name(&parsed, chain.name)
     }
 }
 

@@ -6,7 +6,7 @@ mod extension;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, header};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skiff_resources::Resource;
@@ -239,22 +239,10 @@ fn aggregated(document: &Document, form: usize, headers: &HeaderMap) -> Response
     ];
     let same =
         header_text(headers, header::IF_NONE_MATCH).is_some_and(|v| v == "*" || v.contains(&document.etag));
-    let mut response = if same {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response
-    } else {
-        response::with_type(200, document.bytes.clone(), kinds[form], headers)
-    };
-    if let Ok(etag) = HeaderValue::from_str(&document.etag) {
-        response.headers_mut().insert(header::ETAG, etag);
-    }
-    response
-        .headers_mut()
-        .insert(header::CACHE_CONTROL, HeaderValue::from_static("public"));
-    response
-        .headers_mut()
-        .append(header::VARY, HeaderValue::from_static("Accept"));
+    let modified = (!same).then(|| response::with_type(200, document.bytes.clone(), kinds[form], headers));
+    let mut response = response::with_etag(modified, &document.etag);
+    let public = HeaderValue::from_static("public");
+    response.headers_mut().insert(header::CACHE_CONTROL, public);
     response
 }
 

@@ -12,6 +12,7 @@ pub(crate) use call::Call;
 pub use context::{AuditAnnotations, RequestContext, Warnings};
 
 use http::Method;
+use query::percent_decode;
 
 /// Returns the part of `path` below `root`, without the leading slash; empty for `root` itself.
 pub(crate) fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
@@ -92,16 +93,16 @@ impl RequestInfo {
             rest = &rest[1..];
         }
         if let ["namespaces", namespace, after @ ..] = rest {
-            info.namespace = decode(namespace);
+            info.namespace = percent_decode(namespace);
             // /namespaces/{name}/status and /finalize belong to the namespace itself.
             let own = after.is_empty() || (!namespace.is_empty() && matches!(after, ["status" | "finalize"]));
             if !own {
                 rest = after;
             }
         }
-        info.resource = rest.first().map(|s| decode(s)).unwrap_or_default();
-        info.name = rest.get(1).map(|s| decode(s)).unwrap_or_default();
-        info.subresource = rest.get(2).map(|s| decode(s)).unwrap_or_default();
+        info.resource = rest.first().map(|s| percent_decode(s)).unwrap_or_default();
+        info.name = rest.get(1).map(|s| percent_decode(s)).unwrap_or_default();
+        info.subresource = rest.get(2).map(|s| percent_decode(s)).unwrap_or_default();
         info.rest = rest.get(3..).map(|r| r.join("/")).unwrap_or_default();
         let by_name = !info.name.is_empty();
         info.verb = match *method {
@@ -165,10 +166,6 @@ fn method_word(method: &Method) -> &'static str {
         Method::OPTIONS => "options",
         _ => "",
     }
-}
-
-fn decode(segment: &str) -> String {
-    query::percent_decode(segment)
 }
 
 #[cfg(test)]

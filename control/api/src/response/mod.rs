@@ -90,6 +90,21 @@ fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
+/// Adds the `ETag` to the response for a document that varies by `Accept`. `None` stands for 304 Not Modified.
+pub(crate) fn with_etag(modified: Option<Response<Body>>, etag: &str) -> Response<Body> {
+    let mut response = modified.unwrap_or_else(|| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response
+    });
+    let headers = response.headers_mut();
+    if let Ok(etag) = HeaderValue::from_str(etag) {
+        headers.insert(header::ETAG, etag);
+    }
+    headers.append(header::VARY, HeaderValue::from_static("Accept"));
+    response
+}
+
 /// Builds a response with a media type, compressed if that is worthwhile.
 pub(crate) fn with_type(
     code: u16,

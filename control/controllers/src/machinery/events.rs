@@ -41,20 +41,11 @@ pub struct Recorder {
 
 struct QueuedEvent {
     api: Arc<dyn Api>,
-    identity: Identity,
-    component: &'static str,
-    write: Write,
-}
-
-struct Identity {
-    api_version: &'static str,
-    kind: &'static str,
-    namespace: String,
-    name: String,
-    uid: String,
-    resource_version: String,
+    about: ObjectReference,
     severity: Severity,
     reason: &'static str,
+    component: &'static str,
+    write: Write,
 }
 
 impl Recorder {
@@ -76,16 +67,6 @@ impl Recorder {
         reason: &'static str,
         message: String,
     ) {
-        let identity = Identity {
-            api_version: T::API_VERSION,
-            kind: T::KIND,
-            namespace: object.namespace().to_owned(),
-            name: object.name().to_owned(),
-            uid: object.uid().to_owned(),
-            resource_version: object.metadata().resource_version.clone().unwrap_or_default(),
-            severity,
-            reason,
-        };
         // The component is `From` in `kubectl describe`. The scheduler appears under its profile's name, and evictions under a separate
         // controller's.
         let component = match (client.name, reason) {
@@ -100,12 +81,12 @@ impl Recorder {
             object: (
                 component,
                 T::KIND,
-                &identity.namespace,
-                &identity.name,
-                &identity.uid,
+                object.namespace(),
+                object.name(),
+                object.uid(),
             ),
-            namespace: &identity.namespace,
-            name: &identity.name,
+            namespace: object.namespace(),
+            name: object.name(),
             field_path: "",
             severity,
             reason,
@@ -114,14 +95,26 @@ impl Recorder {
         }) else {
             return;
         };
+        let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
+        let about = ObjectReference {
+            api_version: Some(T::API_VERSION.to_owned()),
+            kind: Some(T::KIND.to_owned()),
+            name: text(object.name()),
+            namespace: text(object.namespace()),
+            uid: text(object.uid()),
+            resource_version: object.metadata().resource_version.as_deref().and_then(text),
+            field_path: None,
+        };
         let event = QueuedEvent {
             api: client.api.clone(),
-            identity,
+            about,
+            severity,
+            reason,
             component,
             write,
         };
         if let Some(dropped) = self.backlog.push(object.namespace(), event) {
-            tracing::debug!(reason = dropped.identity.reason, "event dropped");
+            tracing::debug!(reason = dropped.reason, "event dropped");
         }
     }
 
@@ -133,7 +126,7 @@ impl Recorder {
 
 /// Updates the Event, or creates it if it is new or has expired.
 async fn write(event: QueuedEvent) {
-    let (resource, namespace) = (resource_of::<Event>(), namespace_of(&event.identity));
+    let (resource, namespace) = (resource_of::<Event>(), namespace_of(&event.about));
     let Write {
         name,
         message,
@@ -163,12 +156,8 @@ async fn write(event: QueuedEvent) {
 }
 
 /// Events about cluster-scoped objects live in `default`.
-fn namespace_of(identity: &Identity) -> &str {
-    if identity.namespace.is_empty() {
-        "default"
-    } else {
-        &identity.namespace
-    }
+fn namespace_of(about: &ObjectReference) -> &str {
+    about.namespace.as_deref().unwrap_or("default")
 }
 
 /// Returns the `action` of a scheduler's event. The events of controllers have none.
@@ -182,27 +171,17 @@ fn action(reason: &str) -> Option<&'static str> {
 }
 
 fn event_object(event: &QueuedEvent) -> Event {
-    let about = &event.identity;
-    let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
     Event {
         metadata: ObjectMeta {
             name: Some(event.write.name.clone()),
-            namespace: Some(namespace_of(about).to_owned()),
+            namespace: Some(namespace_of(&event.about).to_owned()),
             ..ObjectMeta::default()
         },
-        involved_object: ObjectReference {
-            api_version: Some(about.api_version.to_owned()),
-            kind: Some(about.kind.to_owned()),
-            name: text(&about.name),
-            namespace: text(&about.namespace),
-            uid: text(&about.uid),
-            resource_version: text(&about.resource_version),
-            field_path: None,
-        },
-        action: action(about.reason).map(str::to_owned),
-        reason: Some(about.reason.to_owned()),
+        involved_object: event.about.clone(),
+        action: action(event.reason).map(str::to_owned),
+        reason: Some(event.reason.to_owned()),
         message: Some(event.write.message.clone()),
-        type_: Some(format!("{:?}", about.severity)),
+        type_: Some(format!("{:?}", event.severity)),
         count: Some(event.write.count),
         first_timestamp: Some(seconds(event.write.first)),
         last_timestamp: Some(seconds(event.write.last)),

@@ -47,7 +47,7 @@ fn client_tls() -> Arc<ClientConfig> {
     let builder = builder
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(crate::tls::any_server(provider));
+        .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider));
     Arc::new(builder.with_no_client_auth())
 }
 

@@ -7,15 +7,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    CertificateError, ClientConfig, RootCertStore,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::WebPkiSupportedAlgorithms,
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
+use skiff_socket::tls::{PresentedChain, RuleVerifier, any_server};
 
 use super::endpoint::Endpoint;
 
@@ -36,7 +34,6 @@ pub fn config(endpoint: &Endpoint, dirs: &[PathBuf]) -> Result<ClientConfig> {
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Verifier {
-        verify: endpoint.verify,
         authorities,
         host_roots: OnceLock::new(),
         algorithms: provider.signature_verification_algorithms,
@@ -45,10 +42,15 @@ pub fn config(endpoint: &Endpoint, dirs: &[PathBuf]) -> Result<ClientConfig> {
         // Here rather than in the handshake, which runs on the async runtime.
         verifier.host_roots();
     }
+    let verifier = if endpoint.verify {
+        RuleVerifier::new(Arc::clone(&provider), move |chain| verifier.verify(chain))
+    } else {
+        any_server(Arc::clone(&provider))
+    };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+        .with_custom_certificate_verifier(verifier);
     let Some(certificate) = identity else {
         return Ok(builder.with_no_client_auth());
     };
@@ -86,9 +88,7 @@ pub fn explain(error: &(dyn std::error::Error + 'static), host: &str) -> Option<
     }
 }
 
-#[derive(Debug)]
 struct Verifier {
-    verify: bool,
     /// The registry's own CAs.
     authorities: Vec<CertificateDer<'static>>,
     /// Loaded on first use: that takes longer than a small pull over plain HTTP.
@@ -100,6 +100,11 @@ impl Verifier {
     fn host_roots(&self) -> &[CertificateDer<'static>] {
         self.host_roots
             .get_or_init(|| rustls_native_certs::load_native_certs().certs)
+    }
+
+    fn verify(&self, chain: PresentedChain<'_>) -> Result<(), rustls::Error> {
+        self.verify_trust(chain.certificate, chain.intermediates, chain.now)?;
+        verify_server_name(&ParsedCertificate::try_from(chain.certificate)?, chain.name)
     }
 
     fn verify_trust(
@@ -136,52 +141,6 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.verify {
-            self.verify_trust(certificate, intermediates, now)?;
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    // A signature by an unverified certificate proves nothing, and checking it would refuse X.509 v1.
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        if !self.verify {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        if !self.verify {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -202,15 +161,19 @@ mod tests {
         let signed = signed.unwrap().der().clone();
         let check = |trusts: bool, certificate, name: &'static str, now| {
             let verifier = Verifier {
-                verify: true,
                 authorities: trusts.then(|| own.clone()).into_iter().collect(),
                 // A host without CA roots.
                 host_roots: Vec::new().into(),
                 algorithms: rustls::crypto::ring::default_provider().signature_verification_algorithms,
             };
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-            let verified = verifier.verify_server_cert(certificate, &[], &name.try_into().unwrap(), &[], now);
-            verified.map(drop)
+            verifier.verify(PresentedChain {
+                certificate,
+                intermediates: &[],
+                name: &name.try_into().unwrap(),
+                ocsp: &[],
+                now,
+            })
         };
         for certificate in [&own, &signed] {
             assert_eq!(check(true, certificate, "r.test", 1 << 30), Ok(()));

@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     io::{self, IoSliceMut},
-    net::{SocketAddr, SocketAddrV4, SocketAddrV6},
+    net::SocketAddr,
     os::fd::AsRawFd,
     sync::Arc,
     time::Duration,
@@ -130,7 +130,7 @@ async fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, 
                 Some(&mut control),
                 MsgFlags::MSG_DONTWAIT,
             )?;
-            let pod = received.address.as_ref().and_then(plain);
+            let pod = received.address.as_ref().and_then(skiff_socket::ip_address);
             let pod = pod.ok_or(io::ErrorKind::InvalidData)?;
             let far = received.cmsgs()?.find_map(|message| match message {
                 ControlMessageOwned::Ipv4OrigDstAddr(far) => Some(SocketAddr::new(
@@ -147,13 +147,6 @@ async fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, 
             Ok((received.bytes, Key { pod, far }))
         })
         .await
-}
-
-fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = address
-        .as_sockaddr_in()
-        .map(|from| SocketAddrV4::from(*from).into());
-    v4.or_else(|| Some(SocketAddrV6::from(*address.as_sockaddr_in6()?).into()))
 }
 
 async fn begin(

@@ -174,7 +174,7 @@ pub(crate) fn trusting_tls() -> Result<ClientConfig, rustls::Error> {
     Ok(ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(skiff_node_client::tls::any_server(provider))
+        .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider))
         .with_no_client_auth())
 }
 

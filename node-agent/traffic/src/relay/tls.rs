@@ -14,7 +14,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use skiff_node_client::tls::{PresentedChain, RuleVerifier};
+use skiff_socket::tls::{PresentedChain, RuleVerifier};
 
 use super::version::Version;
 

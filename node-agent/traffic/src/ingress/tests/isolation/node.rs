@@ -155,7 +155,7 @@ impl Node {
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(skiff_node_client::tls::any_server(provider))
+            .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider))
             .with_no_client_auth();
         tls.resumption = rustls::client::Resumption::disabled();
         Self {

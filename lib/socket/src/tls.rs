@@ -32,7 +32,7 @@ pub struct RuleVerifier<F> {
     verify_signature: bool,
 }
 
-/// Returns a verifier that checks nothing, for probes. Checking the handshake's signature would need the certificate parsed, which
+/// Returns a verifier that checks nothing. Checking the handshake's signature would need the certificate parsed, which
 /// rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
 pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     fn any(_: PresentedChain<'_>) -> Result<(), Error> {
