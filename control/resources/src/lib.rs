@@ -35,6 +35,7 @@ pub use kinds::pod::qos_class;
 pub use resource::{Resource, Rules, Subresource};
 pub use skiff_formats::quantity;
 pub use table::{find, find_kind, table};
+use validate::Errors;
 
 use serde_json::Value;
 pub use skiff_schema::structural::DefaultsTooLarge;
@@ -150,17 +151,28 @@ pub trait Strategy: Send + Sync + 'static {
         meta::keep_generation(new, old);
     }
 
-    /// Validates a new object.
-    fn validate(&self, _object: &Value) -> Vec<FieldError> {
-        Vec::new()
+    /// Adds the errors of a new object to `errors`, which starts empty.
+    fn check_create(&self, _errors: &mut Errors, _object: &Value) {}
+
+    /// Adds the errors of a change to `errors`, which starts empty. The default checks the metadata that nothing may change, and the
+    /// whole new object. Kinds with immutable fields override it.
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        validate::meta::update(errors, new, old);
+        errors.append(self.validate(new));
     }
 
-    /// Validates a change: the metadata that nothing may change, and the whole new object. Kinds with immutable fields of
-    /// their own bring their own.
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = validate::Errors::new();
-        validate::meta::update(&mut errors, new, old);
-        errors.followed_by(self.validate(new))
+    /// Validates a new object with [`Self::check_create`].
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        self.check_create(&mut errors, object);
+        errors.into_vec()
+    }
+
+    /// Validates a change with [`Self::check_update`].
+    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        self.check_update(&mut errors, part, new, old);
+        errors.into_vec()
     }
 
     /// Warnings to send back with a write (deprecated fields and so on).

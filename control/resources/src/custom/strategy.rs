@@ -7,7 +7,7 @@ use skiff_schema::structural::Structural;
 
 use super::{columns::Columns, validate::Validator};
 use crate::{
-    Column, FieldError, Part, ScalePaths, Strategy, meta,
+    Column, Part, ScalePaths, Strategy, meta,
     print::{self, NAME},
     validate::{
         Errors, Path,
@@ -124,17 +124,13 @@ impl Strategy for CustomStrategy {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        self.check(&mut errors, Part::Main, object, None);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        self.check(errors, Part::Main, object, None);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
-        self.check(&mut errors, part, new, Some(old));
-        errors.into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        self.check(errors, part, new, Some(old));
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {
@@ -204,7 +200,7 @@ mod tests {
         )
     }
 
-    fn messages(errors: Vec<FieldError>) -> Vec<String> {
+    fn messages(errors: Vec<crate::FieldError>) -> Vec<String> {
         errors
             .iter()
             .map(|error| format!("{}: {}", error.field, error.message))

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::review::Virtual;
 use crate::{
-    Column, FieldError, Strategy,
+    Column, Strategy,
     validate::{Errors, Path, fields, labels},
     value::{entries, has, text},
 };
@@ -12,8 +12,7 @@ use crate::{
 pub(crate) struct AccessReview;
 
 impl Strategy for AccessReview {
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let mut refuse =
             |field: &str, detail: &str| errors.invalid(&path.field(field), spec[field].clone(), detail);
@@ -60,13 +59,13 @@ impl Strategy for AccessReview {
             errors.invalid(&Path::root("metadata"), object["metadata"].clone(), detail);
         }
         selector(
-            &mut errors,
+            errors,
             spec,
             "resourceAttributes.labelSelector",
             labels::requirement_labels,
         );
         selector(
-            &mut errors,
+            errors,
             spec,
             "resourceAttributes.fieldSelector",
             |errors, path, requirement| {
@@ -75,7 +74,6 @@ impl Strategy for AccessReview {
                 }
             },
         );
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{self, Errors, Path, meta::Scope, names},
     value::{flag, get, get_mut, int, list, set_default, text},
@@ -39,17 +39,15 @@ impl Strategy for ApiService {
         meta::keep_generation(new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::meta::extension_object(&mut errors, object, Scope::Cluster, names::path_segment);
-        identity(&mut errors, object);
-        backend(&mut errors, &object["spec"]);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::meta::extension_object(errors, object, Scope::Cluster, names::path_segment);
+        identity(errors, object);
+        backend(errors, &object["spec"]);
         let conditions = Path::root("status.conditions");
         for (index, condition) in list(object, "status.conditions").iter().enumerate() {
             let (status, known) = (text(condition, "status"), ["True", "False", "Unknown"]);
             errors.one_of(&conditions.index(index).field("status"), status, &known);
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

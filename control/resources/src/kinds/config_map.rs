@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, MAX_DATA, Path,
@@ -58,11 +58,10 @@ pub(super) fn frozen(errors: &mut Errors, new: &Value, old: &Value, fields: &[&'
 }
 
 impl Strategy for ConfigMap {
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        meta::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let size = files(&mut errors, object, "data", Form::Text)
-            + files(&mut errors, object, "binaryData", Form::Base64);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        meta::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        let size =
+            files(errors, object, "data", Form::Text) + files(errors, object, "binaryData", Form::Base64);
         let binary = get(object, "binaryData");
         for (key, _) in entries(object, "data") {
             if binary.is_some_and(|b| b.get(key).is_some()) {
@@ -76,14 +75,12 @@ impl Strategy for ConfigMap {
         if size > MAX_DATA {
             errors.too_long(&Path::root(""), MAX_DATA);
         }
-        errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        meta::update(&mut errors, new, old);
-        frozen(&mut errors, new, old, &["data", "binaryData"]);
-        errors.followed_by(self.validate(new))
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        meta::update(errors, new, old);
+        frozen(errors, new, old, &["data", "binaryData"]);
+        errors.append(self.validate(new));
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
@@ -16,29 +16,24 @@ use crate::{
 pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         if get(object, "data").is_none() {
             errors.required(&Path::root("data"), "data is mandatory");
         } else if !object["data"].is_object() {
             errors.required(&Path::root("data"), "data must be a valid JSON object");
         }
         errors.not_negative(&Path::root("revision"), int(object, "revision"));
-        errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         errors.immutable_field("data", new, old);
-        let mut errors = errors.into_vec();
-        errors.extend(
+        errors.append(
             self.validate(new)
                 .into_iter()
                 .filter(|error| error.field != "data"),
         );
-        errors
     }
 
     fn columns(&self) -> &'static [Column] {

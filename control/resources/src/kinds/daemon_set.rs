@@ -10,7 +10,7 @@ use super::{
     pod,
 };
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, count_or_percent, counter,
@@ -82,38 +82,35 @@ impl Strategy for DaemonSet {
         set_template_generation(new, template_generation(old).saturating_add(changed.into()));
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
         let spec = get(object, "spec").unwrap_or(&Value::Null);
-        workload(&mut errors, object, "DaemonSet");
-        counter(&mut errors, &path, spec, "minReadySeconds");
+        workload(errors, object, "DaemonSet");
+        counter(errors, &path, spec, "minReadySeconds");
         let at = path.field("updateStrategy");
         match text(spec, "updateStrategy.type") {
             "OnDelete" => {}
             "RollingUpdate" => {
                 let rolling = get(spec, "updateStrategy.rollingUpdate").unwrap_or(&Value::Null);
-                rolling_update(&mut errors, &at.field("rollingUpdate"), rolling);
+                rolling_update(errors, &at.field("rollingUpdate"), rolling);
             }
             other => errors.not_supported(&at, other, &["RollingUpdate", "OnDelete"]),
         }
-        counter(&mut errors, &path, spec, "revisionHistoryLimit");
-        errors.into_vec()
+        counter(errors, &path, spec, "revisionHistoryLimit");
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         if part != Part::Status {
-            return workload_update(self, part, new, old, &[]);
+            workload_update(self, errors, part, new, old, &[]);
+            return;
         }
-        let mut errors = Errors::new();
-        metadata::status_update(&mut errors, new, old);
+        metadata::status_update(errors, new, old);
         let status = get(new, "status").unwrap_or(&Value::Null);
         for field in STATUS_NUMBERS {
-            counter(&mut errors, &Path::root("status"), status, field);
+            counter(errors, &Path::root("status"), status, field);
         }
-        collision_count(&mut errors, new, old);
-        errors.into_vec()
+        collision_count(errors, new, old);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME},
     validate::{
         Errors,
@@ -112,28 +112,24 @@ impl Strategy for Declared {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, self.scope, self.name_rule);
-        (self.validate)(&mut errors, object, None);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, self.scope, self.name_rule);
+        (self.validate)(errors, object, None);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
-        metadata::object(&mut errors, new, self.scope, self.name_rule);
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        metadata::object(errors, new, self.scope, self.name_rule);
         match self.status {
             Some(status) if part == Part::Status => {
-                status(&mut errors, new);
-                (self.status_change)(&mut errors, new, old);
+                status(errors, new);
+                (self.status_change)(errors, new, old);
             }
-            _ => (self.validate)(&mut errors, new, Some(old)),
+            _ => (self.validate)(errors, new, Some(old)),
         }
         for path in self.immutable {
             errors.immutable_field(path, new, old);
         }
-        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

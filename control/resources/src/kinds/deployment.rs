@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::pod;
 
 use crate::{
-    Column, FieldError, Part, ScalePaths, Strategy, meta,
+    Column, Part, ScalePaths, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
     selector::LabelSelector,
     validate::{
@@ -65,16 +65,15 @@ impl Strategy for Deployment {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
         let spec = &object["spec"];
-        counter(&mut errors, &path, spec, "replicas");
-        workload(&mut errors, object, "Deployment");
-        strategy(&mut errors, &path.field("strategy"), spec);
-        counter(&mut errors, &path, spec, "minReadySeconds");
-        counter(&mut errors, &path, spec, "revisionHistoryLimit");
+        counter(errors, &path, spec, "replicas");
+        workload(errors, object, "Deployment");
+        strategy(errors, &path.field("strategy"), spec);
+        counter(errors, &path, spec, "minReadySeconds");
+        counter(errors, &path, spec, "revisionHistoryLimit");
         if let Some(deadline) = int(spec, "progressDeadlineSeconds") {
             let at = path.field("progressDeadlineSeconds");
             errors.not_negative(&at, Some(deadline));
@@ -82,10 +81,9 @@ impl Strategy for Deployment {
                 errors.invalid(&at, deadline, "must be greater than minReadySeconds");
             }
         }
-        errors.into_vec()
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         let counts = [
             "replicas",
             "updatedReplicas",
@@ -93,7 +91,7 @@ impl Strategy for Deployment {
             "availableReplicas",
             "unavailableReplicas",
         ];
-        workload_update(self, part, new, old, &counts)
+        workload_update(self, errors, part, new, old, &counts);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -213,21 +211,21 @@ pub(super) fn replicated_template(errors: &mut Errors, spec: &Value, is_selected
 /// selector is immutable.
 pub(super) fn workload_update(
     kind: &dyn Strategy,
+    errors: &mut Errors,
     part: Part,
     new: &Value,
     old: &Value,
     counts: &[&str],
-) -> Vec<FieldError> {
-    let mut errors = Errors::new();
+) {
     if part == Part::Status {
-        metadata::status_update(&mut errors, new, old);
-        status(&mut errors, new, counts);
-        collision_count(&mut errors, new, old);
-        return errors.into_vec();
+        metadata::status_update(errors, new, old);
+        status(errors, new, counts);
+        collision_count(errors, new, old);
+        return;
     }
-    metadata::update(&mut errors, new, old);
+    metadata::update(errors, new, old);
     errors.immutable_field("spec.selector", new, old);
-    errors.followed_by(kind.validate(new))
+    errors.append(kind.validate(new));
 }
 
 /// Validates the counts in a status.

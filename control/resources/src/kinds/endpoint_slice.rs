@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::endpoints::usable_ip;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, fields,
@@ -43,21 +43,18 @@ impl Strategy for EndpointSlice {
         );
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let kind = text(object, "addressType");
         errors.one_of(&Path::root("addressType"), kind, &["FQDN", "IPv4", "IPv6"]);
-        endpoints(&mut errors, list(object, "endpoints"), kind);
-        ports(&mut errors, list(object, "ports"));
-        errors.into_vec()
+        endpoints(errors, list(object, "endpoints"), kind);
+        ports(errors, list(object, "ports"));
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         errors.immutable_field("addressType", new, old);
-        errors.followed_by(self.validate(new))
+        errors.append(self.validate(new));
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Strategy,
+    Column, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, fields,
@@ -27,9 +27,8 @@ impl Strategy for Endpoints {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let subsets = Path::root("subsets");
         for (i, subset) in list(object, "subsets").iter().enumerate() {
             let path = subsets.index(i);
@@ -40,9 +39,9 @@ impl Strategy for Endpoints {
                 let at = path.field(field);
                 for (i, address) in list(subset, field).iter().enumerate() {
                     let ip = text(address, "ip");
-                    usable_ip(&mut errors, &at.index(i).field("ip"), ip);
+                    usable_ip(errors, &at.index(i).field("ip"), ip);
                     fields::optional_name(
-                        &mut errors,
+                        errors,
                         &at.index(i),
                         address,
                         "nodeName",
@@ -58,21 +57,16 @@ impl Strategy for Endpoints {
             let at = path.field("ports");
             for (i, found) in ports.iter().enumerate() {
                 let at = at.index(i);
-                fields::optional_name(&mut errors, &at, found, "appProtocol", names::qualified_name);
+                fields::optional_name(errors, &at, found, "appProtocol", names::qualified_name);
                 match text(found, "name") {
                     "" if ports.len() > 1 => errors.required(&at.field("name"), ""),
                     "" => {}
                     name => errors.invalid_each(&at.field("name"), name, names::dns1123_label(name)),
                 }
-                port(
-                    &mut errors,
-                    &at.field("port"),
-                    int(found, "port").unwrap_or_default(),
-                );
-                fields::choice(&mut errors, &at, found, "protocol", &["SCTP", "TCP", "UDP"]);
+                port(errors, &at.field("port"), int(found, "port").unwrap_or_default());
+                fields::choice(errors, &at, found, "protocol", &["SCTP", "TCP", "UDP"]);
             }
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::{
-    Column, FieldError, Part, Strategy, age,
+    Column, Part, Strategy, age,
     print::{self, NAME, column, wide},
     validate::{
         Errors, Path,
@@ -92,23 +92,20 @@ impl Strategy for Event {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        self.validate_metadata(&mut errors, object);
-        about(&mut errors, object);
-        details(&mut errors, object, self.modern);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        self.validate_metadata(errors, object);
+        about(errors, object);
+        details(errors, object, self.modern);
         if self.modern {
-            modern(&mut errors, object);
+            modern(errors, object);
         }
-        errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        self.validate_metadata(&mut errors, new);
-        metadata::update(&mut errors, new, old);
-        about(&mut errors, new);
-        details(&mut errors, new, self.modern);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        self.validate_metadata(errors, new);
+        metadata::update(errors, new, old);
+        about(errors, new);
+        details(errors, new, self.modern);
         if self.modern {
             // Only the series of an events.k8s.io/v1 Event may change.
             for field in [
@@ -133,9 +130,8 @@ impl Strategy for Event {
                 };
                 errors.immutable(&Path::root(shown), get(new, field), get(old, field));
             }
-            series(&mut errors, new);
+            series(errors, new);
         }
-        errors.into_vec()
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

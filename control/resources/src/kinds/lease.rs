@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, counter, fields,
@@ -25,14 +25,11 @@ impl Strategy for Lease {
         meta::keep_generation(new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        fields::positive(&mut errors, &path, spec, "leaseDurationSeconds");
-        counter(&mut errors, &path, spec, "leaseTransitions");
-
-        errors.into_vec()
+        fields::positive(errors, &path, spec, "leaseDurationSeconds");
+        counter(errors, &path, spec, "leaseTransitions");
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::pod::resources;
 
 use crate::{
-    Column, FieldError, Strategy,
+    Column, Strategy,
     print::{self, PLAIN},
     quantity::{FORMAT_ERROR, Quantity},
     validate::{
@@ -39,11 +39,9 @@ impl Strategy for LimitRange {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        limits(&mut errors, list(object, "spec.limits"));
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        limits(errors, list(object, "spec.limits"));
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
@@ -69,12 +69,11 @@ impl Strategy for Namespace {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_label);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Cluster, names::dns1123_label);
         let path = Path::root("spec.finalizers");
         for finalizer in list(object, "spec.finalizers") {
-            metadata::finalizer(&mut errors, &path, finalizer.as_str().unwrap_or_default());
+            metadata::finalizer(errors, &path, finalizer.as_str().unwrap_or_default());
         }
         let (phase, condition) = if has(object, "metadata.deletionTimestamp") {
             ("Terminating", "not empty")
@@ -88,7 +87,6 @@ impl Strategy for Namespace {
                 &format!("may only be '{phase}' if `deletionTimestamp` is {condition}"),
             );
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

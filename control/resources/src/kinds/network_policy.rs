@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, labels,
@@ -49,12 +49,11 @@ impl Strategy for NetworkPolicy {
         meta::count_changes(new, old, &["spec"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
         labels::selector(
-            &mut errors,
+            errors,
             &path.field("podSelector"),
             get(object, "spec.podSelector"),
         );
@@ -66,11 +65,11 @@ impl Strategy for NetworkPolicy {
                 let rule_path = rules_path.index(i);
                 let ports_path = rule_path.field("ports");
                 for (i, port) in list(rule, "ports").iter().enumerate() {
-                    policy_port(&mut errors, &ports_path.index(i), port);
+                    policy_port(errors, &ports_path.index(i), port);
                 }
                 let peers_path = rule_path.field(peers);
                 for (i, peer) in list(rule, peers).iter().enumerate() {
-                    policy_peer(&mut errors, &peers_path.index(i), peer);
+                    policy_peer(errors, &peers_path.index(i), peer);
                 }
             }
         }
@@ -81,12 +80,11 @@ impl Strategy for NetworkPolicy {
                 types.to_vec(),
                 "may not specify more than two policyTypes",
             );
-            return errors.into_vec();
+            return;
         }
         for (i, kind) in types.iter().enumerate() {
             errors.enumerated(&types_path.index(i), Some(kind), &["Ingress", "Egress"]);
         }
-        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

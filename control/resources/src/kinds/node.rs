@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::pod::resources;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
     validate::{
         Errors, Path, fields,
@@ -69,18 +69,17 @@ impl Strategy for Node {
         (path == "spec.unschedulable").then(|| flag(object, path).to_string())
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
-        taints(&mut errors, list(object, "spec.taints"));
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Cluster, names::dns1123_subdomain);
+        taints(errors, list(object, "spec.taints"));
         fields::positive(
-            &mut errors,
+            errors,
             &Path::root(SWAP),
             &object["status"]["nodeInfo"]["swap"],
             "capacity",
         );
         let ranges = Path::root("spec.podCIDRs");
-        one_per_family(&mut errors, &ranges, list(object, "spec.podCIDRs"), "", "CIDR");
+        one_per_family(errors, &ranges, list(object, "spec.podCIDRs"), "", "CIDR");
         for (i, range) in list(object, "spec.podCIDRs").iter().enumerate() {
             let range = range.as_str().unwrap_or_default();
             if range.parse::<ipnet::IpNet>().is_err() {
@@ -93,10 +92,9 @@ impl Strategy for Node {
         }
         for field in ["capacity", "allocatable"] {
             if let Some(amounts) = get(object, "status").and_then(|s| get(s, field)) {
-                quantity::amounts(&mut errors, &Path::root("status").field(field), amounts);
+                quantity::amounts(errors, &Path::root("status").field(field), amounts);
             }
         }
-        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -110,10 +108,9 @@ impl Strategy for Node {
         found
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
-        fields::distinct(&mut errors, &Path::root("status"), &new["status"], "addresses");
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        fields::distinct(errors, &Path::root("status"), &new["status"], "addresses");
         if get(new, "spec.externalID") != get(old, "spec.externalID") {
             errors.forbidden(&Path::root("spec.externalID"), "may not be updated");
         }
@@ -125,23 +122,21 @@ impl Strategy for Node {
                 }
             };
             set_once(
-                &mut errors,
+                errors,
                 "podCIDRs",
                 "node updates may not change podCIDR except from \"\" to valid",
             );
             set_once(
-                &mut errors,
+                errors,
                 "providerID",
                 "node updates may not change providerID except from \"\" to valid",
             );
         }
-        let mut errors = errors.into_vec();
-        errors.extend(
+        errors.append(
             self.validate(new)
                 .into_iter()
                 .filter(|error| part == Part::Main || !error.field.starts_with(SWAP)),
         );
-        errors
     }
 
     fn columns(&self) -> &'static [Column] {

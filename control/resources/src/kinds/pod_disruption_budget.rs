@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, count_or_percent, counter, fields, labels,
@@ -33,9 +33,8 @@ impl Strategy for PodDisruptionBudget {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(&mut errors, object, Scope::Namespaced, names::path_segment);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, Scope::Namespaced, names::path_segment);
         let path = Path::root("spec");
         let (least, most) = (
             get(object, "spec.minAvailable"),
@@ -49,7 +48,7 @@ impl Strategy for PodDisruptionBudget {
             );
         }
         for (field, value) in [("minAvailable", least), ("maxUnavailable", most)] {
-            count_or_percent(&mut errors, &path.field(field), value);
+            count_or_percent(errors, &path.field(field), value);
             if percent(value).is_some_and(|p| p > 100) {
                 errors.invalid(
                     &path.field(field),
@@ -58,23 +57,22 @@ impl Strategy for PodDisruptionBudget {
                 );
             }
         }
-        labels::selector(&mut errors, &path.field("selector"), get(object, "spec.selector"));
+        labels::selector(errors, &path.field("selector"), get(object, "spec.selector"));
         errors.enumerated(
             &path.field("unhealthyPodEvictionPolicy"),
             get(object, "spec.unhealthyPodEvictionPolicy"),
             &["AlwaysAllow", "IfHealthyBudget"],
         );
         let (path, status) = (Path::root("status"), &object["status"]);
-        fields::standard_conditions(&mut errors, &path, status);
+        fields::standard_conditions(errors, &path, status);
         for field in [
             "disruptionsAllowed",
             "currentHealthy",
             "desiredHealthy",
             "expectedPods",
         ] {
-            counter(&mut errors, &path, status, field);
+            counter(errors, &path, status, field);
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

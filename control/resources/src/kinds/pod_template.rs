@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::pod;
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, NAME, column},
     validate::{
         Errors, Path,
@@ -32,11 +32,9 @@ impl Strategy for PodTemplate {
         meta::count_changes(new, old, &["template"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        pod::validate::template(&mut errors, &Path::root("template"), &object["template"]);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        pod::validate::template(errors, &Path::root("template"), &object["template"]);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

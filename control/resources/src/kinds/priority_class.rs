@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
@@ -36,9 +36,8 @@ impl Strategy for PriorityClass {
         meta::keep_generation(new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Cluster, names::dns1123_subdomain);
         let name = text(object, "metadata.name");
         let value = int(object, "value").unwrap_or_default();
         match SYSTEM.iter().find(|(known, _)| *known == name) {
@@ -63,18 +62,16 @@ impl Strategy for PriorityClass {
             text(object, "preemptionPolicy"),
             &["Never", "PreemptLowerPriority"],
         );
-        errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         let value = |o| int(o, "value").unwrap_or_default();
         if value(new) != value(old) {
             errors.forbidden(&Path::root("value"), "may not be changed in an update.");
         }
         errors.immutable_field("preemptionPolicy", new, old);
-        errors.followed_by(self.validate(new))
+        errors.append(self.validate(new));
     }
 
     fn columns(&self) -> &'static [Column] {

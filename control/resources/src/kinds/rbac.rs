@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, PLAIN, column, wide},
     validate::{
         Errors, Path, labels,
@@ -26,12 +26,11 @@ pub(crate) struct RoleBinding {
 }
 
 impl Strategy for Role {
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, scope(self.cluster), names::path_segment);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, scope(self.cluster), names::path_segment);
         let rules = Path::root("rules");
         for (i, rule) in list(object, "rules").iter().enumerate() {
-            self.rule(&mut errors, &rules.index(i), rule);
+            self.rule(errors, &rules.index(i), rule);
         }
         if let Some(aggregation) = get(object, "aggregationRule") {
             let selectors = list(aggregation, "clusterRoleSelectors");
@@ -43,10 +42,9 @@ impl Strategy for Role {
             }
             for (i, selector) in selectors.iter().enumerate() {
                 let path = Path::root("aggregationRule.clusterRoleSelectors");
-                labels::selector(&mut errors, &path.index(i), Some(selector));
+                labels::selector(errors, &path.index(i), Some(selector));
             }
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -70,20 +68,17 @@ impl Strategy for RoleBinding {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, scope(self.cluster), names::path_segment);
-        self.role_ref(&mut errors, object);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, scope(self.cluster), names::path_segment);
+        self.role_ref(errors, object);
         let subjects = Path::root("subjects");
         for (i, found) in list(object, "subjects").iter().enumerate() {
-            subject(&mut errors, &subjects.index(i), found, self.cluster);
+            subject(errors, &subjects.index(i), found, self.cluster);
         }
-        errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         if get(new, "roleRef") != get(old, "roleRef") {
             errors.invalid(
                 &Path::root("roleRef"),
@@ -91,7 +86,7 @@ impl Strategy for RoleBinding {
                 "cannot change roleRef",
             );
         }
-        errors.followed_by(self.validate(new))
+        errors.append(self.validate(new));
     }
 
     fn columns(&self) -> &'static [Column] {

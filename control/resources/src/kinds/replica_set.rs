@@ -7,7 +7,7 @@ use super::{
     pod,
 };
 use crate::{
-    Column, FieldError, Part, ScalePaths, Strategy, meta,
+    Column, Part, ScalePaths, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, counter,
@@ -43,25 +43,23 @@ impl Strategy for ReplicaSet {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
         let spec = &object["spec"];
-        counter(&mut errors, &path, spec, "replicas");
-        counter(&mut errors, &path, spec, "minReadySeconds");
-        workload(&mut errors, object, "ReplicaSet");
-        errors.into_vec()
+        counter(errors, &path, spec, "replicas");
+        counter(errors, &path, spec, "minReadySeconds");
+        workload(errors, object, "ReplicaSet");
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         let counts = [
             "replicas",
             "fullyLabeledReplicas",
             "readyReplicas",
             "availableReplicas",
         ];
-        workload_update(self, part, new, old, &counts)
+        workload_update(self, errors, part, new, old, &counts);
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

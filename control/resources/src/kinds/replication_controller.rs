@@ -8,7 +8,7 @@ use super::{
     replica_set::{self, ReplicaSet},
 };
 use crate::{
-    Column, FieldError, Part, ScalePaths, Strategy, print,
+    Column, Part, ScalePaths, Strategy, print,
     selector::LabelSelector,
     validate::{
         Errors, Path, counter,
@@ -47,31 +47,29 @@ impl Strategy for ReplicationController {
         ReplicaSet.prepare_update(part, new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        counter(&mut errors, &path, spec, "minReadySeconds");
+        counter(errors, &path, spec, "minReadySeconds");
         if is_empty(spec, "selector") {
             errors.required(&path.field("selector"), "");
         }
-        counter(&mut errors, &path, spec, "replicas");
+        counter(errors, &path, spec, "replicas");
         if has(spec, "template") {
             let is_selected = LabelSelector::from_map(&spec["selector"]).matches(&spec["template"]);
-            deployment::replicated_template(&mut errors, spec, is_selected, "ReplicationController");
+            deployment::replicated_template(errors, spec, is_selected, "ReplicationController");
         } else {
             errors.required(&path.field("template"), "");
         }
-        errors.into_vec()
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         if part == Part::Status {
-            return ReplicaSet.validate_update(part, new, old);
+            errors.append(ReplicaSet.validate_update(part, new, old));
+            return;
         }
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
-        [errors.into_vec(), self.validate(new)].concat()
+        metadata::update(errors, new, old);
+        errors.append(self.validate(new));
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

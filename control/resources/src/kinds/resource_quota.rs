@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::pod::resources;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
@@ -40,17 +40,14 @@ impl Strategy for ResourceQuota {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        spec(&mut errors, object);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        spec(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
-        metadata::object(&mut errors, new, Scope::Namespaced, names::dns1123_subdomain);
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        metadata::object(errors, new, Scope::Namespaced, names::dns1123_subdomain);
         if part == Part::Status {
             for field in ["status.hard", "status.used"] {
                 // The controller copies `spec.hard` to the status, and an earlier release may have stored invalid entries there. Of such an
@@ -61,21 +58,20 @@ impl Strategy for ResourceQuota {
                         amount(&mut stored, field, name, limit);
                     }
                     if stored.into_vec().is_empty() {
-                        amount(&mut errors, field, name, value);
+                        amount(errors, field, name, value);
                     } else {
-                        quantity::amount(&mut errors, &Path::root(field).key(name), value);
+                        quantity::amount(errors, &Path::root(field).key(name), value);
                     }
                 }
             }
         } else if !same(get(new, "spec"), get(old, "spec")) {
             // An unchanged spec stays valid: skiff 0.1.0 accepted more.
-            spec(&mut errors, new);
+            spec(errors, new);
             let scopes = |quota| BTreeSet::from_iter(list(quota, "spec.scopes").iter().map(Value::as_str));
             if scopes(new) != scopes(old) {
                 errors.immutable_field("spec.scopes", new, old);
             }
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

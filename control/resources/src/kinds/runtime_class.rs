@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::pod::validate::toleration;
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     quantity::canonicalize_list,
     validate::{
@@ -28,21 +28,18 @@ impl Strategy for RuntimeClass {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, Scope::Cluster, names::dns1123_subdomain);
         let handler = text(object, "handler");
         errors.invalid_each(&Path::root("handler"), handler, names::dns1123_label(handler));
-        overhead(&mut errors, object);
-        scheduling(&mut errors, object);
-        errors.into_vec()
+        overhead(errors, object);
+        scheduling(errors, object);
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         errors.immutable_field("handler", new, old);
-        errors.followed_by(self.validate(new))
+        errors.append(self.validate(new));
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -103,7 +100,7 @@ mod tests {
         fields
     }
 
-    fn fields(errors: Vec<FieldError>) -> Vec<String> {
+    fn fields(errors: Vec<crate::FieldError>) -> Vec<String> {
         errors.into_iter().map(|error| error.field).collect()
     }
 

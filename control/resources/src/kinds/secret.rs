@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::config_map::{Form, files, frozen};
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, MAX_DATA, Path,
@@ -36,23 +36,20 @@ impl Strategy for Secret {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let size = files(&mut errors, object, "data", Form::Base64);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        let size = files(errors, object, "data", Form::Base64);
         if size > MAX_DATA {
             errors.too_long(&Path::root("data"), MAX_DATA);
         }
-        of_type(&mut errors, object);
-        errors.into_vec()
+        of_type(errors, object);
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         errors.immutable_field("type", new, old);
-        frozen(&mut errors, new, old, &["data"]);
-        errors.followed_by(self.validate(new))
+        frozen(errors, new, old, &["data"]);
+        errors.append(self.validate(new));
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -82,20 +82,17 @@ impl Strategy for StatefulSet {
         meta::count_changes(new, old, &["spec"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate_mutable(&mut errors, object);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate_mutable(errors, object);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let service = text(spec, "serviceName");
         if !service.is_empty() {
             errors.invalid_each(&path.field("serviceName"), service, names::dns1123_label(service));
         }
-        let mut errors = errors.into_vec();
-        errors.extend(claim_template_errors(spec).take(MAX_ERRORS));
-        errors
+        errors.append(claim_template_errors(spec).take(MAX_ERRORS));
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         if part == Part::Status {
             let counts = [
                 "replicas",
@@ -104,10 +101,10 @@ impl Strategy for StatefulSet {
                 "updatedReplicas",
                 "availableReplicas",
             ];
-            return workload_update(self, part, new, old, &counts);
+            workload_update(self, errors, part, new, old, &counts);
+            return;
         }
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+        metadata::update(errors, new, old);
         let old_spec = get(old, "spec").unwrap_or(&Value::Null);
         let mut spec = get(new, "spec").cloned().unwrap_or_default();
         for field in MUTABLE {
@@ -120,8 +117,7 @@ impl Strategy for StatefulSet {
                  'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
             );
         }
-        validate_mutable(&mut errors, new);
-        errors.into_vec()
+        validate_mutable(errors, new);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

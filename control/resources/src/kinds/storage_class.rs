@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
@@ -37,9 +37,8 @@ impl Strategy for StorageClass {
         set_default(object, "volumeBindingMode", "Immediate");
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        meta::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        meta::object(errors, object, Scope::Cluster, names::dns1123_subdomain);
         let provisioner = text(object, "provisioner");
         if provisioner.is_empty() {
             errors.required(&Path::root("provisioner"), "");
@@ -47,7 +46,7 @@ impl Strategy for StorageClass {
             let problems = names::qualified_name(&provisioner.to_lowercase());
             errors.invalid_each(&Path::root("provisioner"), provisioner, problems);
         }
-        parameters(&mut errors, object);
+        parameters(errors, object);
         errors.empty_or_one_of(
             &Path::root("reclaimPolicy"),
             text(object, "reclaimPolicy"),
@@ -58,21 +57,21 @@ impl Strategy for StorageClass {
             get(object, "volumeBindingMode"),
             &["Immediate", "WaitForFirstConsumer"],
         );
-        topologies(&mut errors, object);
-        errors.into_vec()
+        topologies(errors, object);
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        meta::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        let mut own = Errors::new();
+        meta::update(&mut own, new, old);
         for field in ["parameters", "provisioner", "reclaimPolicy"] {
             if !same(get(new, field), get(old, field)) {
-                errors.forbidden(&Path::root(field), &format!("updates to {field} are forbidden."));
+                own.forbidden(&Path::root(field), &format!("updates to {field} are forbidden."));
             }
         }
         let mode = "volumeBindingMode";
-        errors.immutable_field(mode, new, old);
-        [self.validate(new), errors.into_vec()].concat()
+        own.immutable_field(mode, new, old);
+        errors.append(self.validate(new));
+        errors.append(own.into_vec());
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

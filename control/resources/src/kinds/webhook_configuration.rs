@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, expression, labels,
@@ -47,18 +47,16 @@ impl Strategy for WebhookConfiguration {
         meta::count_changes(new, old, &["webhooks"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, Scope::Cluster, names::dns1123_subdomain);
         let (root, mut seen) = (Path::root("webhooks"), HashSet::new());
         for (index, hook) in list(object, "webhooks").iter().enumerate() {
             let (path, name) = (root.index(index), text(hook, "name"));
-            validate_webhook(&mut errors, &path, hook);
+            validate_webhook(errors, &path, hook);
             if !name.is_empty() && !seen.insert(name) {
                 errors.duplicate(&path.field("name"), name);
             }
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -32,10 +32,9 @@ impl Errors {
         self.0
     }
 
-    /// Returns these errors and then all of `more`. Unlike [`Self::extend`], drops none of `more`.
-    pub(crate) fn followed_by(mut self, more: Vec<FieldError>) -> Vec<FieldError> {
+    /// Adds all of `more`. Unlike [`Self::extend`], ignores the limit.
+    pub(crate) fn append(&mut self, more: impl IntoIterator<Item = FieldError>) {
         self.0.extend(more);
-        self.0
     }
 
     /// Whether further errors would be dropped.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::match_resources;
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, fields, labels,
@@ -35,30 +35,23 @@ impl Strategy for Binding {
         meta::count_changes(new, old, &["spec"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, Scope::Cluster, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        fields::name(&mut errors, &path, spec, "policyName", names::dns1123_subdomain);
+        fields::name(errors, &path, spec, "policyName", names::dns1123_subdomain);
         if let Some(reference) = get(spec, "paramRef") {
-            validate_param_ref(&mut errors, &path.field("paramRef"), reference);
+            validate_param_ref(errors, &path.field("paramRef"), reference);
         }
         if let Some(resources) = get(spec, "matchResources") {
-            match_resources::validate(
-                &mut errors,
-                &path.field("matchResources"),
-                resources,
-                self.mutating,
-            );
+            match_resources::validate(errors, &path.field("matchResources"), resources, self.mutating);
         }
         if !self.mutating {
             validate_actions(
-                &mut errors,
+                errors,
                 &path.field("validationActions"),
                 list(spec, "validationActions"),
             );
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -11,7 +11,7 @@ use serde_json::Value;
 pub(crate) use binding::Binding;
 
 use crate::{
-    Column, FieldError, Part, Strategy,
+    Column, Part, Strategy,
     expression::Scope,
     meta,
     print::{self, AGE, NAME, column},
@@ -58,14 +58,8 @@ impl Strategy for Policy {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::extension_object(
-            &mut errors,
-            object,
-            metadata::Scope::Cluster,
-            names::dns1123_subdomain,
-        );
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        metadata::extension_object(errors, object, metadata::Scope::Cluster, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let scope = Scope::of_policy(spec);
         errors.enumerated(
@@ -74,28 +68,27 @@ impl Strategy for Policy {
             &["Fail", "Ignore"],
         );
         if let Some(kind) = get(spec, "paramKind") {
-            validate_param_kind(&mut errors, &path.field("paramKind"), kind);
+            validate_param_kind(errors, &path.field("paramKind"), kind);
         }
         let at = path.field("matchConstraints");
         match get(spec, "matchConstraints") {
             None => errors.required(&at, ""),
             Some(constraints) => {
-                match_resources::validate(&mut errors, &at, constraints, self.mutating);
+                match_resources::validate(errors, &at, constraints, self.mutating);
                 if list(constraints, "resourceRules").is_empty() {
                     errors.required(&at.field("resourceRules"), "");
                 }
             }
         }
-        expression::match_conditions(&mut errors, &path, spec, &scope);
-        rules::variables(&mut errors, &path, spec, &scope);
+        expression::match_conditions(errors, &path, spec, &scope);
+        rules::variables(errors, &path, spec, &scope);
         if self.mutating {
-            rules::mutations(&mut errors, &path, spec, &scope);
+            rules::mutations(errors, &path, spec, &scope);
         } else {
-            rules::validations(&mut errors, &path, spec, &scope);
-            rules::audit_annotations(&mut errors, &path, object, &scope);
-            validate_status(&mut errors, &object["status"]);
+            rules::validations(errors, &path, spec, &scope);
+            rules::audit_annotations(errors, &path, object, &scope);
+            validate_status(errors, &object["status"]);
         }
-        errors.into_vec()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -8,7 +8,7 @@ use serde_json::Value;
 pub use request::{Request, RequestError};
 
 use crate::{
-    Column, FieldError, Part, Strategy, age, meta,
+    Column, Part, Strategy, age, meta,
     print::{self, AGE, NAME, column},
     validate::Errors,
     value::{carry, int, list, list_mut, text},
@@ -65,16 +65,12 @@ impl Strategy for CertificateSigningRequest {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::create(&mut errors, object);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::update(&mut errors, part, new, old);
-        errors.into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        validate::update(errors, part, new, old);
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

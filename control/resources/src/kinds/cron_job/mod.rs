@@ -15,7 +15,7 @@ use super::{
     job,
 };
 use crate::{
-    Column, FieldError, Part, Strategy, age, meta,
+    Column, Part, Strategy, age, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path, counter,
@@ -55,21 +55,17 @@ impl Strategy for CronJob {
         meta::count_changes(new, old, &["spec"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate(&mut errors, object, &Value::Null);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate(errors, object, &Value::Null);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         if part == Part::Status {
-            metadata::attachments(&mut errors, &Path::root("metadata"), &new["metadata"]);
+            metadata::attachments(errors, &Path::root("metadata"), &new["metadata"]);
         } else {
-            validate(&mut errors, new, old);
+            validate(errors, new, old);
         }
-        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -7,7 +7,7 @@ mod validate;
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, PLAIN},
     validate::Errors,
     value::{flag, get_mut, list, make_object, set, set_default, set_default_text, text},
@@ -60,16 +60,12 @@ impl Strategy for CustomResourceDefinition {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::create(&mut errors, object);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::update(&mut errors, part, new, old);
-        errors.into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        validate::update(errors, part, new, old);
     }
 
     fn begin_deletion(&self, object: &mut Value) {

@@ -17,7 +17,7 @@ use super::{
     pod,
 };
 use crate::{
-    Column, FieldError, Part, Strategy, age, meta,
+    Column, Part, Strategy, age, meta,
     print::{self, AGE, NAME, column},
     validate::{Errors, meta as metadata, names},
     value::{
@@ -95,23 +95,19 @@ impl Strategy for Job {
         meta::count_changes(new, old, &["spec"]);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate::job(&mut errors, object);
-        errors.into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::job(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
         if part == Part::Status {
-            metadata::status_update(&mut errors, new, old);
-            status::update(&mut errors, new, old);
+            metadata::status_update(errors, new, old);
+            status::update(errors, new, old);
         } else {
-            metadata::update(&mut errors, new, old);
-            validate::job(&mut errors, new);
-            update::spec(&mut errors, new, old);
+            metadata::update(errors, new, old);
+            validate::job(errors, new);
+            update::spec(errors, new, old);
         }
-        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

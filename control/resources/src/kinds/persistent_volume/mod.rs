@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::pod::{self, resources};
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
-    validate::Path,
+    validate::{Errors, Path},
     value::{entries, get, get_mut, has, set, set_default, set_default_text, text},
     warn,
 };
@@ -50,12 +50,13 @@ impl Strategy for PersistentVolume {
         meta::keep_generation(new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::create(object)
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::update(new, old)
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        validate::update(errors, new, old);
+        errors.append(self.validate(new));
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

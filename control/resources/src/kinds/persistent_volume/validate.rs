@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 use crate::{
-    FieldError,
     kinds::pod,
     local_volume::{NODE_LABEL, PROVISIONER, placement},
     quantity::{FORMAT_ERROR, Quantity},
@@ -43,22 +42,19 @@ pub(super) const SOURCES: &[&str] = &[
 ];
 
 /// Validates a new volume.
-pub(super) fn create(object: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::new();
-    meta::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+pub(super) fn create(errors: &mut Errors, object: &Value) {
+    meta::object(errors, object, Scope::Cluster, names::dns1123_subdomain);
     volume_spec(
-        &mut errors,
+        errors,
         &Path::root("spec"),
         &object["spec"],
         text(object, "metadata.name"),
     );
-    errors.into_vec()
 }
 
 /// Validates a change of a volume.
-pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::new();
-    meta::update(&mut errors, new, old);
+pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
+    meta::update(errors, new, old);
     let before = &old["spec"];
     let mut spec = without_permitted_changes(new["spec"].clone(), before);
     if changes_owner(new, old) {
@@ -86,7 +82,6 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
             errors.immutable(&Path::root(field), get(spec, field), get(before, field));
         }
     }
-    errors.followed_by(create(new))
 }
 
 /// Whether a volume of the built-in provisioner goes to another node, in a later epoch.

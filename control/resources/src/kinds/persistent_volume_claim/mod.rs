@@ -11,10 +11,10 @@ use super::{
     pod::resources,
 };
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
     quantity::Quantity,
-    validate::Path,
+    validate::{Errors, Path},
     value::{get, get_mut, has, remove, set, set_default, set_default_text, text},
     warn,
 };
@@ -67,12 +67,13 @@ impl Strategy for PersistentVolumeClaim {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::create(object)
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::update(new, old)
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        validate::update(errors, new, old);
+        errors.append(self.validate(new));
     }
 
     fn warnings_before_create(&self, object: &Value) -> Vec<String> {

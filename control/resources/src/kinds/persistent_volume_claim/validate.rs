@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use super::requested;
 use crate::{
-    FieldError,
     kinds::persistent_volume::{
         CLASS_ANNOTATION, class_annotation,
         validate::{access_modes, class_and_mode, optional_name, size},
@@ -19,19 +18,17 @@ use crate::{
 };
 
 /// Validates a new claim.
-pub(super) fn create(object: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::new();
-    meta::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
-    spec(&mut errors, &Path::root("spec"), &object["spec"]);
+pub(super) fn create(errors: &mut Errors, object: &Value) {
+    meta::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    spec(errors, &Path::root("spec"), &object["spec"]);
     for field in ["status.capacity", "status.allocatedResources"] {
         quantity::amounts(
-            &mut errors,
+            errors,
             &Path::root(field),
             get(object, field).unwrap_or(&Value::Null),
         );
     }
-    allocation(&mut errors, object);
-    errors.into_vec()
+    allocation(errors, object);
 }
 
 /// Validates the claim template of a generic ephemeral volume.
@@ -88,15 +85,14 @@ fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 }
 
 /// Validates a change of a claim.
-pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::new();
-    meta::update(&mut errors, new, old);
+pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
+    meta::update(errors, new, old);
     // `rest` is the new claim with every permitted change undone.
     let mut rest = new.clone();
     if text(old, "spec.volumeName").is_empty() {
         carry("spec.volumeName", old, &mut rest);
     }
-    if class_change(&mut errors, new, old) {
+    if class_change(errors, new, old) {
         carry("spec.storageClassName", old, &mut rest);
     }
     if text(old, "status.phase") == "Bound" {
@@ -135,7 +131,6 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         get(new, "spec.volumeMode"),
         get(old, "spec.volumeMode"),
     );
-    errors.followed_by(create(new))
 }
 
 /// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with the class annotation. Reports a

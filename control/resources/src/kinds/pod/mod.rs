@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 pub use qos::qos_class;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
-    validate::Path,
+    Column, Part, Strategy, meta,
+    validate::{Errors, Path},
     value::{carry, flag, get, get_mut, int, list, make_object, set, text},
     warn::each,
 };
@@ -90,12 +90,12 @@ impl Strategy for Pod {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::create(object).into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::update::update(part, new, old).into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        validate::update::update(errors, part, new, old);
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

@@ -11,8 +11,9 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
+    Column, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
+    validate::Errors,
     value::{
         carry, get, get_mut, has, int, list, list_mut, remove, set, set_default, set_default_int,
         set_default_text, text,
@@ -51,12 +52,12 @@ impl Strategy for Service {
         meta::keep_generation(new, old);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::service(object).into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::service(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::update(part, new, old).into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        validate::update(errors, part, new, old);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

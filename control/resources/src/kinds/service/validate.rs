@@ -21,9 +21,8 @@ use crate::{
 const SPEC: Path<'static> = Path::root("spec");
 
 /// A whole service, after defaults.
-pub(super) fn service(object: &Value) -> Errors {
-    let mut errors = Errors::new();
-    meta::object(&mut errors, object, Scope::Namespaced, names::dns1123_label);
+pub(super) fn service(errors: &mut Errors, object: &Value) {
+    meta::object(errors, object, Scope::Namespaced, names::dns1123_label);
     let spec = &object["spec"];
     let kind = text(spec, "type");
     errors.one_of(
@@ -31,25 +30,23 @@ pub(super) fn service(object: &Value) -> Errors {
         kind,
         &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
     );
-    labels::labels(&mut errors, &SPEC.field("selector"), get(spec, "selector"));
-    affinity(&mut errors, spec);
-    addresses(&mut errors, spec, kind);
-    ports(&mut errors, spec, kind);
-    external_access(&mut errors, object, spec, kind);
-    annotations(&mut errors, object);
-    errors
+    labels::labels(errors, &SPEC.field("selector"), get(spec, "selector"));
+    affinity(errors, spec);
+    addresses(errors, spec, kind);
+    ports(errors, spec, kind);
+    external_access(errors, object, spec, kind);
+    annotations(errors, object);
 }
 
 /// A change of a service.
-pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
     if part == Part::Status {
-        meta::status_update(&mut errors, new, old);
-        load_balancer_status(&mut errors, new);
-        return errors;
+        meta::status_update(errors, new, old);
+        load_balancer_status(errors, new);
+        return;
     }
-    errors = service(new);
-    meta::update(&mut errors, new, old);
+    service(errors, new);
+    meta::update(errors, new, old);
     if needs_cluster_ip(old) && needs_cluster_ip(new) {
         let (before, after) = (list(old, "spec.clusterIPs"), list(new, "spec.clusterIPs"));
         if let Some(first) = before.first() {
@@ -96,7 +93,6 @@ pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
             "may not change once set",
         );
     }
-    errors
 }
 
 fn affinity(errors: &mut Errors, spec: &Value) {

@@ -32,22 +32,20 @@ use crate::{
 const NULL: &Value = &Value::Null;
 
 /// A new pod.
-pub(super) fn create(pod: &Value) -> Errors {
-    let mut errors = whole(pod);
-    annotations::match_fields(&mut errors, &Path::root("spec"), pod);
+pub(super) fn create(errors: &mut Errors, pod: &Value) {
+    whole(errors, pod);
+    annotations::match_fields(errors, &Path::root("spec"), pod);
     if !list(pod, "spec.ephemeralContainers").is_empty() {
         errors.forbidden(&Path::root("spec.ephemeralContainers"), "cannot be set on create");
     }
-    errors
 }
 
 /// Validates the rules that hold for every pod, also after an update.
-fn whole(pod: &Value) -> Errors {
-    let mut errors = Errors::new();
-    meta::object(&mut errors, pod, Scope::Namespaced, names::dns1123_subdomain);
-    spec(&mut errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
-    volumes::ephemeral_claim_names(&mut errors, pod);
-    annotations::validate(&mut errors, &Path::root("metadata.annotations"), pod);
+fn whole(errors: &mut Errors, pod: &Value) {
+    meta::object(errors, pod, Scope::Namespaced, names::dns1123_subdomain);
+    spec(errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
+    volumes::ephemeral_claim_names(errors, pod);
+    annotations::validate(errors, &Path::root("metadata.annotations"), pod);
     // Images are checked only in pods, because a template may hold a placeholder that a tool replaces.
     each_container(&Path::root("spec"), &pod["spec"], |path, container| {
         let image = text(container, "image");
@@ -65,7 +63,6 @@ fn whole(pod: &Value) -> Errors {
             "cannot be set until all schedulingGates have been cleared",
         );
     }
-    errors
 }
 
 /// A pod template.

@@ -13,29 +13,26 @@ use crate::{
 };
 
 /// Validates a change of a pod through `part`.
-pub(in crate::kinds::pod) fn update(part: Part, new: &Value, old: &Value) -> Errors {
+pub(in crate::kinds::pod) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
     if part == Part::Status {
-        let mut errors = Errors::new();
-        meta::status_update(&mut errors, new, old);
-        super::status::validate(&mut errors, new, old);
-        annotations::validate_update(&mut errors, new, old);
-        terminated(&mut errors, new, old);
-        return errors;
+        meta::status_update(errors, new, old);
+        super::status::validate(errors, new, old);
+        annotations::validate_update(errors, new, old);
+        terminated(errors, new, old);
+        return;
     }
     if let Some(detail) = unsupported_operation(part, old) {
-        let mut errors = Errors::new();
         errors.forbidden_operation(detail);
-        return errors;
+        return;
     }
-    let mut errors = whole(new);
-    meta::update(&mut errors, new, old);
+    whole(errors, new);
+    meta::update(errors, new, old);
     match part {
-        Part::Other("ephemeralcontainers") => ephemeral(&mut errors, new, old),
-        Part::Other("resize") => resize(&mut errors, new, old),
+        Part::Other("ephemeralcontainers") => ephemeral(errors, new, old),
+        Part::Other("resize") => resize(errors, new, old),
         Part::Other(_) => {}
-        _ => main(&mut errors, new, old),
+        _ => main(errors, new, old),
     }
-    errors
 }
 
 const SPEC: Path<'static> = Path::root("spec");
