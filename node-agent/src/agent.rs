@@ -16,7 +16,7 @@ use skiff_tasks::Tasks;
 use skiff_traffic::{DataPath, Traffic};
 use skiff_volume::Volumes;
 use tokio::{
-    io::{Interest, unix::AsyncFd},
+    io::unix::AsyncFd,
     signal::unix::{SignalKind, signal},
 };
 use tracing::info;
@@ -192,13 +192,8 @@ pub(crate) async fn run(
 }
 
 /// Returns a descriptor that becomes readable when the spawner exits.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-)]
 fn watch_exit(spawner: &Spawner) -> anyhow::Result<AsyncFd<OwnedFd>> {
-    AsyncFd::with_interest(spawner.pidfd().try_clone_to_owned()?, Interest::READABLE)
-        .context("watch the spawner")
+    skiff_tasks::watch_readable(spawner.pidfd().try_clone_to_owned()?).context("watch the spawner")
 }
 
 /// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in use. The holder serves

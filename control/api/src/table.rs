@@ -67,7 +67,7 @@ struct Raw<'a> {
     metadata: &'a RawValue,
 }
 
-fn meta_version(beta: bool) -> &'static str {
+pub(crate) fn meta_version(beta: bool) -> &'static str {
     if beta {
         "meta.k8s.io/v1beta1"
     } else {

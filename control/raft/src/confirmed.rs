@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::files::open_private;
+use skiff_support::open_private;
 
 /// A number and its checksum.
 const LENGTH: usize = 12;

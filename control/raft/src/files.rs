@@ -7,7 +7,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -19,23 +19,13 @@ use std::{
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::{fs::FallocateFlags, io::Errno};
+use skiff_support::open_private;
 
 use crate::{
     direct::Appender,
     freeing::{DeferredFreeFile, SpaceReclaimer},
     reserve::Reserve,
 };
-
-/// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
-pub(crate) fn open_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path)
-}
 
 /// Bytes that can still be written to the disk that `path` is on.
 ///

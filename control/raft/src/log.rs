@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, HardState};
 use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use skiff_support::open_private;
 
 use crate::{
     confirmed::Confirmed,
     disk::{LogDisk, LogError, Record},
-    files::{FileHealth, LogFiles, Truncations, open_private},
+    files::{FileHealth, LogFiles, Truncations},
     freeing::SpaceReclaimer,
     machine::Position,
 };

@@ -14,10 +14,10 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
-use skiff_support::error_chain::is_disk_full;
+use skiff_support::{error_chain::is_disk_full, open_private};
 use tokio::sync::watch;
 
-use crate::{files::open_private, roster::Members};
+use crate::roster::Members;
 
 /// Released beyond the length of a write, for partial blocks and metadata. Small, since other writers take what is left over.
 const SLACK_BYTES: u64 = 16 << 10;

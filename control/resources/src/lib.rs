@@ -31,7 +31,7 @@ pub mod validate;
 pub mod value;
 mod warn;
 
-pub use kinds::pod::qos_class;
+pub use kinds::pod::{CONTAINER_PATHS, qos_class};
 pub use resource::{Resource, Rules, Subresource};
 pub use skiff_formats::quantity;
 pub use table::{find, find_kind, table};

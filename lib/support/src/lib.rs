@@ -11,4 +11,16 @@ pub mod duration;
 pub mod error_chain;
 pub mod versioned;
 
+use std::{fs::File, io, os::unix::fs::OpenOptionsExt as _, path::Path};
+
 pub use self::{atomic_file::AtomicFile, backoff::Backoff, error_chain::chain};
+
+/// Opens a file for reading and writing, and keeps its content. A missing file is created with access for its owner only.
+///
+/// # Errors
+/// As open(2).
+pub fn open_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    options.mode(0o600).open(path)
+}

@@ -6,14 +6,27 @@
 pub mod offload;
 pub mod shares;
 
-use std::{future::poll_fn, io, sync::Arc, thread};
+use std::{future::poll_fn, io, os::fd::OwnedFd, sync::Arc, thread};
 
 use parking_lot::Mutex;
 use tokio::{
+    io::{Interest, unix::AsyncFd},
     sync::{Notify, oneshot},
     task::{AbortHandle, JoinError, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
+
+/// Registers a descriptor with the runtime, so that a task can wait until it is readable.
+///
+/// # Errors
+/// As epoll_ctl(2).
+#[expect(
+    deprecated,
+    reason = "its successor is unsafe for types that may close early; OwnedFd does not"
+)]
+pub fn watch_readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::with_interest(fd, Interest::READABLE)
+}
 
 /// The reason why a process must not go on with its tasks.
 #[derive(Debug, thiserror::Error)]

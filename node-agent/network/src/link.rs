@@ -66,14 +66,8 @@ pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: Borro
     let message = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(name)
         .append_extra_attribute(LinkAttribute::Group(group))
-        .up()
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(other)))
-        .build();
-    Request::route(
-        format!("create veth pair {name}"),
-        NLM_F_CREATE | NLM_F_EXCL,
-        &RouteNetlinkMessage::NewLink(message),
-    )
+        .up();
+    create_veth(name, message, other)
 }
 
 /// A veth pair with both ends here, the first without address resolution: whatever is routed to it comes out at the other.
@@ -81,9 +75,12 @@ pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
     let other = LinkUnspec::new_with_name(peer).build();
     let message = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(name)
-        .arp(false)
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(other)))
-        .build();
+        .arp(false);
+    create_veth(name, message, other)
+}
+
+fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, other: LinkMessage) -> Request {
+    let message = own.set_info_data(InfoData::Veth(InfoVeth::Peer(other))).build();
     Request::route(
         format!("create veth pair {name}"),
         NLM_F_CREATE | NLM_F_EXCL,

@@ -12,7 +12,7 @@ use std::{
 use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use parking_lot::Mutex;
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::unix::AsyncFd;
 
 use crate::netlink::{Attributes, Netlink, Refused, Reply, Request, attribute, number};
 
@@ -48,11 +48,7 @@ impl LogSocket {
         self.0.set_non_blocking(true)?;
         let again = self.0.as_fd().try_clone_to_owned()?;
         // Deprecated because a type may lie about its descriptor; an OwnedFd does not.
-        #[expect(
-            deprecated,
-            reason = "its replacement is unsafe for the sake of other types than OwnedFd"
-        )]
-        let readable = AsyncFd::with_interest(again, Interest::READABLE)?;
+        let readable = skiff_tasks::watch_readable(again)?;
         Ok(Log {
             socket: self.0,
             readable,

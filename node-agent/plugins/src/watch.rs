@@ -3,7 +3,6 @@
 use std::{os::fd::OwnedFd, path::Path, time::Duration};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
-use tokio::io::{Interest, unix::AsyncFd};
 
 /// The interval of rescans when the user's inotify instances or watches are used up, or a directory is missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,11 +35,7 @@ impl DirWatch {
 
     /// Waits until something may have changed.
     pub async fn changed(self) {
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-        )]
-        let fd = self.0.map(|fd| AsyncFd::with_interest(fd, Interest::READABLE));
+        let fd = self.0.map(skiff_tasks::watch_readable);
         match fd {
             Some(Ok(fd)) if fd.readable().await.is_ok() => {
                 // The watch is dropped on a blocking thread, because closing an inotify instance takes the kernel several milliseconds.

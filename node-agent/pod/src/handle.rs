@@ -5,10 +5,7 @@ use std::{collections::HashMap, io, os::fd::OwnedFd, sync::Arc};
 use parking_lot::Mutex;
 use skiff_runtime::supervisor::{self, ContainerState, Event, Exec, Exit, Streams};
 use skiff_tasks::offload::Lane;
-use tokio::{
-    io::unix::AsyncFd,
-    sync::{OwnedMutexGuard, oneshot},
-};
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::{Instrument as _, warn};
 
 /// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is forgotten.
@@ -46,11 +43,7 @@ impl Handle {
         pod: supervisor::Pod,
         listener: impl Fn(Notice) -> bool + Send + 'static,
     ) -> io::Result<Arc<Self>> {
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-        )]
-        let events = AsyncFd::with_interest(pod.events()?, tokio::io::Interest::READABLE)?;
+        let events = skiff_tasks::watch_readable(pod.events()?)?;
         let handle = Arc::new(Self {
             pod,
             calls: Lane::default(),

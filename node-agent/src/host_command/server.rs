@@ -20,7 +20,7 @@ use skiff_support::chain;
 use skiff_tasks::{Tasks, offload::blocking};
 use skiff_traffic::Traffic;
 use tokio::{
-    io::{AsyncWriteExt as _, Interest, copy_bidirectional, unix::AsyncFd},
+    io::{AsyncWriteExt as _, copy_bidirectional, unix::AsyncFd},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Semaphore,
     task::JoinSet,
@@ -148,11 +148,7 @@ fn peer_process(stream: &UnixStream) -> Result<AsyncFd<OwnedFd>> {
         pid.context("the agent runs in another PID namespace")?,
         PidfdFlags::empty(),
     )?;
-    #[expect(
-        deprecated,
-        reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-    )]
-    Ok(AsyncFd::with_interest(pidfd, Interest::READABLE)?)
+    Ok(skiff_tasks::watch_readable(pidfd)?)
 }
 
 /// Passes connections on to `address` of the host. They end with this task.

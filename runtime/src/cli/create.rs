@@ -44,6 +44,9 @@ struct CreatedContainer {
     console: Option<OwnedFd>,
 }
 
+pub(super) const UNUSED_CONSOLE_SOCKET: &str =
+    "cannot use console socket if runc will not detach or allocate tty";
+
 pub(super) fn create(store: &Store, args: &Create, all: &Args) -> io::Result<i32> {
     let made = make(store, args, all, StartMode::Create)?;
     drop(made.console);
@@ -52,9 +55,7 @@ pub(super) fn create(store: &Store, args: &Create, all: &Args) -> io::Result<i32
 
 pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
     if !args.detach && args.create.console_socket.is_some() {
-        return Err(invalid(
-            "cannot use console socket if runc will not detach or allocate tty",
-        ));
+        return Err(invalid(UNUSED_CONSOLE_SOCKET));
     }
     let start_mode = if args.detach {
         StartMode::RunDetached
@@ -225,9 +226,7 @@ fn check_terminal(spec: &Spec, args: &Create, detached: bool) -> io::Result<()> 
         ));
     }
     if !terminal && args.console_socket.is_some() {
-        return Err(invalid(
-            "cannot use console socket if runc will not detach or allocate tty",
-        ));
+        return Err(invalid(UNUSED_CONSOLE_SOCKET));
     }
     if terminal && !detached {
         console::check_own()?;

@@ -58,9 +58,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     }
     let seccomp = entry.seccomp_filter(&spec)?;
     if !terminal && args.console_socket.is_some() {
-        return Err(invalid(
-            "cannot use console socket if runc will not detach or allocate tty",
-        ));
+        return Err(invalid(super::create::UNUSED_CONSOLE_SOCKET));
     }
     let state = || {
         let pid = Some(saved.pid);

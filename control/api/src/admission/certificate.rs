@@ -9,7 +9,7 @@ use skiff_resources::{
     value::{get, list, list_mut, remove, same, set, set_default, text},
 };
 
-use super::attributes::{Attributes, Operation, name_or_prefix};
+use super::attributes::{Attributes, Operation};
 use crate::{status::Status, storage::meta};
 
 const GROUP: &str = "certificates.k8s.io";
@@ -55,13 +55,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
     if !is_request(attributes.resource) {
         return Ok(());
     }
-    let refuse = |why: String| {
-        Err(Status::forbidden(
-            attributes.resource,
-            name_or_prefix(object),
-            &why,
-        ))
-    };
+    let refuse = |why: String| Err(attributes.forbidden(object, &why));
     let signer = text(object, "spec.signerName");
     let is_status_changed = |old| !same(get(object, "status"), get(old, "status"));
     let verb = match attributes.operation {

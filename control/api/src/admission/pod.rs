@@ -18,11 +18,7 @@ pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<
     if !attributes.resource.is("", "pods") {
         return Ok(());
     }
-    let containers = [
-        "spec.initContainers",
-        "spec.containers",
-        "spec.ephemeralContainers",
-    ];
+    let containers = skiff_resources::CONTAINER_PATHS;
     for (what, fields) in [("containers", &containers[..]), ("volumes", &["spec.volumes"])] {
         let count = |pod: &Value| -> usize {
             fields

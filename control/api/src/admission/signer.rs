@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skiff_resources::value::{get, same, text};
 
-use super::attributes::{Attributes, name_or_prefix};
+use super::attributes::Attributes;
 use crate::status::Status;
 
 const GROUP: &str = "certificates.k8s.io";
@@ -30,11 +30,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
         return Ok(());
     }
     let why = format!("user not permitted to {verb} for signerName {signer:?}");
-    Err(Status::forbidden(
-        attributes.resource,
-        name_or_prefix(object),
-        &why,
-    ))
+    Err(attributes.forbidden(object, &why))
 }
 
 /// Whether the user has a verb on a signer, or on all signers of its domain.

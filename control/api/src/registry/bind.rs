@@ -204,10 +204,7 @@ fn bound(target: &Target<'_>, mut pod: Value, binding: &Binding) -> Result<Value
             target.name
         )));
     }
-    if pod["spec"]["schedulingGates"]
-        .as_array()
-        .is_some_and(|g| !g.is_empty())
-    {
+    if !skiff_formats::json::list(&pod, "spec.schedulingGates").is_empty() {
         return Err(refused(format!(
             "pod {} has non-empty .spec.schedulingGates",
             target.name

@@ -108,10 +108,8 @@ pub(crate) fn deleting(object: &Value) -> bool {
 
 /// `metadata.finalizers`.
 pub(crate) fn finalizers(object: &Value) -> Vec<&str> {
-    object["metadata"]["finalizers"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    skiff_formats::json::list(object, "metadata.finalizers")
+        .iter()
         .filter_map(Value::as_str)
         .collect()
 }

@@ -185,12 +185,7 @@ fn node_metrics(node: &Value, summary: &Summary) -> Option<Value> {
 /// `None` unless a container of the pod has been measured.
 fn pod_metrics(pod: &Value, summary: &Summary) -> Option<Value> {
     let reported = summary.pods.get(meta::uid(pod))?;
-    let declared = [
-        "spec.initContainers",
-        "spec.containers",
-        "spec.ephemeralContainers",
-    ];
-    let measured = declared
+    let measured = skiff_resources::CONTAINER_PATHS
         .iter()
         .flat_map(|path| list(pod, path))
         .filter_map(|container| {

@@ -12,7 +12,7 @@ use crate::{
     },
     response::{Answer, Body},
     status::Status,
-    table::Include,
+    table::{Include, meta_version},
 };
 
 pub(super) struct View {
@@ -33,23 +33,19 @@ impl View {
     }
 
     pub(super) fn respond(&self, call: &Call, found: Value) -> Response<Body> {
-        let version = |beta| {
-            if beta {
-                "meta.k8s.io/v1beta1"
-            } else {
-                "meta.k8s.io/v1"
-            }
-        };
         let items = found["items"].as_array().map(Vec::as_slice);
         let shown = match (self.accepted.shape, items) {
             (Shape::Object, _) => found,
-            (Shape::Metadata { beta }, None) => partial(&found, version(beta)),
+            (Shape::Metadata { beta }, None) => partial(&found, meta_version(beta)),
             (Shape::Metadata { beta }, Some(items)) => {
-                let items: Vec<Value> = items.iter().map(|item| partial(item, version(beta))).collect();
-                json!({"kind": "PartialObjectMetadataList", "apiVersion": version(beta), "metadata": {}, "items": items})
+                let items: Vec<Value> = items
+                    .iter()
+                    .map(|item| partial(item, meta_version(beta)))
+                    .collect();
+                json!({"kind": "PartialObjectMetadataList", "apiVersion": meta_version(beta), "metadata": {}, "items": items})
             }
             (Shape::Table { beta }, _) => {
-                self.table(items.unwrap_or(std::slice::from_ref(&found)), version(beta))
+                self.table(items.unwrap_or(std::slice::from_ref(&found)), meta_version(beta))
             }
         };
         Answer::new(200, shown.to_string(), self.accepted).into_response(call.request.headers(), &call.query)

@@ -26,14 +26,8 @@ impl KeySet {
             };
             Some((text("kid").map(str::to_owned), key.ok()?))
         };
-        Self(
-            jwks["keys"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(read)
-                .collect(),
-        )
+        let keys = skiff_formats::json::list(jwks, "keys");
+        Self(keys.iter().filter_map(read).collect())
     }
 
     /// Whether no token can be verified.

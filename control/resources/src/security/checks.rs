@@ -59,12 +59,9 @@ fn violation(reason: &'static str, detail: String) -> Violation {
 }
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    let lists = [
-        "spec.initContainers",
-        "spec.containers",
-        "spec.ephemeralContainers",
-    ];
-    lists.into_iter().flat_map(|field| list(pod, field))
+    crate::CONTAINER_PATHS
+        .into_iter()
+        .flat_map(|field| list(pod, field))
 }
 
 /// The security contexts of the pod and of its containers.

@@ -6,7 +6,6 @@ use std::{
     fs::File,
     io::{Read as _, Seek as _, Write as _},
     net::{Ipv4Addr, TcpListener as StdTcpListener},
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -44,14 +43,7 @@ fn parse_port(file: &str) -> Option<u16> {
 /// # Errors
 /// The requested port is in use.
 pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(StdTcpListener, File)> {
-    let mut held = File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(file)
-        .with_context(|| format!("open {file:?}"))?;
+    let mut held = skiff_support::open_private(file).with_context(|| format!("open {file:?}"))?;
     // A reader holds the lock only briefly.
     held.lock().with_context(|| format!("lock {file:?}"))?;
     let mut text = String::new();

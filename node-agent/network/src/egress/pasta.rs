@@ -14,7 +14,7 @@ use std::{
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use skiff_netns_proxy::netns::Namespace;
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::unix::AsyncFd;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
@@ -229,11 +229,7 @@ impl PastaProcess {
         let watched = pid
             .ok_or_else(|| io::ErrorKind::NotFound.into())
             .and_then(|pid| Ok(pidfd_open(pid, PidfdFlags::empty())?));
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe for types that may close early; OwnedFd does not"
-        )]
-        let watched = watched.and_then(|pidfd| AsyncFd::with_interest(pidfd, Interest::READABLE));
+        let watched = watched.and_then(skiff_tasks::watch_readable);
         match watched {
             Ok(pidfd) => Ok(Self { child, pidfd }),
             Err(error) => {

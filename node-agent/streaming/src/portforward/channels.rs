@@ -117,11 +117,7 @@ async fn forward(
     }
     let connected = match pod.dial(port).await {
         Ok(connected) => connected,
-        Err(failed) => {
-            let text = format!(
-                "error forwarding port {port} to pod {}/{}: {failed}",
-                pod.ns, pod.name
-            );
+        Err(text) => {
             let _ = sender
                 .send(websocket::wrap(protocol, channel + 1, text.as_bytes()))
                 .await;

@@ -40,8 +40,11 @@ struct Pod {
 }
 
 impl Pod {
-    async fn dial(&self, port: u16) -> Result<Box<dyn Duplex>, NodeError> {
-        self.node.dial(&self.ns, &self.name, self.to, port).await
+    /// Connects to a port of the pod. An error is the text for the client's error channel.
+    async fn dial(&self, port: u16) -> Result<Box<dyn Duplex>, String> {
+        let Self { ns, name, .. } = self;
+        let dialled = self.node.dial(ns, name, self.to, port).await;
+        dialled.map_err(|failed| format!("error forwarding port {port} to pod {ns}/{name}: {failed}"))
     }
 }
 
@@ -135,11 +138,7 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
     let (writer, errors) = (data.writer(), error.writer());
     let connected = match pod.dial(port).await {
         Ok(connected) => connected,
-        Err(failed) => {
-            let text = format!(
-                "error forwarding port {port} to pod {}/{}: {failed}",
-                pod.ns, pod.name
-            );
+        Err(text) => {
             let _ = errors.send_last(text.as_bytes()).await;
             let _ = writer.send_last(&[]).await;
             return;

@@ -100,10 +100,8 @@ fn addresses_of(service: &Value) -> Vec<String> {
 }
 
 fn ports_of(service: &Value) -> BTreeSet<u16> {
-    service["spec"]["ports"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    skiff_formats::json::list(service, "spec.ports")
+        .iter()
         .filter_map(|p| u16::try_from(p["nodePort"].as_u64()?).ok())
         .filter(|p| *p != 0)
         .chain(health_port_of(service))

@@ -105,10 +105,8 @@ impl Controller {
             return Ok(());
         }
         let mut new = (*live).clone();
-        let left = live["spec"]["finalizers"]
-            .as_array()
-            .into_iter()
-            .flatten()
+        let left = skiff_formats::json::list(&live, "spec.finalizers")
+            .iter()
             .filter(|f| *f != FINALIZER);
         new["spec"]["finalizers"] = json!(left.collect::<Vec<_>>());
         match self.client.api.update(r, "finalize", &new).await {

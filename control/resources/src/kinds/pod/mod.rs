@@ -25,6 +25,12 @@ use crate::{
 };
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+/// The paths of all container lists in a pod.
+pub const CONTAINER_PATHS: [&str; 3] = [
+    "spec.initContainers",
+    "spec.containers",
+    "spec.ephemeralContainers",
+];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
