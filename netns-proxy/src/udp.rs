@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     io::{self, IoSlice, IoSliceMut},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsRawFd,
     sync::Arc,
     time::{Duration, Instant as Clock},
@@ -31,7 +31,7 @@ use crate::{
     accept::is_local_failure,
     balance::Requester,
     metrics::add,
-    netns::{Namespace, unspecified},
+    netns::{Locality, Namespace, unspecified},
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, SlotLimiter},
@@ -68,13 +68,13 @@ pub(crate) struct ServiceSocket {
     pub inside: bool,
 }
 
-/// Listens on `address` in `namespace`; `foreign`: it need not have that address yet.
+/// Listens on `address` in `namespace`.
 pub(crate) async fn listen(
     namespace: &Namespace,
     address: SocketAddr,
-    foreign: bool,
+    locality: Locality,
 ) -> io::Result<ServiceSocket> {
-    let socket = sockets::udp_socket(namespace, address, foreign).await?;
+    let socket = sockets::udp_socket(namespace, address, locality).await?;
     let socket = in_runtime(|| UdpSocket::from_std(socket))?;
     let wildcard = address.ip().is_unspecified();
     match address {
@@ -111,7 +111,7 @@ impl ServiceSocket {
                 Some(&mut control),
                 MsgFlags::MSG_DONTWAIT,
             )?;
-            let client = received.address.as_ref().and_then(plain);
+            let client = received.address.as_ref().and_then(skiff_socket::ip_address);
             let client = client.ok_or(io::ErrorKind::InvalidData)?;
             let asked = received.cmsgs()?.find_map(|message| match message {
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
@@ -163,13 +163,6 @@ impl ServiceSocket {
                 .map(drop),
         }
     }
-}
-
-fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = address
-        .as_sockaddr_in()
-        .map(|from| SocketAddrV4::from(*from).into());
-    v4.or_else(|| Some(SocketAddrV6::from(*address.as_sockaddr_in6()?).into()))
 }
 
 /// Waits until a connected socket has a datagram.

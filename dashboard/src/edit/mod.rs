@@ -9,9 +9,12 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub use self::merge::Conflict;
-use crate::{api::Failure, object::Object as _, route::url};
+use crate::{
+    api::{Failure, url},
+    object::Object as _,
+};
 
-/// The server sets these, so the editor leaves them out.
+/// The fields that the server sets. The editor leaves them out.
 const SERVER_FIELDS: [&str; 6] = [
     "status",
     "metadata.creationTimestamp",
@@ -31,20 +34,21 @@ pub struct Change {
     pub conflicts: Vec<Conflict>,
     pub failure: Option<Failure>,
     pub is_saved: bool,
-    /// The browser returns it with its next request. It names the conflicts that the user saw, or a document that was created.
+    /// A digest of the conflicts that the user saw, or of a document that was created. The browser returns it with its next request.
     pub receipt: Option<String>,
 }
 
 /// Writes YAML that reads back as the same value, also after a browser has normalised its line ends.
 pub fn to_yaml(value: &Value) -> String {
-    let write = |quote_all| {
-        let options = serde_saphyr::ser_options! { quote_all: quote_all, folded_wrap_chars: usize::MAX };
+    let plain = serde_saphyr::ser_options! { quote_all: false, folded_wrap_chars: usize::MAX };
+    let quoted = serde_saphyr::ser_options! { quote_all: true, folded_wrap_chars: usize::MAX };
+    let write = |options| {
         let text = serde_saphyr::to_string_with_options(value, options).ok()?;
         let is_same = skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0 == *value;
         (is_same && !text.contains('\r')).then_some(text)
     };
-    write(false)
-        .or_else(|| write(true))
+    write(plain)
+        .or_else(|| write(quoted))
         .unwrap_or_else(|| format!("{value:#}\n"))
 }
 
@@ -94,8 +98,14 @@ fn shown(object: &Value) -> Value {
     object
 }
 
-fn write_url(path: &str, is_dry_run: bool) -> String {
-    let dry_run = if is_dry_run { "All" } else { "" };
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Save,
+}
+
+fn write_url(path: &str, mode: Mode) -> String {
+    let dry_run = if mode == Mode::DryRun { "All" } else { "" };
     url(
         path,
         [

@@ -1,15 +1,15 @@
-//! Edits one object. The edit is merged into the current version, and written on condition that this is still current.
+//! Edits one object. The edit is merged into the current version, and written on condition that this version is still current.
 
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::{Change, digest, merge, parse, secret, shown, to_yaml, without_server_fields, write_url};
+use super::{Change, Mode, digest, merge, parse, secret, shown, to_yaml, without_server_fields, write_url};
 use crate::{
     api::{Api, Failure, MERGE_PATCH},
     object::Object as _,
 };
 
-/// A controller may write the status between the read and the write.
+/// The limit on attempts to save. An attempt fails if a controller writes the status between the read and the write.
 const MAX_ATTEMPTS: usize = 10;
 
 #[derive(Deserialize)]
@@ -27,7 +27,7 @@ pub async fn open(api: &Api, path: &str, uid: &str) -> Result<String, Failure> {
 }
 
 impl Edit {
-    /// Saves the edit if that is asked for and the user has seen its conflicts. Otherwise this is a dry run.
+    /// Saves the edit if `save` is set and the user has seen its conflicts. Otherwise makes a dry run.
     pub async fn apply(&self, api: &Api, path: &str, uid: &str) -> Result<Change, Failure> {
         let (Ok([base]), Ok([ours])) = (
             <[_; 1]>::try_from(parse(&self.base)?),
@@ -63,8 +63,9 @@ impl Edit {
 
             let receipt = (!conflicts.is_empty()).then(|| digest(&format!("{conflicts:?}")));
             let is_saved = self.save && receipt.iter().all(|receipt| self.receipts.contains(receipt));
+            let mode = if is_saved { Mode::Save } else { Mode::DryRun };
             let reply = api
-                .send(Method::PATCH, &write_url(path, !is_saved), MERGE_PATCH, &patch)
+                .send(Method::PATCH, &write_url(path, mode), MERGE_PATCH, &patch)
                 .await?;
             if reply.status == StatusCode::CONFLICT {
                 continue;

@@ -10,12 +10,13 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_protocol::volume::{
-    CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode,
+use skiff_protocol::{
+    events::Severity,
+    volume::{CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode},
 };
 use skiff_streaming::transfer;
 use skiff_support::chain;
-use skiff_volume::local::StoreError;
+use skiff_volume::local::{Role, StoreError};
 use skiff_volume_plan::node::{Change, Disk, Job, View};
 use tokio::{
     sync::watch,
@@ -249,13 +250,11 @@ impl Worker {
         }
         loop {
             let (store, name) = (self.context.store.clone(), self.name.clone());
-            let (is_owner, epoch, claim) = (
-                status.owner == node,
-                placement.epoch,
-                skiff_volume::info(object).claim,
-            );
+            let is_owner = status.owner == node;
+            let role = if is_owner { Role::Owner } else { Role::Other };
+            let (epoch, claim) = (placement.epoch, skiff_volume::info(object).claim);
             let copies = match unblock(move || {
-                Ok(Copies::find(&store, &name, is_owner, epoch)?.without_strangers(&claim))
+                Ok(Copies::find(&store, &name, role, epoch)?.without_strangers(&claim))
             })
             .await
             {
@@ -325,7 +324,7 @@ impl Worker {
         let claim = object.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
         node.events.record(
             claim.unwrap_or_else(|| object.object_ref(&())),
-            true,
+            Severity::Warning,
             reason,
             format!("Node {} {text}", node.name),
         );

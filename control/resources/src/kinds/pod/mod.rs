@@ -18,13 +18,19 @@ use serde_json::{Value, json};
 pub use qos::qos_class;
 
 use crate::{
-    Column, FieldError, Part, Strategy, meta,
-    validate::Path,
+    Column, Part, Strategy, meta,
+    validate::{Errors, Path},
     value::{carry, flag, get, get_mut, int, list, make_object, set, text},
     warn::each,
 };
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+/// The paths of all container lists in a pod.
+pub const CONTAINER_PATHS: [&str; 3] = [
+    "spec.initContainers",
+    "spec.containers",
+    "spec.ephemeralContainers",
+];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
@@ -90,12 +96,12 @@ impl Strategy for Pod {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::create(object).into_vec()
+    fn check_create(&self, errors: &mut Errors, object: &Value) {
+        validate::create(errors, object);
     }
 
-    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::update::update(part, new, old).into_vec()
+    fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        validate::update::update(errors, part, new, old);
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {
