@@ -15,10 +15,7 @@ skiff_tests::cases! {
 }
 
 const MANIFEST: &str = include_str!("../../../../examples/monitoring/prometheus.yaml");
-const SCRIPT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/e2e/monitoring/prometheus-image.sh"
-);
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/monitoring/prometheus-image.sh");
 
 fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Result<()> {
     let Ok(binary) = std::env::var("SKIFF_PROMETHEUS_BIN") else {

@@ -61,7 +61,9 @@ find /sys/fs/cgroup -name 'kubepods*' | sed 's/^/left: /'
 
 fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
     let Some(folder) = std::env::var_os("SKIFF_VM_DIR") else {
-        skiff_test_skip::unavailable("needs a guest with cgroup v2 and systemd: run tests/release-checks/vm/all");
+        skiff_test_skip::unavailable(
+            "needs a guest with cgroup v2 and systemd: run tests/release-checks/vm/all",
+        );
         return Ok(());
     };
     let work = tempfile::tempdir()?;

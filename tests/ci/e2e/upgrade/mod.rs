@@ -50,7 +50,9 @@ impl Releases {
     fn copy() -> Result<Self> {
         let old = std::env::var_os("SKIFF_OLD_BIN").map_or_else(
             || {
-                skiff_test_skip::unavailable("ran without an older release's binary: run tests/release-checks/upgrade");
+                skiff_test_skip::unavailable(
+                    "ran without an older release's binary: run tests/release-checks/upgrade",
+                );
                 skiff_binary()
             },
             PathBuf::from,

@@ -67,7 +67,7 @@ async fn check_round_trip(data: &[u8]) {
     let mut input = Vec::new();
     for id in [1, 3] {
         input.extend(syn_stream(id, &compressor.compress(&headers).unwrap()));
-        input.extend(client::frame::data(id, data, true));
+        input.extend(client::frame::data(id, data, client::frame::FIN));
     }
     let streams = serve(input).await;
     assert_eq!(streams.len(), 2);

@@ -4,10 +4,7 @@ use skiff_protocol::volume::{Action, Answer, BackupOrder, Choice, Id, REQUEST, R
 use skiff_volume_plan::controller::Refusal;
 
 use super::{obstacle::Obstacle, pass::Pass};
-use crate::{
-    machinery::Object,
-    network::sleep::service::sleeping_user,
-};
+use crate::{machinery::Object, network::sleep::service::sleeping_user};
 
 impl Pass<'_> {
     pub fn handle_request(&mut self, index: usize) {

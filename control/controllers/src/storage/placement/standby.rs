@@ -6,10 +6,7 @@ use skiff_protocol::volume::{Id, Task};
 use skiff_volume_plan::controller::{self, Refusal};
 
 use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
-use crate::{
-    machinery::Object,
-    storage::record::new_id,
-};
+use crate::{machinery::Object, storage::record::new_id};
 
 /// The minimum age of a stale copy. Otherwise a copy is stale after three intervals.
 const MIN_STALE_AGE: Duration = Duration::from_secs(60);
