@@ -56,8 +56,8 @@ pub(super) async fn answer(
         }
         Operation::ReadBlob(digest) => {
             // The best node also has the uploads that no manifest refers to yet.
-            let best = Link::to_best(service, &user).await?.node;
-            if let Ok(found) = read(service, &call, vec![best], &digest, BLOB_TYPE).await {
+            let best = Link::to_best(service, &user).await?;
+            if let Some(found) = read_from(best, &call, &digest, BLOB_TYPE).await {
                 return Ok(found);
             }
             let images = catalog::images(service.storage.store())?;
@@ -118,35 +118,13 @@ async fn read(
     digest: &str,
     media_type: &str,
 ) -> Result<Response<Body>, Status> {
-    let path = format!("/images/pushed/{digest}/0");
     for node in nodes.iter().take(MAX_TRIED) {
-        let mut link = match Link::open(service, node, budget::tenant(&call.user)).await {
+        let link = match Link::open(service, node, budget::tenant(&call.user)).await {
             Err(status) if status.code != 429 => continue,
             link => link?,
         };
-        let Ok(found) = link
-            .send(call.request.method().clone(), &path, Body::empty())
-            .await
-        else {
-            continue;
-        };
-        let mut response = Response::builder()
-            .header(header::CONTENT_TYPE, media_type)
-            .header(DIGEST_HEADER, digest);
-        if let Some(length) = found.headers().get(header::CONTENT_LENGTH) {
-            response = response.header(header::CONTENT_LENGTH, length);
-        }
-        if media_type == BLOB_TYPE || call.request.method() == Method::HEAD {
-            return response
-                .body(Body::Incoming(found.into_body()))
-                .map_err(Status::internal);
-        }
-        // The server verifies a manifest, because a client that asks by tag has no digest to verify.
-        let manifest = Limited::new(found.into_body(), body::LIMIT).collect().await;
-        if let Ok(manifest) = manifest.map(|body| body.to_bytes())
-            && push::sha256(&manifest) == digest
-        {
-            return response.body(Body::full(manifest)).map_err(Status::internal);
+        if let Some(found) = read_from(link, call, digest, media_type).await {
+            return Ok(found);
         }
     }
     Err(Status::new(
@@ -154,6 +132,36 @@ async fn read(
         "BLOB_UNKNOWN",
         format!("no node that answers has {digest}"),
     ))
+}
+
+/// Returns the response with a blob or manifest of one node, or `None` if that node cannot supply it.
+async fn read_from(
+    mut link: Link<'_>,
+    call: &Call,
+    digest: &str,
+    media_type: &str,
+) -> Option<Response<Body>> {
+    let (method, path) = (call.request.method(), format!("/images/pushed/{digest}/0"));
+    let found = link.send(method.clone(), &path, Body::empty()).await.ok()?;
+    let mut response = Response::builder()
+        .header(header::CONTENT_TYPE, media_type)
+        .header(DIGEST_HEADER, digest);
+    if let Some(length) = found.headers().get(header::CONTENT_LENGTH) {
+        response = response.header(header::CONTENT_LENGTH, length);
+    }
+    if media_type == BLOB_TYPE || method == Method::HEAD {
+        return response.body(Body::Incoming(found.into_body())).ok();
+    }
+    // The server verifies a manifest, because a client that asks by tag has no digest to verify.
+    let manifest = Limited::new(found.into_body(), body::LIMIT)
+        .collect()
+        .await
+        .ok()?
+        .to_bytes();
+    if push::sha256(&manifest) != digest {
+        return None;
+    }
+    response.body(Body::full(manifest)).ok()
 }
 
 /// Passes one step of an upload on to its node.

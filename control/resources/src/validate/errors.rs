@@ -27,7 +27,7 @@ impl Errors {
         Self::default()
     }
 
-    /// Returns the errors, up to one more than [`MAX_ERRORS`].
+    /// Returns the errors. Only `append` can add more than one beyond [`MAX_ERRORS`].
     pub fn into_vec(self) -> Vec<FieldError> {
         self.0
     }

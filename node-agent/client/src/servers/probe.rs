@@ -132,6 +132,7 @@ async fn wait_for_local<'a>(servers: &'a Servers, current: &str) -> &'a str {
     };
     loop {
         tokio::time::sleep(FAILBACK_INTERVAL).await;
+        // The timeout stays at its minimum, so that the agent does not return to a slow server.
         if let Ok(Some(StatusCode::OK)) =
             tokio::time::timeout(timeout::MIN, probe_once(local, &servers.probe)).await
         {
