@@ -68,8 +68,18 @@ impl End<'_> {
         isolating.peek().is_none()
             || isolating.flat_map(|policy| list(policy, rules)).any(|rule| {
                 let (peers, ports) = (list(rule, peers), list(rule, "ports"));
-                (peers.is_empty() || peers.iter().any(|peer| other.is(peer, scope)))
-                    && (ports.is_empty() || ports.iter().any(&has_port))
+                let is_open = ports.is_empty() || ports.iter().any(&has_port);
+                // A node resolves the named ports of an egress rule only on the pods that its selectors choose, not within an `ipBlock`.
+                let is_open_to_blocks = if kind == EGRESS[0] && !ports.is_empty() {
+                    ports
+                        .iter()
+                        .any(|entry| !entry["port"].is_string() && has_port(entry))
+                } else {
+                    is_open
+                };
+                let admits =
+                    |peer| other.is(peer, scope) && (is_open_to_blocks || get(peer, "ipBlock").is_none());
+                is_open && (peers.is_empty() || peers.iter().any(admits))
             })
     }
 
