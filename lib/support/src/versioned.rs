@@ -68,6 +68,16 @@ struct Tag {
 }
 
 impl Format {
+    /// Describes an error of [`read`](Self::read) with its cause, and always with the remedy. Use this for a file that the user may
+    /// give up even if it is intact.
+    pub fn explain(self, error: &FormatError) -> String {
+        match error {
+            FormatError::Corrupt { .. } => error.to_string(),
+            FormatError::Read { .. } => format!("{}; {}", crate::chain(error), self.remedy),
+            FormatError::Unsupported { .. } => format!("{error}, or {}", self.remedy),
+        }
+    }
+
     /// Reads a file; `None` only if it does not exist.
     ///
     /// # Errors

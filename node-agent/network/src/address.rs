@@ -12,10 +12,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use skiff_support::AtomicFile;
 
-use skiff_support::{
-    chain,
-    versioned::{Format, FormatError},
-};
+use skiff_support::versioned::{Format, FormatError};
 
 const FORMAT: Format = Format {
     version: 1,
@@ -233,7 +230,9 @@ impl Addresses {
         let fresh = Self::new(range);
         let saved = match FORMAT.read::<Self>(file) {
             Err(FormatError::Corrupt { .. }) if !in_use => None,
-            read => read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, chain(&error)))?,
+            read => {
+                read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, FORMAT.explain(&error)))?
+            }
         };
         Ok(saved.filter(|saved| saved.range == fresh.range).unwrap_or(fresh))
     }

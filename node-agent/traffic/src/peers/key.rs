@@ -5,7 +5,7 @@ use std::{io, path::Path};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use skiff_support::AtomicFile;
-use skiff_support::{chain, versioned::Format};
+use skiff_support::versioned::Format;
 
 /// The conventional WireGuard port. It is tried first, so that firewall rules can name it.
 const DEFAULT_PORT: u16 = 51820;
@@ -38,7 +38,7 @@ impl Key {
         let refuse = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
         let saved = FORMAT
             .read::<KeyFile>(file)
-            .map_err(|error| refuse(chain(&error)))?;
+            .map_err(|error| refuse(FORMAT.explain(&error)))?;
         if let Some(saved) = saved {
             let secret = parse(&saved.private_key)
                 .ok_or_else(|| refuse(format!("{file:?} holds no valid private key; {}", FORMAT.remedy)))?;
