@@ -24,8 +24,8 @@ pub trait Graph: Send + Sync {
     fn is_csi_claim(&self, namespace: &str, name: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
-    /// Whether an Ingress of the built-in controller names this Secret in an annotation, or in `spec.tls` if `type_` is that of TLS.
-    fn is_ingress_secret(&self, namespace: &str, name: &str, type_: &str) -> bool;
+    /// Whether an Ingress of the built-in controller names this Secret in an annotation or in `spec.tls`.
+    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool;
 }
 
 const READ: &[&str] = &["get", "list", "watch"];
@@ -50,9 +50,10 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         }
         ("", "pods", "eviction") => verb == "create",
         ("", "secrets", "")
-            if ["kubernetes.io/tls", "Opaque"].into_iter().any(|kind| {
-                selects_one_secret(what, kind) && graph.is_ingress_secret(what.namespace, what.name, kind)
-            }) =>
+            if ["kubernetes.io/tls", "Opaque"]
+                .into_iter()
+                .any(|kind| selects_one_secret(what, kind))
+                && graph.is_ingress_secret(what.namespace, what.name) =>
         {
             true
         }
@@ -176,9 +177,8 @@ mod tests {
         fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
             (node, namespace, service_account) == ("n1", "default", "web")
         }
-        fn is_ingress_secret(&self, namespace: &str, name: &str, type_: &str) -> bool {
-            matches!(namespace, "default" | "")
-                && (name == "users" || type_ == "kubernetes.io/tls" && name == "site")
+        fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
+            matches!(namespace, "default" | "") && matches!(name, "users" | "site")
         }
     }
 
@@ -235,7 +235,7 @@ mod tests {
             "list",
             "default",
             "site",
-            "metadata.name=site,type=Opaque"
+            "metadata.name=site,type=kubernetes.io/service-account-token"
         ));
         assert!(selecting(
             "list",

@@ -189,7 +189,7 @@ impl Graph for Storage {
             .any(|spec| spec["serviceAccountName"] == service_account)
     }
 
-    fn is_ingress_secret(&self, namespace: &str, name: &str, type_: &str) -> bool {
+    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         const NETWORKING: &str = "networking.k8s.io";
         let classes = self.any_version(NETWORKING, "ingressclasses");
         let classes = classes
@@ -215,10 +215,9 @@ impl Graph for Storage {
                     .iter()
                     .filter_map(|key| object["metadata"]["annotations"][key].as_str());
                 values.any(|value| nginx::secret_name(value, namespace) == Some(name))
-                    || type_ == "kubernetes.io/tls"
-                        && list(&object, "spec.tls")
-                            .iter()
-                            .any(|tls| tls["secretName"] == name)
+                    || list(&object, "spec.tls")
+                        .iter()
+                        .any(|tls| tls["secretName"] == name)
             })
     }
 }

@@ -245,6 +245,8 @@ fn nodes_read_no_other_secrets(ns: &Namespace<'_>, node: &Host) -> Result<()> {
     };
     same(typed("shop").ok()?.trim(), "secret/shop")?;
     same(typed("password").ok()?.trim(), "")?;
+    let opaque = get("--field-selector metadata.name=password,type=Opaque".into());
+    same(opaque.ok()?.trim(), "secret/password")?;
     let untyped = get("--field-selector metadata.name=password".into());
     for denied in [
         typed("unnamed"),

@@ -39,6 +39,9 @@ const POLL_BATCH: usize = 20;
 /// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
 const NAMESPACE_BYTES: usize = 32 << 20;
 
+const TLS: &str = "kubernetes.io/tls";
+const OPAQUE: &str = "Opaque";
+
 /// A read failed, and has been logged.
 struct ReadFailed;
 
@@ -161,12 +164,24 @@ impl Loader {
                 continue;
             }
             self.reading.insert(key.clone(), false);
-            let client = self.client.clone();
+            let (client, types) = (self.client.clone(), self.types(&key));
             let read = async move {
-                let result = read(client, &key).await;
+                let result = read(client, &key, types).await;
                 (key, result)
             };
             self.reads.push(read.boxed());
+        }
+    }
+
+    /// Returns the types that a Secret may have, the likelier first.
+    fn types(&self, key: &str) -> &'static [&'static str] {
+        if key.ends_with(CREDENTIALS) {
+            &[OPAQUE, TLS]
+        } else if self.polled.is_some() {
+            // A server that has to be polled gives out no certificate of another type.
+            &[TLS]
+        } else {
+            &[TLS, OPAQUE]
         }
     }
 
@@ -245,27 +260,26 @@ impl Loader {
     }
 }
 
-/// Reads a Secret; `None` if it does not exist or has another type.
-async fn read(client: Client, key: &str) -> ReadResult {
+/// Reads a Secret; `None` if it does not exist or has none of `types`.
+async fn read(client: Client, key: &str, types: &[&str]) -> ReadResult {
     let secret = key.trim_end_matches(CREDENTIALS);
-    if secret != key
-        && let Some(found) = read_typed(client.clone(), secret, "Opaque").await?
-    {
-        return Ok(Some(found));
-    }
-    read_typed(client, secret, "kubernetes.io/tls").await
-}
-
-async fn read_typed(client: Client, key: &str, kind: &str) -> ReadResult {
-    let (namespace, name) = key.split_once('/').unwrap_or_default();
-    // The Node authorizer allows exactly this selector.
-    let selected = ListParams::default().fields(&format!("metadata.name={name},type={kind}"));
+    let (namespace, name) = secret.split_once('/').unwrap_or_default();
     let api = Api::<Secret>::namespaced(client, namespace);
-    match timeout(READ_TIMEOUT, api.list(&selected)).await {
-        Ok(Ok(list)) => return Ok(list.items.into_iter().next()),
-        Ok(Err(error)) => debug!(%error, key, "reading a Secret failed; retrying"),
-        Err(_) => debug!(key, "reading a Secret timed out; retrying"),
+    for kind in types {
+        // The Node authorizer allows exactly this selector.
+        let selected = ListParams::default().fields(&format!("metadata.name={name},type={kind}"));
+        match timeout(READ_TIMEOUT, api.list(&selected)).await {
+            Ok(Ok(list)) if list.items.is_empty() => continue,
+            Ok(Ok(list)) => return Ok(list.items.into_iter().next()),
+            // Servers up to release 0.3.0 refuse a certificate of type Opaque.
+            Ok(Err(kube::Error::Api(status))) if status.code == 403 && *kind == OPAQUE && secret == key => {
+                continue;
+            }
+            Ok(Err(error)) => debug!(%error, key, "reading a Secret failed; retrying"),
+            Err(_) => debug!(key, "reading a Secret timed out; retrying"),
+        }
+        sleep(jittered(RETRY_DELAY)).await;
+        return Err(ReadFailed);
     }
-    sleep(jittered(RETRY_DELAY)).await;
-    Err(ReadFailed)
+    Ok(None)
 }

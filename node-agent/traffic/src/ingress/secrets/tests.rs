@@ -25,6 +25,9 @@ struct Server {
     has_stream: bool,
     /// The data of every Secret in the namespace `blue`. No other exists.
     data: Option<Value>,
+    /// Whether those Secrets have the type Opaque.
+    is_opaque: bool,
+    refuses_opaque: bool,
     stream: Option<mpsc::UnboundedSender<Value>>,
     stream_requests: Vec<String>,
     reads: usize,
@@ -55,11 +58,17 @@ async fn answer(server: Shared, uri: String) -> Response<UnsyncBoxBody<Bytes, In
         return Response::new(StreamBody::new(frames).boxed_unsync());
     }
     let data = {
-        let mut server = server.lock();
+        let (mut server, asks_opaque) = (server.lock(), uri.contains("Opaque"));
+        if asks_opaque && server.refuses_opaque {
+            return whole(403, json!({"kind": "Status", "status": "Failure", "code": 403}));
+        }
         server.reads += 1;
         server.open_reads += 1;
         server.most_open_reads = server.most_open_reads.max(server.open_reads);
-        server.data.clone().filter(|_| uri.contains("/blue/"))
+        server
+            .data
+            .clone()
+            .filter(|_| uri.contains("/blue/") && asks_opaque == server.is_opaque)
     };
     sleep(LATENCY).await;
     server.lock().open_reads -= 1;
@@ -109,9 +118,9 @@ fn serves(secrets: &Secrets, leaf: &[u8]) -> bool {
     named.is_some_and(|named| named.certificate.leaf() == leaf)
 }
 
-/// Returns `blue/site` and, sorted before it, enough names to take five seconds.
+/// Returns `blue/site` and, sorted before it, enough names to take five seconds at two reads each.
 fn many_names() -> BTreeSet<String> {
-    let names = (0..2000).map(|number| format!("a/{number}"));
+    let names = (0..1000).map(|number| format!("a/{number}"));
     names.chain(["blue/site".to_owned()]).collect()
 }
 
@@ -174,4 +183,17 @@ async fn the_certificates_of_a_namespace_have_a_budget() {
     wait_until(&mut secrets, 10, Secrets::is_complete).await;
     let loaded = secrets.loaded();
     assert_eq!(loaded.values().filter_map(Loaded::certificate).count(), 31);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_opaque_certificate_is_served_unless_the_server_is_too_old_to_give_it_out() {
+    for refuses_opaque in [false, true] {
+        let (server, mut secrets) = start(true);
+        let leaf = rotate(&server, 0);
+        server.lock().is_opaque = true;
+        server.lock().refuses_opaque = refuses_opaque;
+        secrets.request(["blue/site".to_owned()].into());
+        wait_until(&mut secrets, 1, Secrets::is_complete).await;
+        assert_eq!(serves(&secrets, &leaf), !refuses_opaque);
+    }
 }

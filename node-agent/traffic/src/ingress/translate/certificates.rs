@@ -89,8 +89,9 @@ impl<'a> Translator<'a> {
             let loaded = self.inputs.secrets.get(&ingress.qualify(secret));
             match loaded {
                 Some(Loaded::Missing) => {
-                    let message =
-                        format!("Secret {secret:?} does not exist or does not have type kubernetes.io/tls");
+                    let message = format!(
+                        "Secret {secret:?} does not exist, or has neither type kubernetes.io/tls nor Opaque"
+                    );
                     self.warn(ingress, "SecretNotFound", message);
                 }
                 Some(Loaded::Invalid { error, .. }) => {
