@@ -13,7 +13,9 @@ use http::{
 use ipnet::IpNet;
 
 use crate::{
-    headers::{has_token, is_forwarding, join, remove_hop_by_hop, split_authority, tokens, value},
+    headers::{
+        has_token, is_forwarding, join, remove_hop_by_hop, remove_spellings, split_authority, tokens, value,
+    },
     refusal::Refusal,
 };
 
@@ -22,6 +24,9 @@ const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host")
 const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+const X_FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
+const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const X_SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 
 /// The forwarding headers of one client connection, formatted once.
 pub(crate) struct Peer {
@@ -29,10 +34,9 @@ pub(crate) struct Peer {
     pub local: SocketAddr,
     pub is_trusted: bool,
     address: HeaderValue,
-    port: HeaderValue,
     is_https: bool,
-    /// The authority of the first request, and its `Forwarded` header.
-    forwarded: OnceLock<(Vec<u8>, HeaderValue)>,
+    /// The authority of the first request, and its `Forwarded` and `X-Forwarded-Port` headers.
+    forwarded: OnceLock<(Vec<u8>, [HeaderValue; 2])>,
 }
 
 /// The source of a request, according to the trusted proxies before this one.
@@ -55,6 +59,23 @@ pub(crate) fn is_in(ranges: &[IpNet], ip: IpAddr) -> bool {
 }
 
 impl Origin {
+    /// Returns the port that the client connected to. The listener's port differs from it behind a router that forwards ports.
+    pub fn port(self, authority: &HeaderValue) -> u16 {
+        let named = split_authority(authority).and_then(|(_, port)| port);
+        named.unwrap_or(default_port(self.is_https))
+    }
+
+    /// Adds the headers that ingress-nginx sends besides the usual ones. A client may choose the ID of its request, but not the scheme.
+    pub fn add_nginx_headers(self, headers: &mut HeaderMap) {
+        remove_spellings(headers, &X_SCHEME);
+        for name in [X_SCHEME, X_FORWARDED_SCHEME] {
+            headers.insert(name, HeaderValue::from_static(scheme(self.is_https)));
+        }
+        headers
+            .entry(X_REQUEST_ID)
+            .or_insert_with(|| value(format!("{:032x}", rand::random::<u128>())));
+    }
+
     /// Returns the `Forwarded` header for a valid authority.
     fn forwarded(self, authority: &HeaderValue) -> HeaderValue {
         let (scheme, host) = (scheme(self.is_https), authority.to_str().unwrap_or_default());
@@ -72,7 +93,6 @@ impl Peer {
             local,
             is_trusted: is_in(trusted, ip),
             address: value(ip.to_string()),
-            port: local.port().into(),
             is_https,
             forwarded: OnceLock::new(),
         }
@@ -115,21 +135,20 @@ impl Peer {
             ip: self.ip,
             is_https: self.is_https,
         };
-        let (first, forwarded) = self
+        let format = || [origin.forwarded(authority), origin.port(authority).into()];
+        let (first, formatted) = self
             .forwarded
-            .get_or_init(|| (authority.as_bytes().to_vec(), origin.forwarded(authority)));
-        headers.insert(
-            FORWARDED,
-            if first == authority.as_bytes() {
-                forwarded.clone()
-            } else {
-                origin.forwarded(authority)
-            },
-        );
+            .get_or_init(|| (authority.as_bytes().to_vec(), format()));
+        let [forwarded, port] = if first == authority.as_bytes() {
+            formatted.clone()
+        } else {
+            format()
+        };
+        headers.insert(FORWARDED, forwarded);
         headers.insert(X_FORWARDED_FOR, self.address.clone());
         headers.insert(X_REAL_IP, self.address.clone());
         headers.insert(X_FORWARDED_HOST, authority.clone());
-        headers.insert(X_FORWARDED_PORT, self.port.clone());
+        headers.insert(X_FORWARDED_PORT, port);
         headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme(self.is_https)));
         origin
     }
@@ -156,11 +175,7 @@ impl Peer {
         let host = host
             .filter(|host| split_authority(host).is_some())
             .unwrap_or_else(|| authority.clone());
-        let port = stated.map_or(self.local.port(), |is_https| {
-            split_authority(&host)
-                .and_then(|(_, port)| port)
-                .unwrap_or(default_port(is_https))
-        });
+        let port = origin.port(&host);
         headers.insert(FORWARDED, origin.forwarded(&host));
         headers.insert(X_REAL_IP, value(origin.ip.to_string()));
         headers.append(X_FORWARDED_FOR, self.address.clone());

@@ -90,7 +90,8 @@ pub struct Redirect {
 pub struct Cors {
     /// `*`, or origins such as `https://a.example` and `https://*.example:8443`.
     pub origins: Vec<String>,
-    /// Whether to answer as ingress-nginx does: every `OPTIONS` is a preflight, `*` is sent as it is, and a wildcard covers one label.
+    /// Whether to answer as ingress-nginx does: every `OPTIONS` of an allowed origin is a preflight, `*` is sent as it is, and a wildcard
+    /// covers one label.
     pub is_nginx: bool,
     /// `Access-Control-Allow-Credentials`.
     pub credentials: bool,

@@ -145,6 +145,10 @@ impl Route {
 pub struct Rule {
     /// Access rules.
     pub guards: Option<Arc<Guards>>,
+    /// Whether a request for an ACME challenge needs no login. The address rules and rate limits still apply.
+    pub admits_challenges: bool,
+    /// Whether requests also get `X-Scheme`, `X-Forwarded-Scheme` and `X-Request-ID`, as from ingress-nginx.
+    pub adds_nginx_headers: bool,
     /// Filters, in order. A filter that answers a request does so after the address rules and rate limits, and before authentication.
     pub filters: Vec<Filter>,
     /// The weighted backends. If their weights total zero, requests get 500 and connections are closed.

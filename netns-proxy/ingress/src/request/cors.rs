@@ -4,11 +4,35 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 
 use crate::Cors;
 
+/// Whether the proxy answers a request itself. ingress-nginx does so for every `OPTIONS` of an allowed origin, and leaves the others
+/// to the backend, because WebDAV and tus clients use that method too.
 pub(super) fn is_preflight(cors: &Cors, head: &Parts) -> bool {
-    let asks = [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD]
+    if head.method != Method::OPTIONS {
+        return false;
+    }
+    if cors.is_nginx {
+        return sends_wildcard(cors) || allowed_origin(cors, &head.headers).is_some();
+    }
+    [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD]
         .iter()
-        .all(|name| head.headers.contains_key(name));
-    head.method == Method::OPTIONS && (cors.is_nginx || asks)
+        .all(|name| head.headers.contains_key(name))
+}
+
+/// Whether every response allows `*`. ingress-nginx allows credentials by default, so naming the origin in place of its `*` would give
+/// them to every site.
+fn sends_wildcard(cors: &Cors) -> bool {
+    cors.is_nginx && cors.origins.iter().any(|origin| origin == "*")
+}
+
+fn allowed_origin<'a>(cors: &Cors, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
+    let is_allowed = |origin: &str| {
+        cors.origins
+            .iter()
+            .any(|allowed| covers(allowed, origin, cors.is_nginx))
+    };
+    request
+        .get(header::ORIGIN)
+        .filter(|origin| origin.to_str().is_ok_and(is_allowed))
 }
 
 /// Removes the CORS grants that a backend sent, so that the filter alone decides.
@@ -24,20 +48,11 @@ pub(super) fn headers(
     is_preflight: bool,
 ) -> Vec<(HeaderName, HeaderValue)> {
     let mut headers = Vec::new();
-    // ingress-nginx allows credentials by default. Naming the origin in place of its `*` would give them to every site.
-    let origin = if cors.is_nginx && cors.origins.iter().any(|origin| origin == "*") {
+    let origin = if sends_wildcard(cors) {
         Some(HeaderValue::from_static("*"))
     } else {
         headers.push((header::VARY, HeaderValue::from_static("Origin")));
-        let is_allowed = |origin: &str| {
-            cors.origins
-                .iter()
-                .any(|allowed| covers(allowed, origin, cors.is_nginx))
-        };
-        request
-            .get(header::ORIGIN)
-            .filter(|origin| origin.to_str().is_ok_and(is_allowed))
-            .cloned()
+        allowed_origin(cors, request).cloned()
     };
     if origin.is_none() {
         return headers;

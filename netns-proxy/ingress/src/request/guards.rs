@@ -4,14 +4,14 @@ use std::{net::IpAddr, time::Instant};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{
-    HeaderMap,
+    HeaderMap, Method,
     header::{AUTHORIZATION, WWW_AUTHENTICATE},
     request::Parts,
 };
 use ipnet::IpNet;
 
-use super::{Answer, Exchange, Facts, external_auth};
-use crate::{BasicAuth, Config, Guards, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
+use super::{ACME_PREFIX, Answer, Exchange, Facts, external_auth};
+use crate::{BasicAuth, Config, Guards, Rule, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
 
 /// Applies the address rules, and returns whether the client has still to authenticate.
 pub(super) fn check_address(guards: &Guards, client: IpAddr, config: &Config) -> Result<bool, Refusal> {
@@ -48,6 +48,20 @@ pub(super) fn admit(exchange: &mut Exchange, client: IpAddr) -> Result<bool, Ref
     Ok(must_authenticate)
 }
 
+/// Whether a request needs no login, because a certificate authority could have sent it. Only the exact form of RFC 8555, section 8.3
+/// counts: a token has no character by which a backend could read the path as another.
+pub(super) fn is_exempt(rule: &Rule, facts: &Facts) -> bool {
+    // Under `satisfy_any`, a login is due because the client's address is not allowed.
+    let replaces_address = |guards: &Guards| guards.satisfy_any && guards.allow.is_some();
+    let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_token = |token: &str| !token.is_empty() && token.bytes().all(is_token_byte);
+    rule.admits_challenges
+        && !rule.guards.as_deref().is_some_and(replaces_address)
+        && matches!(facts.method, Method::GET | Method::HEAD)
+        && !facts.is_upgrade
+        && facts.target().strip_prefix(ACME_PREFIX).is_some_and(is_token)
+}
+
 /// Authenticates the client if `is_due`. In any case, the backend gets no password, and identity headers only from the authentication
 /// server.
 pub(super) async fn authenticate(
@@ -75,7 +89,7 @@ pub(super) async fn authenticate(
         granted = external_auth::ask(exchange, external, facts, head)
             .await
             .map_err(|mut answer| {
-                answer.headers.extend(challenge);
+                answer.headers.splice(..0, challenge);
                 answer
             })?;
     }

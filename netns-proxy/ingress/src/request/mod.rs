@@ -182,12 +182,16 @@ async fn apply_rule(
     head: &mut Parts,
     body: &mut RequestBody,
 ) -> Result<(), Answer> {
-    let must_authenticate = guards::admit(exchange, facts.origin.ip)?;
+    let must_authenticate =
+        guards::admit(exchange, facts.origin.ip)? && !guards::is_exempt(exchange.rule(), facts);
     filters::answer(exchange, facts, head)?;
     if let Some(bytes) = exchange.rule().limits.body_size {
         body.limit(bytes)?;
     }
     exchange.request.reserve_backend()?;
+    if exchange.rule().adds_nginx_headers {
+        facts.origin.add_nginx_headers(&mut head.headers);
+    }
     if exchange.rule().guards.is_some() {
         // The future is boxed to keep that of unguarded requests small.
         Box::pin(guards::authenticate(

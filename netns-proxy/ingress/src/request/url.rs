@@ -56,7 +56,7 @@ pub(super) fn expand(template: &Template, facts: &Facts, captures: Option<&Captu
             Piece::Scheme => text += scheme(facts.origin.is_https),
             Piece::Host => text += &facts.host(),
             Piece::Authority => text += facts.authority(),
-            Piece::Port => text += &facts.port.to_string(),
+            Piece::Port => text += &facts.origin.port(&facts.authority).to_string(),
             Piece::Target => text += facts.target(),
             Piece::EscapedTarget => text.extend(percent_encode(facts.target().as_bytes(), COMPONENT)),
             Piece::Path => text += facts.uri.path(),
@@ -98,7 +98,9 @@ pub(super) fn rewrite(rewrite: &PathRewrite, route: &Route, facts: &Facts) -> Re
             }
         }
         PathRewrite::Captures(pattern, template) => {
-            match pattern.captures(&path::read(original, Reading::Strict), &Steps::default()) {
+            // As in nginx, the captures have merged slashes, so that `/app//a` does not become `//a`.
+            let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;
+            match pattern.captures(&path::read(&normalized, Reading::Strict), &Steps::default()) {
                 Some(captures) => expand(template, facts, Some(&captures)),
                 // Passing the path on unchanged would expose the paths that the rewrite hides.
                 None => return Err(Refusal::NoRoute),

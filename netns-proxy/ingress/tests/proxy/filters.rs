@@ -35,6 +35,7 @@ async fn a_rewrite_keeps_the_clients_text_inside_its_place() {
     })));
     for (target, expected) in [
         ("/FILESx%2F%25%3F%0D%0A?a", "GET /public/x%2F%25%3F%0D%0A?a "),
+        ("/filesx//y", "GET /public/x/y "),
         ("/files../secret", "400 Bad"),
         ("/files%2e%2e%5csecret", "400 Bad"),
         ("/find/a&admin=1?b", "GET /?q=a%26admin%3D1&b "),
@@ -114,10 +115,17 @@ async fn header_edits_cannot_change_the_framing() {
 #[tokio::test]
 async fn cors_grants_only_listed_origins_and_never_names_one_for_the_wildcard_of_nginx() {
     let fixture = Fixture::new(&[]);
-    for (allowed, is_nginx, expected) in [
-        ("*", true, "allow-origin: *\r"),
-        ("*", false, "allow-origin: https://a.test\r"),
-        ("https://b.test", true, "!access-control"),
+    // The group has no backend, so 503 shows that a request was passed on.
+    for (allowed, is_nginx, [preflight, without_origin], expected) in [
+        ("*", true, ["204", "204"], "allow-origin: *\r"),
+        ("*", false, ["204", "503"], "allow-origin: https://a.test\r"),
+        (
+            "https://a.test",
+            true,
+            ["204", "503"],
+            "allow-origin: https://a.test\r",
+        ),
+        ("https://b.test", true, ["503", "503"], "!access-control"),
     ] {
         let cors = Cors {
             origins: vec![allowed.into()],
@@ -130,8 +138,9 @@ async fn cors_grants_only_listed_origins_and_never_names_one_for_the_wildcard_of
             &fixture
                 .ask("OPTIONS /\nOrigin: https://a.test\nAccess-Control-Request-Method: PUT")
                 .await,
-            &["204", expected],
+            &[preflight, expected],
         );
+        assert_has(&fixture.ask("OPTIONS /").await, &[without_origin]);
         assert_has(
             &fixture.ask("GET /\nOrigin: https://a.test").await,
             &["503", expected],

@@ -120,6 +120,55 @@ async fn addresses_and_passwords_combine() {
 }
 
 #[tokio::test]
+async fn only_the_exact_form_of_a_challenge_needs_no_login() {
+    const BELOW: &str = "/.well-known/acme-challenge";
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let login = |guards: &mut Guards| {
+        guards.basic = Some(BasicAuth {
+            challenge: "Basic".parse().unwrap(),
+            passwords: Passwords::parse(b"a:{PLAIN}b"),
+        });
+    };
+    let set = |adjust: fn(&mut Guards)| {
+        let mut solver = guarded(BELOW, |guards| {
+            login(guards);
+            adjust(guards);
+        });
+        Arc::make_mut(&mut solver.rule).admits_challenges = true;
+        fixture.proxy.set_table(table([guarded("/", login), solver]));
+    };
+    let challenge = format!("GET {BELOW}/a-Z_0");
+    fixture.proxy.set_table(table([guarded("/", login)]));
+    assert_has(&fixture.ask(&challenge).await, &["HTTP/1.1 401"]);
+
+    set(|_| {});
+    assert_has(&fixture.ask(&challenge).await, &[&format!("web {challenge} ")]);
+    let endings = "/ x /../../admin /%2e%2e/%2e%2e/admin /..%2f..%2fadmin /..;/..;/admin /..\\..\\admin \
+                   /%252e%252e%252fadmin /a/b /a;b /a.php /a?page=admin /a%00";
+    let others = [
+        format!("POST {BELOW}/a"),
+        format!("GET /admin?{BELOW}/a"),
+        format!("GET /admin;{BELOW}/a"),
+        format!("GET {}/a", BELOW.to_uppercase()),
+        format!("{challenge}\nConnection: upgrade\nUpgrade: websocket"),
+    ];
+    let spelled = endings.split(' ').map(|ending| format!("GET {BELOW}{ending}"));
+    for request in spelled.chain(others) {
+        let response = fixture.ask(&request).await;
+        assert!(matches!(&response[9..12], "400" | "401"), "{request}: {response}");
+    }
+
+    set(office);
+    assert_has(&fixture.ask(&challenge).await, &["HTTP/1.1 403"]);
+    set(|guards| {
+        office(guards);
+        guards.satisfy_any = true;
+    });
+    assert_has(&fixture.ask(&challenge).await, &["HTTP/1.1 401"]);
+}
+
+#[tokio::test]
 async fn the_authentication_server_decides_and_alone_states_the_identity() {
     let (backend, sso) = (Backend::describing("web").await, server().await);
     let fixture = Fixture::new(&[backend.address]);

@@ -42,12 +42,44 @@ async fn clients_cannot_forge_forwarding_headers_or_pass_hop_by_hop_ones() {
         "te: trailers",
         "x-forwarded-for: 127.0.0.1",
         "x-forwarded-host: app.test",
-        &format!("x-forwarded-port: {}", fixture.http.port()),
+        "x-forwarded-port: 80",
         "x-forwarded-proto: http",
         "x-kept: 1",
         "x-real-ip: 127.0.0.1",
     ];
     assert_eq!(sorted_headers(&seen), expected);
+}
+
+#[tokio::test]
+async fn the_forwarded_port_is_the_one_that_each_request_names() {
+    let backend = Backend::describing("web").await;
+    for trusted in [vec![], vec!["127.0.0.0/8".parse().unwrap()]] {
+        let fixture = Fixture::with(&[backend.address], |config| config.trusted_proxies = trusted);
+        let mut client = fixture.client(false).await;
+        for (host, port) in [("app.test:81", 81), ("app.test", 80), ("[2001:db8::1]", 80)] {
+            let (_, seen) = client.fetch(http::Request::get("/").header("host", host)).await;
+            assert_has(&seen, &[&format!("x-forwarded-port: {port}\n")]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_headers_of_ingress_nginx_state_the_true_scheme_and_keep_a_request_id() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    fixture.set_rule(|rule| rule.adds_nginx_headers = true);
+    assert_has(
+        &fixture
+            .ask("GET /\nX-Scheme: https\nX_Scheme: https\nX-Request-ID: mine")
+            .await,
+        &[
+            "x-scheme: http\n",
+            "x-forwarded-scheme: http\n",
+            "x-request-id: mine\n",
+            "!https",
+        ],
+    );
+    assert_has(&fixture.ask("GET /").await, &["x-request-id: "]);
 }
 
 #[tokio::test]

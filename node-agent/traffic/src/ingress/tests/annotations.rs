@@ -241,3 +241,49 @@ fn a_literal_pattern_does_not_hide_a_protected_prefix() {
         [true]
     );
 }
+
+#[test]
+fn only_a_route_that_is_declared_for_challenges_and_not_rewritten_admits_them() {
+    let admits = |words: &str, path: &str| {
+        let words = format!("auth-url=http://sso.example.test/ {words}");
+        let plan = plan(&[with("a/site", 2020, &words, site("a.test", path))], &[]);
+        plan.table.routes[0].rule.admits_challenges
+    };
+    assert!(admits("", "/.well-known/acme-challenge/token"));
+    assert!(admits("use-regex=true", "/.well-known/acme-challenge/token"));
+    assert!(!admits("", "/"));
+    assert!(!admits("", "/.well-known"));
+    assert!(!admits("rewrite-target=/$1", "/.well-known/acme-challenge/(.*)"));
+}
+
+#[test]
+fn a_redirect_to_another_site_comes_before_that_to_https() {
+    let plan = alone("force-ssl-redirect=true permanent-redirect=https://b.test/");
+    let filters = &plan.table.routes[0].rule.filters[..];
+    assert!(matches!(filters, [Filter::RedirectTo(..), Filter::RequireHttps]));
+}
+
+#[test]
+fn a_backend_behind_passthrough_gets_tls_from_the_proxy_only_for_plain_requests() {
+    let plan = alone("ssl-passthrough=true");
+    let routes = plan.table.routes.iter();
+    let has_tls = routes.map(|route| {
+        (
+            route.path == PathMatch::Passthrough,
+            route.rule.backends[0].upstream.tls.is_some(),
+        )
+    });
+    assert_eq!(Vec::from_iter(has_tls), [(false, true), (true, false)]);
+}
+
+#[test]
+fn every_implemented_annotation_is_compared_with_ingress_nginx() {
+    const FILE: &str = "tests/compare/proxying/annotated/scenarios.py";
+    let scenarios = std::fs::read_to_string(format!("{}/../../{FILE}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    for name in nginx::names() {
+        assert!(
+            scenarios.contains(&format!("\"{name}\": ")),
+            "add {name} to {FILE}"
+        );
+    }
+}

@@ -17,6 +17,8 @@ use crate::{
     services::subscription::Resolved,
 };
 
+/// The start of the paths that ingress-nginx serves without a login, by its default for `no-auth-locations`.
+const CHALLENGE_PATHS: &str = "/.well-known/acme-challenge";
 const NGINX_BODY_SIZE: u64 = 1 << 20;
 const NGINX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const NGINX_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,9 +38,6 @@ impl<'a> Translator<'a> {
         let (settings, shared) = (&ingress.settings, self.shared(ingress));
         let (backend, failure) = self.backend(route, ingress);
         let mut filters = Vec::new();
-        if self.redirects_to_https(ingress, &route.host) {
-            filters.push(Filter::RequireHttps);
-        }
         if let Some(path) = self.hosts.get(ingress, &route.host).app_root {
             filters.push(Filter::RedirectRoot(Arc::clone(path)));
         }
@@ -51,7 +50,19 @@ impl<'a> Translator<'a> {
                 template.clone(),
             )));
         }
+        // As in ingress-nginx, other redirects and preflight requests are answered over plain HTTP too.
+        if self.redirects_to_https(ingress, &route.host) {
+            filters.push(Filter::RequireHttps);
+        }
+        // A rewrite would turn the token into any path of the backend.
+        let admits_challenges = settings.access.has_login()
+            && route.text.is_some_and(|path| path.starts_with(CHALLENGE_PATHS))
+            && !filters
+                .iter()
+                .any(|filter| matches!(filter, Filter::RewritePath(_)));
         Rule {
+            admits_challenges,
+            adds_nginx_headers: self.has_nginx_defaults(ingress),
             guards: match failure {
                 Some(Unresolved::Forbidden) => Some(Arc::new(Guards::closed())),
                 _ => shared.guards.clone(),
@@ -79,6 +90,9 @@ impl<'a> Translator<'a> {
             Some(failure) => Err(failure),
             None => self.resolve(ingress, route.backend, is_tls),
         };
+        // The backend that gets the host's TLS connections expects TLS also for the requests that came over plain HTTP.
+        let is_passed_through = settings.is_passthrough && route.text == Some("/");
+        let implied_tls = || is_passed_through.then(|| BackendTls::new(BackendTlsOptions::default()));
         let failure = group.as_ref().err().copied();
         let backend = BackendRef {
             service: route
@@ -90,7 +104,7 @@ impl<'a> Translator<'a> {
             upstream: Upstream {
                 group: group.unwrap_or_default(),
                 http2: settings.backend.is_http2,
-                tls: shared.tls.clone(),
+                tls: shared.tls.clone().or_else(implied_tls),
             },
             weight: 1,
             filters: Vec::new(),
