@@ -1,7 +1,9 @@
 //! The state that Services, the Ingress, policies and peers share.
 
 use std::{
+    collections::BTreeSet,
     io,
+    net::IpAddr,
     sync::{Arc, OnceLock},
 };
 
@@ -28,6 +30,10 @@ pub(crate) struct Context {
     pub http_ports: HttpPorts,
     /// Whether the cluster is known to have no NetworkPolicy.
     pub lacks_policies: Arc<std::sync::atomic::AtomicBool>,
+    /// The addresses in the status of all Nodes; `None` until those are listed.
+    pub node_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
+    /// The external and load balancer addresses of all Services; `None` until those are listed.
+    pub service_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
 }
 
 impl Context {

@@ -154,6 +154,8 @@ impl Traffic {
                 network: watch::Sender::new(None),
                 proxy: OnceLock::new(),
                 lacks_policies: Arc::default(),
+                node_addresses: watch::Sender::default(),
+                service_addresses: watch::Sender::default(),
                 http_ports: http_ports::HttpPorts::default(),
             }),
             services: Arc::default(),

@@ -12,6 +12,7 @@ mod certificate;
 mod class;
 mod compiler;
 mod connector;
+mod external;
 mod groups;
 mod listeners;
 mod mirror;
@@ -39,8 +40,8 @@ use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 pub(crate) use self::listeners::Status;
 use self::{
-    compiler::Compiler, connector::Connector, groups::Groups, listeners::Listeners, mirror::Mirror,
-    secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
+    compiler::Compiler, connector::Connector, external::Externals, groups::Groups, listeners::Listeners,
+    mirror::Mirror, secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
 };
 use crate::{
     annotation,
@@ -138,6 +139,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         compiler: Compiler::default(),
         shards: Shards::default(),
         groups: Groups::default(),
+        externals: Externals::new(Arc::clone(&context)),
         changes: Changes::default(),
         has_secrets: false,
         warm_up_deadline: None,
@@ -176,6 +178,7 @@ struct Controller {
     compiler: Compiler,
     shards: Shards,
     groups: Groups,
+    externals: Externals,
     changes: Changes,
     /// Whether the table has the Secrets that the listeners wait for.
     has_secrets: bool,
@@ -221,10 +224,11 @@ impl Controller {
             () = self.ingresses.changed() => self.changes.ingresses = true,
             () = self.secrets.changed() => self.changes.secrets = true,
             Ok(()) = self.services.changed() => self.changes.services = true,
+            () = self.externals.changed() => {}
         }
     }
 
-    /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether anything was translated.
+    /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether the problems may have changed.
     fn configure(&mut self) -> Option<bool> {
         let (ingresses, none) = (self.ingresses.objects.as_ref()?, class::Classes::new());
         let classes = match &self.classes.objects {
@@ -242,9 +246,7 @@ impl Controller {
             let ready = block_in_place(|| self.compiler.advance(&Vec::from_iter(served)));
             if self.shards.assign(&Vec::from_iter(ready), cluster_domain) {
                 self.secrets.request(self.shards.secrets().cloned().collect());
-                self.table
-                    .subscription
-                    .request(self.shards.services().cloned().collect());
+                self.request_services();
             }
         }
         if changes.classes {
@@ -287,8 +289,11 @@ impl Controller {
         let mut unused = Vec::new();
         if has_new_groups == Some(true) {
             unused = self.groups.replace(self.shards.plans());
+            unused.extend(self.externals.replace(self.shards.plans()));
+            self.request_services();
         }
         self.groups.apply(&self.proxy, &self.dialer);
+        let has_new_externals = self.externals.apply(&self.groups.services, &self.proxy);
         if let Some(table) = table {
             block_in_place(|| self.proxy.set_table(table));
         }
@@ -296,11 +301,16 @@ impl Controller {
             self.proxy.remove_backends(name);
         }
         self.table.subscription.acknowledge(self.services_version);
-        Some(has_new_groups.is_some())
+        Some(has_new_groups.is_some() || has_new_externals)
+    }
+
+    fn request_services(&self) {
+        let names = self.shards.services().chain(self.externals.services());
+        self.table.subscription.request(names.cloned().collect());
     }
 
     async fn reconcile(&mut self) {
-        let Some(is_translated) = self.configure() else {
+        let Some(has_new_problems) = self.configure() else {
             return;
         };
         let known_errors = self.listeners.status.errors.clone();
@@ -312,8 +322,10 @@ impl Controller {
                 .warm_up_deadline
                 .get_or_insert_with(|| Instant::now() + WARM_UP_TIMEOUT);
             // The deadline does not apply during a handover, because the previous agent has the Secrets and serves meanwhile.
-            let is_late = deadline <= Instant::now() && succession::phase() != succession::Phase::Loading;
-            if self.has_secrets || is_late {
+            let is_due = deadline <= Instant::now();
+            let is_late = is_due && succession::phase() != succession::Phase::Loading;
+            // A tenant chooses how long its name takes to resolve, so the deadline always applies to those.
+            if self.has_secrets && (is_due || self.externals.are_settled()) || is_late {
                 self.warm_up_deadline = Some(deadline.min(Instant::now()));
                 self.listeners.open(&self.context, &self.proxy).await;
             }
@@ -325,7 +337,7 @@ impl Controller {
                 .status
                 .send_if_modified(|known| known.replace(status.clone()) != *known);
         }
-        if is_translated || status.errors != known_errors {
+        if has_new_problems || status.errors != known_errors {
             self.report_problems();
         }
     }
@@ -337,6 +349,7 @@ impl Controller {
             .flat_map(|plan| &plan.problems)
             .cloned()
             .collect();
+        problems.extend(self.externals.problems(self.shards.plans()));
         for error in &self.listeners.status.errors {
             let message = format!("a node {error} (`skiff status` names the node)");
             for ingress in self.shards.ingresses() {

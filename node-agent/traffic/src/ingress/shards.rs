@@ -222,7 +222,8 @@ impl Shards {
             plan.table.routes.retain(|route| is_own(&route.host));
             plan.table.certificates.retain(|(host, _)| is_own(host));
             plan.keep_equal_routes(&shard.plan);
-            *has_new_groups.get_or_insert(false) |= plan.groups != shard.plan.groups;
+            *has_new_groups.get_or_insert(false) |=
+                plan.groups != shard.plan.groups || plan.externals != shard.plan.externals;
             for (key, seen) in &mut shard.secrets {
                 *seen = inputs.secrets.get(key).cloned();
             }

@@ -125,6 +125,8 @@ pub(crate) async fn follow(
                 let _tried = tried.take();
                 if std::mem::take(&mut names_are_stale) {
                     dns.set_nodes(&context.node.name, roster.names());
+                    let addresses = roster.names().flat_map(|(_, addresses)| addresses);
+                    context.node_addresses.send_replace(Some(addresses.copied().collect()));
                 }
                 // The peers in known ranges are set even if the API does not answer.
                 let ranges = tokio::time::timeout(RANGES_TIMEOUT, ranges::read(&context, &network, &roster)).await;

@@ -44,6 +44,7 @@ use tokio::{
 };
 use tracing::warn;
 
+pub(crate) use self::select::block;
 use self::{
     cache::WatchCache,
     scope::{PeerNeeds, Scope},

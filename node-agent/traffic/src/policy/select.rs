@@ -377,7 +377,7 @@ impl<'w> Evaluation<'w> {
 }
 
 /// Returns the address ranges of an `ipBlock`.
-fn block(block: &IPBlock) -> Vec<AddressRange> {
+pub(crate) fn block(block: &IPBlock) -> Vec<AddressRange> {
     let Ok(whole) = block.cidr.parse() else {
         return Vec::new();
     };

@@ -356,8 +356,10 @@ impl ServiceLoop {
         self.dirty.extend(affected.await);
         let changed = self.is_first || !self.dirty.is_empty();
         if let Some(network) = context.network_now().filter(|_| changed) {
+            let addresses = self.cache.host_addresses();
+            context.service_addresses.send_replace(Some(addresses.clone()));
             network
-                .set_host_addresses(HostAddresses::Services, self.cache.host_addresses())
+                .set_host_addresses(HostAddresses::Services, addresses)
                 .await;
         }
         for name in std::mem::take(&mut self.dirty) {
@@ -389,7 +391,7 @@ impl ServiceLoop {
 }
 
 /// Returns all addresses of this machine.
-fn own_addresses() -> Vec<IpAddr> {
+pub(crate) fn own_addresses() -> Vec<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {
         let address = interface.address?;

@@ -21,7 +21,8 @@ use super::{ServiceCache, convert};
 #[derive(Debug, PartialEq)]
 pub(crate) enum Resolved {
     Missing,
-    ExternalName,
+    /// The name that the Service stands for, and its ports.
+    ExternalName(String, Vec<ServicePort>),
     /// The Service has this annotation, by which another ingress controller restricts access.
     Restricted(String),
     /// The ports with their usable endpoints.
@@ -114,7 +115,8 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Re
         return Resolved::Restricted(annotation);
     }
     if spec.type_.as_deref() == Some("ExternalName") {
-        return Resolved::ExternalName;
+        let host = spec.external_name.clone().unwrap_or_default();
+        return Resolved::ExternalName(host, spec.ports.clone().unwrap_or_default());
     }
     let family: IpAddr = match spec.ip_families.iter().flatten().next() {
         Some(family) if family == "IPv6" => Ipv6Addr::UNSPECIFIED.into(),

@@ -29,12 +29,17 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     ns.apply(&web(&host, "web", &host)?)?;
     ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "spec": {"controller": "skiff.dev/ingress"},
         "metadata": {"name": "nginx", "annotations": {"skiff.dev/defaults": "ingress-nginx"}}})])?;
+    ns.apply(&[
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "alias"},
+        "spec": {"type": "ExternalName", "externalName": format!("sso.{}.svc.cluster.local", sso.name())}}),
+    ])?;
     let auth_url = format!("auth-url=http://sso.{}.svc.cluster.local/", sso.name());
     for (name, rule, annotations) in [
         ("tls", "/*=web:80,tls", ""),
         ("rewrite", "/app/(.+)=web:80", "rewrite-target=/$1 limit-rps=many"),
         ("basic", "/*=web:80", "auth-type=basic auth-secret=users"),
         ("external", "/*=web:80", &auth_url),
+        ("alias", "/*=alias:80", ""),
     ] {
         let flags: String = annotations
             .split_whitespace()
@@ -87,6 +92,7 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     )?;
     sso.kubectl("delete networkpolicy deny").ok()?;
     expect("http://external.test/", &[], &["Hello from web-"])?;
+    expect("http://alias.test/", &[], &["Hello from sso-"])?;
 
     eventually("the access log", || {
         let log = std::fs::read_to_string(host.data_dir().join("agent/access.log"))?;

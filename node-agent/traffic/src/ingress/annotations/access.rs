@@ -9,6 +9,7 @@ use skiff_ingress::{
 };
 
 use super::reader::{Invalid, Reader, cookie_name, header_name, header_value, list, number, parsed};
+use crate::ingress::external::service_of;
 
 const BURST_MULTIPLIER: u32 = 5;
 
@@ -64,22 +65,12 @@ impl Access {
         self.has_login() || self.guards.allow.is_some() || !self.guards.deny.is_empty()
     }
 
-    /// Returns `namespace/name` of the Service that `auth-url` may name, and whether it can mean nothing else: `name.namespace` could
-    /// also be a public domain.
+    /// Returns the Service that `auth-url` may name, as [`service_of`] does.
     pub fn auth_service(&self, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
         let AuthServer::Outside { host, .. } = &self.guards.external.as_ref()?.server else {
             return None;
         };
-        let labels: Vec<_> = host.trim_end_matches('.').splitn(4, '.').collect();
-        let (name, namespace, is_certain) = match labels[..] {
-            [name, namespace, "svc"] => (name, namespace, true),
-            [name, namespace, "svc", domain] if domain == cluster_domain => (name, namespace, true),
-            _ if host.ends_with('.') => return None,
-            [name, namespace] => (name, namespace, false),
-            [name] => (name, namespace, false),
-            _ => return None,
-        };
-        Some((format!("{namespace}/{name}"), is_certain))
+        service_of(host, namespace, cluster_domain)
     }
 }
 

@@ -76,12 +76,16 @@ fn services() -> Services {
             ),
         ])
     };
+    let alias = serde_json::from_value(json!({"name": "ui", "port": 80, "targetPort": 5000})).unwrap();
     let all = [
         ("a/web", web()),
         ("b/web", web()),
         ("a/guarded", Resolved::Restricted("konghq.com/plugins".into())),
         ("a/gone", Resolved::Missing),
-        ("a/alias", Resolved::ExternalName),
+        (
+            "a/alias",
+            Resolved::ExternalName("nas.example.test".into(), vec![alias]),
+        ),
     ];
     all.map(|(name, service)| (name.to_owned(), Arc::new(service)))
         .into()
@@ -183,7 +187,7 @@ fn a_broken_backend_is_reported_and_keeps_its_route_without_backends() {
     let paths = [
         ("Prefix", "/1", backend("gone", json!(80))),
         ("Prefix", "/2", backend("web", json!("admin"))),
-        ("Prefix", "/3", backend("alias", json!(80))),
+        ("Prefix", "/3", backend("alias", json!("admin"))),
         ("Prefix", "/4", backend("web", json!(443))),
         (
             "Prefix",
@@ -208,12 +212,26 @@ fn a_broken_backend_is_reported_and_keeps_its_route_without_backends() {
         reasons,
         [
             "PortNotFound",
+            "PortNotFound",
             "ServiceNotFound",
-            unsupported,
             unsupported,
             unsupported
         ]
     );
+}
+
+#[test]
+fn an_external_name_is_dialled_at_its_target_port_or_at_a_number_that_it_does_not_list() {
+    for (port, dialled) in [(json!("ui"), 5000), (json!(80), 5000), (json!(81), 81)] {
+        let spec = json!({"defaultBackend": backend("alias", port)});
+        let plan = plan(&[ingress("a/site", 2020, spec)], &[]);
+        let external = &plan.externals[group(&plan.table.routes[0])];
+        assert_eq!(
+            (&*external.namespace, &*external.host, external.port),
+            ("a", "nas.example.test", dialled)
+        );
+        assert!(plan.groups.is_empty() && plan.problems.is_empty());
+    }
 }
 
 #[test]

@@ -1,12 +1,21 @@
 //! Resolves references to Services.
 
-use k8s_openapi::api::{
-    core::v1::ServicePort,
-    networking::v1::{IngressBackend, ServiceBackendPort},
+use std::borrow::Cow;
+
+use k8s_openapi::{
+    api::{
+        core::v1::ServicePort,
+        networking::v1::{IngressBackend, ServiceBackendPort},
+    },
+    apimachinery::pkg::util::intstr::IntOrString,
 };
+use skiff_ingress::BackendProtocol;
 
 use super::Translator;
-use crate::{ingress::source::Source, services::subscription::Resolved};
+use crate::{
+    ingress::{external::ExternalName, source::Source},
+    services::subscription::Resolved,
+};
 
 /// The Service port that the endpoints of a backend group come from.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,7 +55,7 @@ impl<'a> Translator<'a> {
             );
             return self.unavailable(ingress, "UnsupportedBackend", message);
         }
-        Ok(self.add_group(ingress, key, port))
+        Ok(self.add_group(ingress, key, &port))
     }
 
     pub(super) fn find_port(
@@ -54,10 +63,30 @@ impl<'a> Translator<'a> {
         ingress: &Source,
         key: &str,
         wanted: &ServiceBackendPort,
-    ) -> Result<&'a ServicePort, Unresolved> {
+    ) -> Result<Cow<'a, ServicePort>, Unresolved> {
         let name = local_name(ingress, key).unwrap_or(key);
-        let ports = match &**self.inputs.services.get(key).ok_or(Unresolved::Unavailable)? {
-            Resolved::Ports(ports) => ports,
+        let wanted_name = wanted.name.as_ref().filter(|name| !name.is_empty());
+        let is_wanted = |port: &&ServicePort| match wanted_name {
+            Some(_) => port.name.as_ref() == wanted_name,
+            None => Some(port.port) == wanted.number,
+        };
+        let found = match &**self.inputs.services.get(key).ok_or(Unresolved::Unavailable)? {
+            Resolved::Ports(ports) => ports
+                .iter()
+                .map(|(port, _)| port)
+                .find(is_wanted)
+                .map(Cow::Borrowed),
+            Resolved::ExternalName(_, ports) => {
+                // As in ingress-nginx, the Service need not list a port that the Ingress gives by number.
+                let unlisted = |port| {
+                    Cow::Owned(ServicePort {
+                        port,
+                        ..ServicePort::default()
+                    })
+                };
+                let listed = ports.iter().find(is_wanted).map(Cow::Borrowed);
+                listed.or(wanted.number.filter(|_| wanted_name.is_none()).map(unlisted))
+            }
             Resolved::Missing => {
                 let message = format!("Service {name:?} does not exist");
                 return self.unavailable(ingress, "ServiceNotFound", message);
@@ -69,17 +98,8 @@ impl<'a> Translator<'a> {
                 self.warn(ingress, "UnsupportedAccessRule", message);
                 return Err(Unresolved::Forbidden);
             }
-            Resolved::ExternalName => {
-                let message = format!("Service {name:?} has type ExternalName, which is not supported");
-                return self.unavailable(ingress, "UnsupportedBackend", message);
-            }
         };
-        let wanted_name = wanted.name.as_ref().filter(|name| !name.is_empty());
-        let found = ports.iter().find(|(port, _)| match wanted_name {
-            Some(_) => port.name.as_ref() == wanted_name,
-            None => Some(port.port) == wanted.number,
-        });
-        if let Some((port, _)) = found {
+        if let Some(port) = found {
             return Ok(port);
         }
         let port = wanted_name.map_or_else(
@@ -92,6 +112,11 @@ impl<'a> Translator<'a> {
 
     /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no backend of the owner's.
     pub(super) fn add_group(&mut self, ingress: &Source, service: String, port: &ServicePort) -> String {
+        if let Some(Resolved::ExternalName(host, _)) =
+            self.inputs.services.get(&service).map(|known| &**known)
+        {
+            return self.add_external(ingress, &service, host, port);
+        }
         let (is_opened, port) = (local_name(ingress, &service).is_some(), port.port);
         let name = match is_opened {
             true => format!("{service}:{port}"),
@@ -106,6 +131,27 @@ impl<'a> Translator<'a> {
             },
         );
         name
+    }
+
+    /// Adds the group of an ExternalName Service. Each namespace has its own, because its egress policies apply.
+    fn add_external(&mut self, ingress: &Source, service: &str, host: &str, port: &ServicePort) -> String {
+        let number = match port.target_port {
+            Some(IntOrString::Int(number @ 1..)) => number,
+            _ => port.port,
+        };
+        let group = format!("{service}:{} by name for {}", port.port, ingress.namespace);
+        let external = ExternalName {
+            namespace: ingress.namespace.clone(),
+            host: host.to_owned(),
+            port: number.try_into().unwrap_or_default(),
+            protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+        };
+        self.plan.externals.insert(group.clone(), external);
+        let name = local_name(ingress, service).unwrap_or(service);
+        let subject = format!("Service {name:?} leads to {host}:{number}");
+        let problem = ingress.problem("UnusableExternalName", subject);
+        self.plan.external_users.insert((group.clone(), problem));
+        group
     }
 
     pub(super) fn unavailable<T>(

@@ -29,6 +29,7 @@ pub(super) use self::backends::GroupSource;
 use self::{hosts::Hosts, owners::Owners, rule::Shared};
 use super::{
     class::{self, Classes},
+    external::ExternalName,
     patterns::{Patterns, Syntax},
     secrets::Loaded,
     source::Source,
@@ -36,7 +37,7 @@ use super::{
 use crate::{events::Problem, services::subscription::Services};
 
 /// The limit on the events with one reason that an Ingress gets. Every node submits each event.
-const MAX_PROBLEMS: usize = 10;
+pub(super) const MAX_PROBLEMS: usize = 10;
 
 /// The inputs of a translation besides the Ingresses. A translation never reads the endpoints of a Service.
 #[derive(Clone, Copy)]
@@ -53,6 +54,10 @@ pub(super) struct Plan {
     pub table: RouteTable,
     /// By `namespace/service:port`.
     pub groups: BTreeMap<String, GroupSource>,
+    /// The groups of ExternalName Services.
+    pub externals: BTreeMap<String, ExternalName>,
+    /// The Ingresses that use each of `externals`, as the problem to complete and report while the group is unusable.
+    pub external_users: BTreeSet<(String, Problem)>,
     pub problems: BTreeSet<Problem>,
     /// The hosts whose Secret has not been read yet.
     awaited: BTreeSet<Host>,

@@ -213,7 +213,7 @@ impl<'a> Translator<'a> {
                 number: Some(port.into()),
             };
             let port = self.find_port(ingress, &key, &wanted)?;
-            let group = self.add_group(ingress, key, port);
+            let group = self.add_group(ingress, key, &port);
             external.server = AuthServer::Service(
                 Upstream {
                     group,

@@ -1,0 +1,188 @@
+//! Keeps the verdict of each ExternalName current.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use skiff_ingress::BackendGroup;
+
+use super::{
+    ExternalName,
+    lookup::{Answer, Lookup, Lookups},
+    service_of,
+    verdict::{Fault, Restrictions},
+};
+use crate::services::subscription::{Resolved, Services};
+
+/// The limit on the groups of one namespace, each of which may make every node ask its DNS server twice a minute.
+pub(super) const MAX_GROUPS: usize = 256;
+
+pub(super) struct ExternalGroups {
+    cluster_domain: String,
+    lookups: Lookups,
+    /// By the name of the group.
+    entries: BTreeMap<String, Entry>,
+    /// `None` while a part of them is unknown. No group has a backend then.
+    restrictions: Option<Restrictions>,
+}
+
+struct Entry {
+    name: ExternalName,
+    /// The result of [`service_of`].
+    service: Option<(String, bool)>,
+    is_excess: bool,
+    lookup: Option<Lookup>,
+    /// The destination that `verdict` is about; `None` if a new verdict is due.
+    judged: Option<Destination>,
+    /// The verdict that the proxy has; `None` before the first one.
+    verdict: Option<Verdict>,
+}
+
+/// A group, or the reason why it is empty; `Err(None)` while an input is missing.
+type Verdict = Result<BackendGroup, Option<Fault>>;
+
+/// The current meaning of a name.
+enum Destination {
+    Unknown,
+    Service(Arc<Resolved>),
+    Addresses(Answer),
+}
+
+impl Destination {
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Unknown, Self::Unknown) => true,
+            (Self::Service(one), Self::Service(other)) => Arc::ptr_eq(one, other),
+            (Self::Addresses(one), Self::Addresses(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+}
+
+impl Entry {
+    /// Returns what the name stands for, and starts or ends its lookup as needed.
+    fn destination(&mut self, services: &Services, lookups: &Lookups) -> Destination {
+        if self.is_excess {
+            return Destination::Unknown;
+        }
+        if let Some((key, is_certain)) = &self.service {
+            let Some(service) = services.get(key) else {
+                return Destination::Unknown;
+            };
+            // A Service is often named after the short host name that it stands for.
+            if *is_certain || !matches!(**service, Resolved::Missing | Resolved::ExternalName(..)) {
+                self.lookup = None;
+                return Destination::Service(Arc::clone(service));
+            }
+        }
+        let start = || lookups.start(&self.name.namespace, &self.name.host);
+        let answer = self.lookup.get_or_insert_with(start).answer();
+        answer.map_or(Destination::Unknown, Destination::Addresses)
+    }
+
+    fn judge(&self, destination: &Destination, restrictions: Option<&Restrictions>) -> Verdict {
+        if self.is_excess {
+            return Err(Some(Fault::TooMany));
+        }
+        let restrictions = restrictions.ok_or(None)?;
+        match (destination, &self.service) {
+            (Destination::Service(service), Some((key, _))) => {
+                Ok(restrictions.service(&self.name, key, service)?)
+            }
+            (Destination::Addresses(addresses), _) => Ok(restrictions.outside(&self.name, addresses)?),
+            _ => Err(None),
+        }
+    }
+}
+
+impl ExternalGroups {
+    pub fn new(cluster_domain: String, lookups: Lookups) -> Self {
+        Self {
+            cluster_domain,
+            lookups,
+            entries: BTreeMap::new(),
+            restrictions: None,
+        }
+    }
+
+    /// Stores the names by their groups, and returns the groups that are no longer used.
+    pub fn replace(&mut self, names: BTreeMap<&String, &ExternalName>) -> Vec<String> {
+        let (mut previous, mut counts) = (std::mem::take(&mut self.entries), HashMap::<_, usize>::new());
+        for (group, name) in names {
+            let count = counts.entry(&name.namespace).or_default();
+            *count += 1;
+            let is_excess = *count > MAX_GROUPS;
+            let kept = previous
+                .remove(group)
+                .filter(|entry| entry.name == *name && entry.is_excess == is_excess);
+            let entry = kept.unwrap_or_else(|| Entry {
+                name: name.clone(),
+                service: service_of(&name.host, &name.namespace, &self.cluster_domain).filter(|_| !is_excess),
+                is_excess,
+                lookup: None,
+                judged: None,
+                verdict: None,
+            });
+            self.entries.insert(group.clone(), entry);
+        }
+        previous.into_keys().collect()
+    }
+
+    pub fn restrict(&mut self, restrictions: Option<Restrictions>) {
+        if self.restrictions != restrictions {
+            self.restrictions = restrictions;
+            for entry in self.entries.values_mut() {
+                entry.judged = None;
+            }
+        }
+    }
+
+    /// Returns the groups whose verdict has changed, by their names.
+    pub fn update(&mut self, services: &Services) -> Vec<(String, BackendGroup)> {
+        let mut changed = Vec::new();
+        for (group, entry) in &mut self.entries {
+            let destination = entry.destination(services, &self.lookups);
+            if entry
+                .judged
+                .as_ref()
+                .is_some_and(|judged| judged.is_same(&destination))
+            {
+                continue;
+            }
+            let verdict = entry.judge(&destination, self.restrictions.as_ref());
+            entry.judged = Some(destination);
+            if entry.verdict.as_ref() != Some(&verdict) {
+                changed.push((group.clone(), verdict.clone().unwrap_or_default()));
+                entry.verdict = Some(verdict);
+            }
+        }
+        changed
+    }
+
+    /// Returns when the addresses of a name have changed. Cancel-safe.
+    pub async fn answered(&self) {
+        self.lookups.answered.notified().await;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn services(&self) -> impl Iterator<Item = &String> {
+        self.entries
+            .values()
+            .flat_map(|entry| &entry.service)
+            .map(|(key, _)| key)
+    }
+
+    pub fn are_settled(&self) -> bool {
+        self.entries
+            .values()
+            .all(|entry| matches!(entry.verdict, Some(Ok(_) | Err(Some(_)))))
+    }
+
+    pub fn fault(&self, group: &str) -> Option<Fault> {
+        *self.entries.get(group)?.verdict.as_ref()?.as_ref().err()?
+    }
+}

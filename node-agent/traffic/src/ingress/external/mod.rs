@@ -1,0 +1,209 @@
+//! Gives the proxy the backends of ExternalName Services.
+//!
+//! ```text
+//! a Service's name ─► its endpoints ─┐
+//! any other name ───► lookup ────────┴─► verdict (nodes, cluster ranges, egress) ─► a foreign group of the proxy
+//! ```
+//!
+//! The proxy dials from the node, on behalf of a tenant who chooses the name and its DNS answers. So it never sees the name, only the
+//! addresses that have passed the verdict. The groups are foreign, so that the ingress policies of a pod apply.
+
+mod egress;
+mod groups;
+mod lookup;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use skiff_ingress::{BackendProtocol, Proxy};
+use tokio::{
+    sync::watch,
+    time::{Interval, MissedTickBehavior, interval},
+};
+
+use self::{
+    egress::{Egress, Policy},
+    groups::ExternalGroups,
+    lookup::Lookups,
+    verdict::Restrictions,
+};
+use super::{
+    mirror::Mirror,
+    translate::{MAX_PROBLEMS, Plan},
+};
+use crate::{
+    context::Context,
+    events::Problem,
+    services::{own_addresses, subscription::Services},
+};
+
+/// The interval at which the addresses of this machine's interfaces are read.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One port of an ExternalName Service, as the Ingresses of one namespace use it.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ExternalName {
+    /// The namespace of the Ingresses.
+    pub namespace: String,
+    pub host: String,
+    pub port: u16,
+    pub protocol: BackendProtocol,
+}
+
+/// Returns `namespace/name` of the Service that `host` may name, and whether it can mean nothing else: `name.namespace` could also be
+/// a public domain.
+pub(super) fn service_of(host: &str, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
+    let labels: Vec<_> = host.trim_end_matches('.').splitn(4, '.').collect();
+    let (name, namespace, is_certain) = match labels[..] {
+        [name, namespace, "svc"] => (name, namespace, true),
+        [name, namespace, "svc", domain] if domain == cluster_domain => (name, namespace, true),
+        _ if host.ends_with('.') => return None,
+        [name, namespace] => (name, namespace, false),
+        [name] => (name, namespace, false),
+        _ => return None,
+    };
+    Some((format!("{namespace}/{name}"), is_certain))
+}
+
+pub(super) struct Externals {
+    context: Arc<Context>,
+    groups: ExternalGroups,
+    /// Set only while an Ingress uses an ExternalName Service.
+    watches: Option<Watches>,
+}
+
+/// The sources of the [`Restrictions`].
+struct Watches {
+    policies: Mirror<NetworkPolicy, Option<Arc<Policy>>>,
+    nodes: watch::Receiver<Option<BTreeSet<IpAddr>>>,
+    services: watch::Receiver<Option<BTreeSet<IpAddr>>>,
+    address_checks: Interval,
+    has_changed: bool,
+}
+
+impl Watches {
+    fn new(context: &Context) -> Self {
+        let mut address_checks = interval(ADDRESS_INTERVAL);
+        address_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            policies: Mirror::new(context.node.client.clone(), |policy| {
+                Policy::of(policy).map(Arc::new)
+            }),
+            nodes: context.node_addresses.subscribe(),
+            services: context.service_addresses.subscribe(),
+            address_checks,
+            has_changed: true,
+        }
+    }
+
+    /// Returns the restrictions, or `None` while a part of them is unknown.
+    fn restrictions(&self, context: &Context) -> Option<Restrictions> {
+        let mut egress = HashMap::<_, Egress>::new();
+        for policy in self.policies.objects.as_ref()?.values().flatten() {
+            egress.entry(policy.namespace.clone()).or_default().add(policy);
+        }
+        let mut hosts = self.nodes.borrow().clone()?;
+        hosts.extend(self.services.borrow().as_ref()?);
+        hosts.extend(own_addresses().into_iter().chain(context.config.router));
+        let mut pod_ranges = context.network_now()?.added_ranges();
+        pod_ranges.push(context.config.cluster_cidr);
+        Some(Restrictions {
+            hosts,
+            pod_ranges,
+            service_range: context.config.service_cidr,
+            egress,
+        })
+    }
+}
+
+impl Externals {
+    pub fn new(context: Arc<Context>) -> Self {
+        let lookups = Lookups::new(Arc::new(lookup::ask_system));
+        Self {
+            groups: ExternalGroups::new(context.config.cluster_domain.clone(), lookups),
+            watches: None,
+            context,
+        }
+    }
+
+    /// Stores the ExternalName Services of `plans`, and returns the names of the groups that are no longer used.
+    pub fn replace<'a>(&mut self, plans: impl Iterator<Item = &'a Plan>) -> Vec<String> {
+        let unused = self
+            .groups
+            .replace(plans.flat_map(|plan| &plan.externals).collect());
+        if self.groups.is_empty() {
+            self.watches = None;
+            self.groups.restrict(None);
+        } else if self.watches.is_none() {
+            self.watches = Some(Watches::new(&self.context));
+        }
+        unused
+    }
+
+    /// Returns when [`Self::apply`] may have work to do. Cancel-safe.
+    pub async fn changed(&mut self) {
+        let Some(watches) = &mut self.watches else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            () = self.groups.answered() => return,
+            () = watches.policies.changed() => {}
+            Ok(()) = watches.nodes.changed() => {}
+            Ok(()) = watches.services.changed() => {}
+            _ = watches.address_checks.tick() => {}
+        }
+        watches.has_changed = true;
+    }
+
+    /// Gives the proxy the groups that have changed, and returns whether there was one.
+    pub fn apply(&mut self, services: &Services, proxy: &Proxy) -> bool {
+        if let Some(watches) = &mut self.watches
+            && std::mem::take(&mut watches.has_changed)
+        {
+            self.groups.restrict(watches.restrictions(&self.context));
+        }
+        let changed = self.groups.update(services);
+        let has_changed = !changed.is_empty();
+        for (name, group) in changed {
+            proxy.set_foreign_backends(&name, group);
+        }
+        has_changed
+    }
+
+    /// Returns `namespace/name` of the Services that the names may stand for.
+    pub fn services(&self) -> impl Iterator<Item = &String> {
+        self.groups.services()
+    }
+
+    /// Whether every name has its backends, or a reason why it has none.
+    pub fn are_settled(&self) -> bool {
+        self.groups.are_settled()
+    }
+
+    /// Returns a problem for each use of a name that has a fault.
+    pub fn problems<'a>(&self, plans: impl Iterator<Item = &'a Plan>) -> Vec<Problem> {
+        let users: BTreeSet<_> = plans.flat_map(|plan| &plan.external_users).collect();
+        let (mut problems, mut counts) = (Vec::new(), HashMap::<_, usize>::new());
+        for (group, subject) in users {
+            let Some(fault) = self.groups.fault(group) else {
+                continue;
+            };
+            let count = counts.entry((&subject.namespace, &subject.name)).or_default();
+            if *count < MAX_PROBLEMS {
+                *count += 1;
+                let mut problem = subject.clone();
+                problem.message = format!("{}, which {fault}", subject.message);
+                problems.push(problem);
+            }
+        }
+        problems
+    }
+}
