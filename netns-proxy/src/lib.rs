@@ -36,7 +36,7 @@ mod pump;
 pub mod relay;
 pub mod remote;
 pub mod share;
-mod source;
+pub mod source;
 pub mod succession;
 pub mod udp;
 mod weights;
@@ -121,7 +121,7 @@ pub struct Service {
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
 }
 
-/// Finds the namespace a backend is dialled from: its own for a pod of this node, the host's for anything else.
+/// Decides how a backend is dialled: from which namespace, with which source address, and whether policies allow it.
 #[async_trait::async_trait]
 pub trait Dialer: Send + Sync + 'static {
     /// The namespace to connect from.
@@ -132,9 +132,14 @@ pub trait Dialer: Send + Sync + 'static {
         None
     }
 
-    /// The namespace to send the datagrams of `client` from.
-    fn origin(&self, _client: IpAddr, backend: IpAddr) -> Arc<netns::Namespace> {
-        self.namespace(backend)
+    /// Returns the address of `client` if `backend` is to see it; `None` to dial with an address of the namespace.
+    fn source(&self, _client: IpAddr, _backend: IpAddr) -> Option<IpAddr> {
+        None
+    }
+
+    /// Returns the [`udp::relay`] through which the datagrams of `client` reach a backend on another node; `None` to send them directly.
+    async fn datagram_relay(&self, _client: IpAddr, _backend: IpAddr) -> Option<SocketAddr> {
+        None
     }
 
     /// Whether `client` may reach `backend`. A denied connection is reset, a denied datagram dropped.

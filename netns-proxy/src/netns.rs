@@ -24,18 +24,13 @@ use nix::sched::{CloneFlags, setns};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::source::{keep_client, kept};
+use crate::source::bind_as;
 
 /// The stack of a namespace's thread. Jobs create sockets, use netlink and write sysctls; none of that needs a deep stack.
 const STACK_BYTES: usize = 128 * 1024;
 
 /// Connections that wait to be accepted; the kernel caps it at net.core.somaxconn.
 const BACKLOG: i32 = 4096;
-
-/// Packet mark of connections to a pod that keep their client's source address instead of the pod's own. Pod namespaces must route marked
-/// packets through loopback, and set `tcp_fwmark_accept` and `fwmark_reflect`: accepted sockets then mark their replies, and the kernel
-/// marks its refusals.
-pub const KEPT_CLIENT: u32 = 0x5c1e;
 
 /// Work for a namespace's thread.
 struct Job {
@@ -234,11 +229,6 @@ impl Namespace {
         &self.netns
     }
 
-    /// Whether it is one of many that share a thread.
-    pub(crate) fn is_pod(&self) -> bool {
-        self.hops
-    }
-
     /// Runs `work` on the namespace's thread, and calls `reply` there with its result.
     pub(crate) fn send<T: Send + 'static>(
         &self,
@@ -331,18 +321,15 @@ impl Namespace {
         .await
     }
 
-    /// Connects to a server in this pod's namespace, which sees the address of `client` where that is possible.
+    /// Connects like [`Self::tcp_connect`], with the address of a client if [`Dialer::source`](crate::Dialer::source) has named one.
     ///
     /// # Errors
     /// As connect(2).
-    pub async fn tcp_connect_as(&self, to: SocketAddr, client: SocketAddr) -> io::Result<TcpStream> {
-        let prepare = move |socket: &Socket| {
-            if let Some(from) = kept(client, to) {
-                keep_client(socket, from);
-            }
-            Ok(())
-        };
-        self.connect_with(to, prepare).await
+    pub async fn tcp_connect_as(&self, to: SocketAddr, client: Option<IpAddr>) -> io::Result<TcpStream> {
+        self.connect_with(to, move |socket| {
+            client.map_or(Ok(()), |client| bind_as(socket, client))
+        })
+        .await
     }
 
     async fn connect_with(
@@ -382,6 +369,22 @@ impl Namespace {
     /// As bind(2).
     pub async fn udp_socket(&self, bind: SocketAddr) -> io::Result<UdpSocket> {
         self.udp(bind, Locality::Assigned).await
+    }
+
+    /// Returns a non-blocking UDP socket that is connected to `to`, with the address of a client as in [`Self::tcp_connect_as`].
+    ///
+    /// # Errors
+    /// As connect(2).
+    pub async fn udp_connect_as(&self, to: SocketAddr, client: Option<IpAddr>) -> io::Result<UdpSocket> {
+        self.run(move || {
+            let socket = Socket::new(Domain::for_address(to), Type::DGRAM.nonblocking(), None)?;
+            if let Some(client) = client {
+                bind_as(&socket, client)?;
+            }
+            socket.connect(&to.into())?;
+            Ok(socket.into())
+        })
+        .await?
     }
 
     /// Creates a socket like [`Self::udp_socket`], whose address may be foreign.

@@ -1,4 +1,7 @@
-//! Keeps a client's source address on a connection that is made inside the backend pod's namespace.
+//! Keeps a client's source address on the proxy's connection to a pod.
+//!
+//! The proxy's socket is in the node namespace, so its packets enter the pod by its interface, like all others. The socket is bound to
+//! the client's address and a free port, and has a mark by which the pod network returns the pod's replies to it.
 
 use std::{
     io,
@@ -6,36 +9,61 @@ use std::{
 };
 
 use nix::sys::socket::{setsockopt, sockopt};
-use socket2::Socket;
-use tracing::debug;
+use socket2::{Socket, Type};
 
-use crate::netns::KEPT_CLIENT;
+/// The mark of sockets that have a client's address.
+pub const KEPT_CLIENT: u32 = 0x5c1e;
 
-/// Returns the source address for a connection from `client` to a pod: the client's own, unless it means something else
-/// in the pod.
-pub(crate) fn kept(client: SocketAddr, backend: SocketAddr) -> Option<SocketAddr> {
-    let ip = client.ip().to_canonical();
-    let is_of_a_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let means_the_client = !ip.is_loopback() && !ip.is_unspecified() && !is_of_a_link && backend.ip() != ip;
-    (means_the_client && ip.is_ipv4() == backend.is_ipv4()).then(|| (ip, 0).into())
+/// Returns the address of `client` if it can be the source of a packet to `backend`, and would mean the client there.
+pub fn usable(client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
+    let client = client.to_canonical();
+    let is_of_a_link = matches!(client, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    let means_another = client.is_loopback() || client.is_unspecified() || is_of_a_link || client == backend;
+    (!means_another && client.is_ipv4() == backend.is_ipv4()).then_some(client)
 }
 
-/// Binds a socket in a pod's namespace to the client's address, with its own port. Replies are routed back by the mark,
-/// which the server's socket inherits from the connection (see [`KEPT_CLIENT`]).
-pub(crate) fn keep_client(socket: &Socket, from: SocketAddr) {
-    if let Err(error) = bind_foreign(socket, from) {
-        debug!(%error, "a client's address was not kept");
-    }
-}
-
-fn bind_foreign(socket: &Socket, from: SocketAddr) -> io::Result<()> {
-    if from.is_ipv4() {
+/// Binds a TCP or UDP socket of the node namespace to a client's address.
+pub(crate) fn bind_as(socket: &Socket, client: IpAddr) -> io::Result<()> {
+    if client.is_ipv4() {
         socket.set_ip_transparent_v4(true)?;
     } else {
         socket.set_ip_transparent_v6(true)?;
     }
     socket.set_mark(KEPT_CLIENT)?;
-    // The port is chosen once the destination is known: one client may have 28 000 connections to each backend.
-    setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
-    socket.bind(&from.into())
+    let address = SocketAddr::new(client, 0).into();
+    if socket.r#type()? == Type::STREAM {
+        // The port is chosen once the destination is known, so a client has the whole range of ports for each backend.
+        setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
+        return socket.bind(&address);
+    }
+    socket.bind(&address)?;
+    // Egress binds the addresses and ports that pods send to, and this socket must not be in its way. The option is set after the bind,
+    // which could otherwise choose a port that is in use.
+    socket.set_reuse_address(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_kept_only_where_it_means_the_client() {
+        for (client, backend, kept) in [
+            ("192.0.2.7", "10.42.3.2", Some("192.0.2.7")),
+            ("::ffff:192.0.2.7", "10.42.3.2", Some("192.0.2.7")),
+            ("2001:db8::7", "fd00:42::2", Some("2001:db8::7")),
+            ("2001:db8::7", "10.42.3.2", None),
+            ("10.42.3.2", "10.42.3.2", None),
+            ("127.0.0.1", "10.42.3.2", None),
+            ("0.0.0.0", "10.42.3.2", None),
+            ("fe80::7", "fd00:42::2", None),
+        ] {
+            let usable = usable(client.parse().unwrap(), backend.parse().unwrap());
+            assert_eq!(
+                usable,
+                kept.map(|kept| kept.parse().unwrap()),
+                "{client} to {backend}"
+            );
+        }
+    }
 }

@@ -9,7 +9,6 @@ use std::{
 };
 
 use rustix::io::Errno;
-use socket2::Socket;
 use tracing::warn;
 
 use super::{
@@ -20,9 +19,9 @@ use super::{
 use crate::{
     accept::is_exhaustion,
     metrics::add,
-    netns::{Namespace, set_tcp_options, tcp_socket, unspecified},
+    netns::{set_tcp_options, tcp_socket, unspecified},
     port::Shared,
-    source::{keep_client, kept},
+    source::bind_as,
 };
 
 /// How long one backend may take to accept before the next one is tried. Without a next one, this is the interval for checking that the
@@ -43,19 +42,18 @@ fn is_own(ip: IpAddr) -> bool {
     from.is_ok_and(|from| from.ip() == ip)
 }
 
-/// Creates a socket like [`make_socket`], for a destination that may be the proxy itself.
-fn make_outward_socket(port: &Shared, to: SocketAddr) -> io::Result<Socket> {
-    if port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {
+/// Creates a socket for connecting to `to` in the calling thread's namespace, with the address of `client` if there is one.
+fn make_socket(port: &Shared, to: SocketAddr, client: Option<IpAddr>) -> io::Result<OwnedFd> {
+    // A client's address is kept only towards pods, which are never the proxy itself.
+    if client.is_none() && port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {
         return Err(Errno::LOOP.into());
     }
-    make_socket(to)
-}
-
-/// A socket to connect with, in the calling thread's namespace.
-fn make_socket(to: SocketAddr) -> io::Result<Socket> {
     let socket = tcp_socket(to)?;
     set_tcp_options(&socket)?;
-    Ok(socket)
+    if let Some(client) = client {
+        bind_as(&socket, client)?;
+    }
+    Ok(socket.into())
 }
 
 impl Worker {
@@ -72,47 +70,22 @@ impl Worker {
                 return;
             }
             let namespace = attempt.port.dialer.namespace(backend.ip());
-            let from = kept(attempt.from, backend).filter(|_| namespace.is_pod());
-            let Some(made) = self.make_socket(&attempt.port, &namespace, backend, from) else {
+            let client = attempt.port.dialer.source(attempt.from.ip(), backend.ip());
+            let is_home = |home| Arc::ptr_eq(home, namespace.descriptor());
+            if !self.home.as_ref().is_some_and(is_home) {
                 let (mailbox, port) = (Arc::clone(self.mailbox()), Arc::clone(&attempt.port));
                 namespace.send(
-                    move || make_outward_socket(&port, backend).map(OwnedFd::from),
+                    move || make_socket(&port, backend, client),
                     move |made| mailbox.post(Command::Made(attempt, made.and_then(|made| made))),
                 );
                 return;
-            };
+            }
+            let made = make_socket(&attempt.port, backend, client);
             match self.connect(attempt, made) {
                 Some(refused) => attempt = refused,
                 None => return,
             }
         }
-    }
-
-    /// Creates a socket in `namespace`; `None` if another thread has to.
-    fn make_socket(
-        &mut self,
-        port: &Shared,
-        namespace: &Namespace,
-        to: SocketAddr,
-        from: Option<SocketAddr>,
-    ) -> Option<io::Result<OwnedFd>> {
-        let home = self.home.as_ref()?;
-        let netns = namespace.descriptor();
-        if Arc::ptr_eq(home, netns) {
-            self.go_home();
-            return Some(make_outward_socket(port, to).map(OwnedFd::from));
-        }
-        if !namespace.is_pod() {
-            return None;
-        }
-        if let Err(error) = self.enter(&Arc::clone(netns)) {
-            return Some(Err(error));
-        }
-        let socket = make_socket(to);
-        if let (Ok(socket), Some(from)) = (&socket, from) {
-            keep_client(socket, from);
-        }
-        Some(socket.map(OwnedFd::from))
     }
 
     /// Continues with a socket that another thread created.
@@ -142,7 +115,7 @@ impl Worker {
                 return Some(attempt);
             }
         };
-        // On loopback the handshake is complete when connect(2) returns; a second call reports that.
+        // Within the machine the handshake is complete when connect(2) returns; a second call reports that.
         let outcome = match rustix::net::connect(&socket, &backend) {
             Err(Errno::INPROGRESS) => rustix::net::connect(&socket, &backend),
             other => other,

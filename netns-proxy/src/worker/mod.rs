@@ -2,12 +2,12 @@
 //! it on.
 //!
 //! ```text
-//! listener ready ─► accept ─► pick a backend ─► socket(2) in its namespace ─► connect(2) ─► Pair: bytes both ways
-//!                               ▲      │ refused, or no answer in time                        (`pair`, `pump`)
-//!                               └──────┘                                       (`dial`)
+//! listener ready ─► accept ─► pick a backend ─► socket(2) ─► connect(2) ─► Pair: bytes both ways
+//!                               ▲      │ refused, or no answer in time       (`pair`, `pump`)
+//!                               └──────┘ (`dial`)
 //! ```
 //! A connect within the machine is complete when connect(2) returns, so the common path does not wait before the first
-//! bytes. A worker enters pod namespaces itself: its home is the node namespace, which it may re-enter.
+//! bytes. A worker lives in the node namespace, from which it dials pods.
 //!
 //! A pre-dial (`crate::predial`) takes the same steps from "pick a backend" on, and ends with a connection to be parked.
 
@@ -322,10 +322,8 @@ struct Worker {
     deadlines: BTreeSet<(Instant, Token)>,
     /// Connections that used up their turn.
     again: Vec<u32>,
-    /// The namespace to return to; `None` if the thread may not enter namespaces.
+    /// The namespace in which the thread creates sockets; `None` if it may not enter the node's.
     home: Option<Arc<OwnedFd>>,
-    /// The current namespace, if it is not `home`.
-    away: Option<Arc<OwnedFd>>,
     reserve: Arc<SpareDescriptor>,
     shed: Arc<AtomicU64>,
     /// The runtime for connections that other nodes relay, and for held clients.
@@ -357,7 +355,6 @@ impl Worker {
             deadlines: BTreeSet::new(),
             again: Vec::new(),
             home: None,
-            away: None,
             reserve: Arc::clone(reserve),
             shed: Arc::clone(shed),
             runtime: succession::runtime(),
@@ -407,7 +404,6 @@ impl Worker {
                 self.pump(index);
             }
             self.give_up_late_connects();
-            self.go_home();
         }
     }
 
@@ -597,26 +593,6 @@ impl Worker {
         let odd = epoll::EventFlags::RDHUP | epoll::EventFlags::PRI;
         let flags = ready | odd | epoll::EventFlags::ET;
         Ok(epoll::add(&self.epoll, socket, token.data(), flags)?)
-    }
-
-    /// Enters a namespace unless the thread is there. Stays until [`Worker::go_home`].
-    fn enter(&mut self, netns: &Arc<OwnedFd>) -> io::Result<()> {
-        if self.away.as_ref().is_some_and(|there| Arc::ptr_eq(there, netns)) {
-            return Ok(());
-        }
-        setns(netns, CloneFlags::CLONE_NEWNET)?;
-        self.away = Some(Arc::clone(netns));
-        Ok(())
-    }
-
-    /// Leaves a pod's namespace, which the waiting thread would keep alive.
-    fn go_home(&mut self) {
-        if self.away.is_some()
-            && let Some(home) = &self.home
-            && setns(home, CloneFlags::CLONE_NEWNET).is_ok()
-        {
-            self.away = None;
-        }
     }
 }
 

@@ -127,34 +127,3 @@ async fn a_client_with_a_socket_for_each_question_gets_all_answers() -> Result<(
     }
     Ok(())
 }
-
-/// All backends are on another node, which knows clients by their addresses.
-struct ClientAddressDialer(Arc<Namespace>, IpAddr);
-
-impl Dialer for ClientAddressDialer {
-    fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
-        unreachable!("no backend is here")
-    }
-
-    fn origin(&self, client: IpAddr, _: IpAddr) -> Arc<Namespace> {
-        assert_eq!(client, self.1);
-        Arc::clone(&self.0)
-    }
-}
-
-#[tokio::test]
-async fn datagrams_leave_from_where_their_client_is() -> Result<()> {
-    let from = address();
-    let proxy = proxy_with(Arc::new(ClientAddressDialer(
-        Namespace::current("client")?,
-        from.into(),
-    )))?;
-    let to = service_address();
-    let server = UdpSocket::bind((address(), 0)).await?;
-    proxy
-        .set(service(to, Protocol::Udp, ready(&[server.local_addr()?])))
-        .await?;
-    UdpSocket::bind((from, 0)).await?.send_to(b"?", to).await?;
-    timeout(SOON, server.recv(&mut [0; 8])).await??;
-    Ok(())
-}

@@ -81,7 +81,17 @@ pub struct DualRange {
     pub v6: Option<Ipv6Net>,
 }
 
+/// Returns the node's own address in its pod range.
+fn node_of(range: Ipv4Net) -> Ipv4Addr {
+    range.hosts().next().unwrap_or(range.network())
+}
+
 impl DualRange {
+    /// Returns the IPv4 address of the node that has this pod range.
+    pub fn node(self) -> Ipv4Addr {
+        node_of(self.v4)
+    }
+
     /// One or two, IPv4 first.
     pub fn all(self) -> impl Iterator<Item = IpNet> {
         [Some(IpNet::V4(self.v4)), self.v6.map(IpNet::V6)]
@@ -190,7 +200,7 @@ impl Addresses {
 
     /// The node's own address.
     pub fn node(&self) -> Ipv4Addr {
-        self.range.hosts().next().unwrap_or(self.range.network())
+        node_of(self.range)
     }
 
     /// The pod's address, a free one if it has none yet; none when all are taken.

@@ -7,7 +7,8 @@
 //!
 //! The main path starts in `lib.rs`: [`PodNetwork::start`] creates or finds the node namespace (`node`), and
 //! [`PodNetwork::attach`] connects a pod (`pod`, with an address from `address`). `egress` forwards traffic that leaves the
-//! cluster, `tunnel` traffic to other nodes. `hold` keeps a pod's connect(2) waiting until its real destination has accepted.
+//! cluster, `tunnel` traffic to other nodes. `hold` keeps a pod's connect(2) waiting until its real destination has accepted, and
+//! `kept_clients` lets the proxy dial pods with their clients' addresses.
 
 mod added_ranges;
 mod address;
@@ -15,6 +16,7 @@ mod announce;
 mod egress;
 mod features;
 mod hold;
+mod kept_clients;
 pub mod lan;
 mod link;
 mod log;
@@ -37,6 +39,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::RangeInclusive,
     os::fd::OwnedFd,
     path::PathBuf,
     sync::Arc,
@@ -47,6 +50,7 @@ use address::Addresses;
 use egress::Egress;
 use hold::{Hold, HoldSockets};
 use ipnet::{IpNet, Ipv6Net};
+use kept_clients::PodRoutes;
 use netlink::Refused;
 use nftables::Family;
 use parking_lot::RwLock;
@@ -55,6 +59,7 @@ use skiff_netns_proxy::{
     Dialer, Predialer, Protocol,
     exposition::Exposition,
     netns::{Namespace, SharedThread},
+    source,
     succession::{self, Phase},
 };
 use tokio::sync::watch;
@@ -73,6 +78,8 @@ pub use tunnel::{CarryUntil, Kind as TunnelKind, Peer};
 
 /// Every pod's gateway.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+/// The kernel's default range of source ports, which pods use and the node namespace does not.
+pub const POD_PORTS: RangeInclusive<u16> = 32768..=60999;
 /// Every pod's IPv6 gateway, which each link has separately.
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Link-local addresses, which are never routed.
@@ -176,8 +183,14 @@ async fn run_in_host<T: Send + 'static, E: Into<Error> + Send + 'static>(
     outcome.map_err(Into::into)
 }
 
-/// The namespaces of the node's pods, by their IPv4 addresses.
-type Pods = Arc<RwLock<HashMap<Ipv4Addr, Arc<Namespace>>>>;
+/// A pod that is connected to the node namespace.
+struct AttachedPod {
+    namespace: Arc<Namespace>,
+    routes: PodRoutes,
+}
+
+/// The node's pods, by their IPv4 addresses.
+type Pods = Arc<RwLock<HashMap<Ipv4Addr, Arc<AttachedPod>>>>;
 
 /// The pod network of this node. Needs a running tokio runtime.
 pub struct PodNetwork {
@@ -203,6 +216,8 @@ pub struct PodNetwork {
     rules: policy::Shared,
     rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
+    /// Whether the kernel has the rules of `kept_clients`.
+    keeps_clients: bool,
     /// `None` if the kernel cannot hold SYNs.
     hold: Option<Hold>,
     proxy: watch::Sender<Option<Predialer>>,
@@ -264,6 +279,14 @@ impl PodNetwork {
                 None
             }
         };
+        let families = config.families();
+        let kept_clients = run_in_node(&node, || kept_clients::set_up(families)).await;
+        if let Err(error) = &kept_clients {
+            warn!(
+                error = skiff_support::chain(error),
+                "behind the Service proxy, pods see the node's address instead of their clients'"
+            );
+        }
         let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
         let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
@@ -284,6 +307,7 @@ impl PodNetwork {
             rules,
             rules_file,
             translation,
+            keeps_clients: kept_clients.is_ok(),
             hold,
             proxy,
             config,
@@ -362,6 +386,19 @@ impl PodNetwork {
     /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved then, for the next try or
     /// [`PodNetwork::detach`].
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
+        self.attach_with(pod_uid, netns, Vec::new()).await
+    }
+
+    /// Connects a pod like [`PodNetwork::attach`], and leaves the sysctls alone that its spec has set. They are named as in the spec.
+    ///
+    /// # Errors
+    /// As [`PodNetwork::attach`].
+    pub async fn attach_with(
+        &self,
+        pod_uid: &str,
+        netns: OwnedFd,
+        own_sysctls: Vec<String>,
+    ) -> Result<PodAddress, Error> {
         let is_new = self.addresses.lock().await.get(pod_uid).is_none();
         if is_new {
             // A new pod waits for the handover, because the previous agent's proxy would not know its policies.
@@ -386,9 +423,14 @@ impl PodNetwork {
         let builder = self.builders.namespace(pod_uid, again);
         let wire = self.peer_network.wire();
         let both = self.config.pod_cidr.pair(address);
-        pod::connect(&self.node, self.node_address, &builder, both, wire).await?;
+        pod::connect(&self.node, self.node_address, &builder, both, wire, own_sysctls).await?;
         let pod = self.dialers.namespace(pod_uid, netns);
-        self.pods.write().insert(address, Arc::clone(&pod));
+        let routes = builder.run(PodRoutes::open).await;
+        let attached = AttachedPod {
+            namespace: Arc::clone(&pod),
+            routes: routes.map_err(Error::of("enter the pod's namespace"))??,
+        };
+        self.pods.write().insert(address, Arc::new(attached));
         if self.peer_network.wire() != wire {
             // The link settings changed for all pods before this pod was registered, so it missed the change.
             self.rewire_pod(address, &pod).await;
@@ -440,6 +482,10 @@ impl PodNetwork {
 
     /// The namespace of an attached pod, by its address.
     pub fn pod(&self, address: IpAddr) -> Option<Arc<Namespace>> {
+        Some(Arc::clone(&self.attached(address)?.namespace))
+    }
+
+    fn attached(&self, address: IpAddr) -> Option<Arc<AttachedPod>> {
         let address = self.config.pod_cidr.v4_of(address)?;
         self.pods.read().get(&address).cloned()
     }
@@ -490,12 +536,16 @@ impl PodNetwork {
     /// # Errors
     /// As connect(2). Waits as long as the kernel does: bound it.
     pub async fn connect(&self, to: SocketAddr) -> io::Result<tokio::net::TcpStream> {
-        let namespace = if self.is_inside(to.ip()) {
-            &self.node
-        } else {
-            &self.host
-        };
-        namespace.tcp_connect(to, None).await
+        self.namespace(to.ip()).tcp_connect(to, None).await
+    }
+
+    /// Connects to a backend for `client`, whose address the backend sees where [`Dialer::source`] allows that.
+    ///
+    /// # Errors
+    /// As [`PodNetwork::connect`].
+    pub async fn connect_for(&self, client: IpAddr, to: SocketAddr) -> io::Result<tokio::net::TcpStream> {
+        let source = self.source(client, to.ip());
+        self.namespace(to.ip()).tcp_connect_as(to, source).await
     }
 
     /// Removes everything, the node namespace too. Idempotent.
@@ -556,14 +606,25 @@ impl PodNetwork {
 const ADDRESSES: &str = "addresses.json";
 
 impl Dialer for PodNetwork {
-    /// Returns the namespace to dial `backend` from. That is the pod's own for a local pod. Any other address of the cluster gets the
-    /// node's, because it must not be tried from the host. All others, such as pods on the host's network, get the host's.
+    /// Returns the node namespace for an address of the cluster, and the host's for all others, such as pods on the host's network.
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
-        match self.pod(backend) {
-            Some(pod) => pod,
-            None if self.is_inside(backend) => self.node(),
-            None => self.host(),
+        if self.is_inside(backend) {
+            self.node()
+        } else {
+            self.host()
         }
+    }
+
+    /// Keeps the client's address wherever the backend's replies to it come back through the node namespace.
+    fn source(&self, client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
+        let client = source::usable(client, backend).filter(|_| self.keeps_clients)?;
+        let is_pod = |address| self.is_inside(address) && !self.config.service_cidr.contains(address);
+        let returns = match self.attached(backend) {
+            Some(pod) => is_pod(client) || !pod.routes.diverts(backend, client),
+            // Another node accepts and answers only this node's own addresses.
+            None => self.has(client) && is_pod(backend) && !self.has(backend),
+        };
+        returns.then_some(client)
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {

@@ -170,6 +170,8 @@ pub(crate) struct Interface {
     pub name: String,
     /// The index of the veth peer, in the peer's namespace.
     pub peer: Option<u32>,
+    /// The maximum size of a packet.
+    pub mtu: Option<u32>,
     /// Ready to send.
     pub running: bool,
     /// A note made by [`set_alias`].
@@ -279,6 +281,7 @@ fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
             index: number(&reply.body[4..])?,
             name: text(3)?,
             peer: attribute(attributes, 5).and_then(number),
+            mtu: attribute(attributes, libc::IFLA_MTU).and_then(number),
             running: number(&reply.body[8..])? & RUNNING != 0,
             alias: text(20),
             group: attribute(attributes, libc::IFLA_GROUP)
@@ -423,6 +426,23 @@ pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, R
         let device = attribute(route.body.get(HEADER_BYTES..).unwrap_or_default(), 4);
         route.body[1] > 0 && device != Some(&interface.to_ne_bytes())
     }))
+}
+
+/// Returns the gateway to which the namespace of `netlink` sends packets from its address `from` to `to`; `None` if there is no route, or
+/// one without a gateway.
+pub(crate) fn next_hop(netlink: &mut Netlink, from: IpAddr, to: IpAddr) -> Option<IpAddr> {
+    // The attributes follow struct rtmsg.
+    const HEADER_BYTES: usize = 12;
+    let mut message = Route::new(to).message();
+    message.header.source_prefix_length = IpNet::from(from).prefix_len();
+    message.attributes.push(RouteAttribute::Source(from.into()));
+    let request = Request::route("find a route", 0, &RouteNetlinkMessage::GetRoute(message));
+    let route = netlink.query(&request).ok()?.pop()?;
+    let gateway = attribute(route.body.get(HEADER_BYTES..)?, libc::RTA_GATEWAY)?;
+    match to {
+        IpAddr::V4(_) => <[u8; 4]>::try_from(gateway).ok().map(IpAddr::from),
+        IpAddr::V6(_) => <[u8; 16]>::try_from(gateway).ok().map(IpAddr::from),
+    }
 }
 
 fn number_of(family: Family) -> AddressFamily {

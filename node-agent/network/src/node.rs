@@ -16,7 +16,7 @@ use skiff_netns_proxy::netns::Namespace;
 use tracing::{info, warn};
 
 use crate::{
-    Config, GATEWAY, LINK_LOCAL, PodAddress,
+    Config, GATEWAY, LINK_LOCAL, POD_PORTS, PodAddress,
     link::{self, LOCAL, LOOPBACK, Route},
     netlink::{Refused, Request},
     nftables::{self, Chain, Family, Hook, Rule, Table},
@@ -86,6 +86,7 @@ pub(crate) fn forget(path: &Path) -> io::Result<()> {
 
 /// Sets the calling thread's namespace up as the node's. Idempotent.
 pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
+    let pod_ports = format!("{}-{}", POD_PORTS.start(), POD_PORTS.end());
     let settings = [
         ("ipv4/ip_forward", "1"),
         // A packet whose source is not reached by the interface it came in on is dropped: with one /32 route per pod, no
@@ -104,6 +105,11 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         ("ipv4/ip_early_demux", "0"),
         ("ipv4/conf/all/send_redirects", "0"),
         ("ipv4/conf/default/send_redirects", "0"),
+        // The proxy dials with the addresses of client pods, so it avoids the ports that those choose for their own connections.
+        ("ipv4/ip_local_port_range", "1024 65535"),
+        ("ipv4/ip_local_reserved_ports", &pod_ports),
+        // The ports of the proxy's ended connections are free again after a second.
+        ("ipv4/tcp_tw_reuse", "1"),
     ];
     for (name, value) in settings {
         link::sysctl(name, value).map_err(Refused::of("set up the node namespace"))?;

@@ -216,7 +216,7 @@ impl PodNetwork {
             .pods
             .read()
             .iter()
-            .map(|(address, pod)| (*address, Arc::clone(pod)))
+            .map(|(address, pod)| (*address, Arc::clone(&pod.namespace)))
             .collect();
         for (address, namespace) in pods {
             self.rewire_pod(address, &namespace).await;

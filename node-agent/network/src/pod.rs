@@ -1,4 +1,7 @@
 //! One pod's end of the network: its veth pair, address and routes.
+//!
+//! A pod's namespace is set up once, and then belongs to the pod, which may change its routes, firewall, settings and interfaces. The
+//! alias of the node's end records that the set-up is complete, so that a later agent leaves the namespace alone.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -7,12 +10,12 @@ use std::{
 };
 
 use ipnet::IpNet;
-use netlink_packet_route::{address::AddressScope, route::RouteType};
-use skiff_netns_proxy::netns::{KEPT_CLIENT, Namespace};
+use netlink_packet_route::address::AddressScope;
+use skiff_netns_proxy::netns::Namespace;
 
 use crate::{
     GATEWAY, GATEWAY_V6, PodAddress,
-    link::{self, LOOPBACK, Route, Segments},
+    link::{self, Interface, LOOPBACK, Route, Segments},
     netlink::{Refused, Request},
     nftables::Family,
 };
@@ -20,9 +23,8 @@ use crate::{
 /// The pod's interface, as pods know it.
 const INTERFACE: &str = "eth0";
 
-/// The routing table of answers to clients whose address was kept, and the priority of the rule that leads there.
-const KEPT_ROUTES: u8 = 102;
-const KEPT_PRIORITY: u32 = 100;
+/// The alias of the node's end until the pod's end is set up.
+const CONNECTING: &str = "connecting";
 
 /// The settings of pods' interfaces. They change when other nodes come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,44 +48,73 @@ pub(crate) async fn connect(
     pod: &Arc<Namespace>,
     address: PodAddress,
     wire: LinkSettings,
+    own_sysctls: Vec<String>,
 ) -> Result<(), Refused> {
     let name = veth_name(address.v4);
     let run = Refused::of("enter a namespace");
-    let has_v6 = address.v6.is_some();
-    let inside = pod.run(move || prepare(has_v6)).await.map_err(&run)??;
-    let occupied = inside.is_some();
+    let id = pod.id().map_err(Refused::of("identify the pod's namespace"))?;
+    let connected = format!("connected to {id}");
+    let mut is_connected = false;
+    if let Some(outside) = find_node_end(node, address.v4).await? {
+        is_connected = match &outside.alias {
+            Some(alias) => *alias == connected,
+            // Releases up to 0.3.0 set no alias. They brought the pod's end up together with its routes.
+            None if outside.running => {
+                let found = pod.run(move || find_peer(&outside));
+                found.await.map_err(&run)??.is_some()
+            }
+            None => false,
+        };
+    }
+    if is_connected {
+        set_wire(node, pod, address.v4, wire).await?;
+    } else {
+        pod.run(move || prepare(address, &own_sysctls))
+            .await
+            .map_err(&run)??;
+        create(node, node_address, pod, address, wire).await?;
+    }
+    node.run(move || link::ensure(&[link::set_alias(link::index_of(&name)?, &connected)]))
+        .await
+        .map_err(&run)?
+}
+
+/// Returns the node's end of the veth pair of the pod with this address.
+async fn find_node_end(node: &Namespace, address: Ipv4Addr) -> Result<Option<Interface>, Refused> {
+    let found = node.run(move || link::find(&veth_name(address))).await;
+    found.flatten().map_err(Refused::of("find the pod's interface"))
+}
+
+/// Returns the other end of a veth pair if it is in the calling thread's namespace, whatever its name.
+fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
+    let all = link::list().map_err(Refused::of("inspect the pod's namespace"))?;
+    let is_peer =
+        |inside: &Interface| inside.peer == Some(outside.index) && outside.peer == Some(inside.index);
+    Ok(all.into_iter().find(is_peer))
+}
+
+/// Creates a pod's veth pair, in place of any that has its names, and sets both ends up.
+async fn create(
+    node: &Namespace,
+    node_address: PodAddress,
+    pod: &Arc<Namespace>,
+    address: PodAddress,
+    wire: LinkSettings,
+) -> Result<(), Refused> {
+    let name = veth_name(address.v4);
+    let run = Refused::of("enter a namespace");
     // The pod's namespace by descriptor; the pod's thread may be elsewhere by then.
     let target: OwnedFd = pod
         .as_fd()
         .try_clone_to_owned()
         .map_err(Refused::of("keep the pod's namespace"))?;
     let outside = name.clone();
-    let new = node
-        .run(move || {
-            let known = link::find(&outside).map_err(Refused::of("find the pod's interface"))?;
-            if let (Some(inside), Some(known)) = (&inside, &known)
-                && inside.peer == Some(known.index)
-                && known.peer == Some(inside.index)
-            {
-                return Ok(false);
-            }
-            if known.is_some() {
-                link::delete(&outside)?;
-            }
-            Ok::<bool, Refused>(true)
-        })
-        .await
-        .map_err(&run)??;
-    if new && occupied {
-        pod.run(|| link::delete(INTERFACE)).await.map_err(&run)??;
-    }
-    let outside = name.clone();
     node.run(move || {
-        if new {
-            link::ensure(&[link::add_veth(&outside, INTERFACE, target.as_fd())])?;
-        }
+        link::delete(&outside)?;
+        link::ensure(&[link::add_veth(&outside, INTERFACE, target.as_fd())])?;
         let index = link::index_of(&outside)?;
-        let mut requests = routes_to_pod(index, node_address, address);
+        let mut requests = vec![link::set_alias(index, CONNECTING)];
+        requests.extend(routes_to_pod(index, node_address, address));
         requests.extend(wire.mtu.map(|mtu| link::set_mtu(index, mtu)));
         link::ensure(&requests)?;
         link::set_segments(index, Segments::Large);
@@ -152,12 +183,6 @@ fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
         via: Some(gateway),
         ..Route::new(family.everything())
     };
-    let kept = Route {
-        kind: RouteType::Local,
-        device: Some(LOOPBACK),
-        table: KEPT_ROUTES,
-        ..Route::new(family.everything())
-    };
     vec![
         link::add_address(
             index,
@@ -167,13 +192,10 @@ fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
         ),
         to_gateway.request(),
         default.request(),
-        // Answers to clients whose address the proxy kept go back to the proxy's socket here, not out.
-        kept.request(),
-        link::add_mark_rule(family, KEPT_CLIENT, KEPT_ROUTES, KEPT_PRIORITY),
     ]
 }
 
-/// Applies the settings to a connected pod's interface.
+/// Applies the settings to a connected pod's veth pair. The pod's end keeps an MTU that the pod has chosen.
 pub(crate) async fn set_wire(
     node: &Namespace,
     pod: &Namespace,
@@ -181,21 +203,25 @@ pub(crate) async fn set_wire(
     wire: LinkSettings,
 ) -> Result<(), Refused> {
     let run = Refused::of("enter a namespace");
-    let name = veth_name(address);
-    let set = move |name: &str| -> Result<u32, Refused> {
-        let index = link::index_of(name)?;
-        let requests: Vec<_> = wire.mtu.iter().map(|mtu| link::set_mtu(index, *mtu)).collect();
-        link::ensure(&requests)?;
-        Ok(index)
+    let Some(outside) = find_node_end(node, address).await? else {
+        return Ok(());
     };
-    node.run(move || set(&name)).await.map_err(&run)??;
+    let set_mtu = move |index: u32| link::ensure(wire.mtu.map(|mtu| link::set_mtu(index, mtu)).as_slice());
+    let index = outside.index;
+    // The node's end has the MTU that the pod's end was last given, so it changes last.
     pod.run(move || {
-        let index = set(INTERFACE)?;
-        link::set_segments(index, wire.segments);
-        Ok(())
+        let Some(inside) = find_peer(&outside)? else {
+            return Ok(());
+        };
+        link::set_segments(inside.index, wire.segments);
+        if inside.mtu == outside.mtu {
+            set_mtu(inside.index)?;
+        }
+        Ok::<(), Refused>(())
     })
     .await
-    .map_err(&run)?
+    .map_err(&run)??;
+    node.run(move || set_mtu(index)).await.map_err(&run)?
 }
 
 /// Removes the pod's veth pair from the node namespace (and so from the pod's). Idempotent.
@@ -203,36 +229,38 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
     link::delete_concurrently(node, veth_name(address)).await
 }
 
-/// Prepares a pod's namespace for its interface, and returns the interface if it already exists.
-fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
-    let inside = link::find(INTERFACE).map_err(Refused::of("inspect the pod's namespace"))?;
-    if inside.is_none() {
-        if has_v6 {
-            link::use_given_ipv6()?;
-        } else {
-            // No link-local address and no search for routers on eth0; `::1` stays.
-            let _ = link::sysctl("ipv6/conf/default/disable_ipv6", "1");
+/// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set itself stay.
+fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
+    let earlier = link::find(INTERFACE).map_err(Refused::of("inspect the pod's namespace"))?;
+    if earlier.is_some() {
+        link::delete(INTERFACE)?;
+    }
+    let is_own = |name: &str| {
+        let name = format!("net/{name}");
+        own_sysctls.iter().any(|own| own.replace('.', "/") == name)
+    };
+    let default = |name: &str, value: &str| {
+        if is_own(name) {
+            return Ok(());
         }
-        // As Kubernetes' container runtimes do: a container needs no capability for port 80 or ping.
-        let _ = link::sysctl("ipv4/ip_unprivileged_port_start", "0");
-        let _ = link::sysctl("ipv4/ping_group_range", "0 2147483647").or_else(|_| {
-            // Only groups mapped into the user namespace may be named.
-            link::sysctl("ipv4/ping_group_range", "0 65535")
-                .or_else(|_| link::sysctl("ipv4/ping_group_range", "0 0"))
-        });
-        // Replies to the proxy are routed by its mark. That includes the kernel's reset where no server listens.
-        let _ = link::sysctl("ipv4/tcp_fwmark_accept", "1");
-        let _ = link::sysctl("ipv4/fwmark_reflect", "1");
-        let _ = link::sysctl("ipv6/fwmark_reflect", "1");
-        // Ports of connections that have ended are free after a second: without the client's address, all connections of
-        // the proxy to a pod come from one address.
-        let _ = link::sysctl("ipv4/tcp_tw_reuse", "1");
-        let _ = link::sysctl("ipv4/conf/all/route_localnet", "0");
-        let _ = link::sysctl("ipv4/conf/default/route_localnet", "0");
+        link::sysctl(name, value)
+    };
+    if address.v6.is_some() {
+        link::use_given_ipv6()?;
+    } else {
+        // No link-local address and no search for routers on eth0; `::1` stays.
+        let _ = default("ipv6/conf/default/disable_ipv6", "1");
+    }
+    // As Kubernetes' container runtimes do: a container needs no capability for port 80 or ping.
+    let _ = default("ipv4/ip_unprivileged_port_start", "0");
+    let _ = default("ipv4/ping_group_range", "0 2147483647").or_else(|_| {
+        // Only groups mapped into the user namespace may be named.
+        default("ipv4/ping_group_range", "0 65535").or_else(|_| default("ipv4/ping_group_range", "0 0"))
+    });
+    let _ = default("ipv4/conf/all/route_localnet", "0");
+    let _ = default("ipv4/conf/default/route_localnet", "0");
+    if !is_own("ipv4/tcp_congestion_control") {
         link::set_congestion_control();
     }
-    link::ensure(&[link::set_up(LOOPBACK)])?;
-    // The proxy's connections to this pod's servers use loopback.
-    link::set_segments(LOOPBACK, Segments::Large);
-    Ok(inside)
+    link::ensure(&[link::set_up(LOOPBACK)])
 }

@@ -58,6 +58,7 @@ impl PodNetwork {
                 &namespace,
                 own,
                 self.peer_network.wire(),
+                Vec::new(),
             )
             .await?;
             // The link settings may have changed while the stand-in was being connected.

@@ -195,7 +195,14 @@ impl Traffic {
     /// # Errors
     /// The pod has no address, or its rules are not in force. It must not run containers, and the caller retries.
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
-        let attached = self.network().await.attach(pod::uid(pod), netns).await;
+        let security = pod.spec.iter().filter_map(|spec| spec.security_context.as_ref());
+        let sysctls = security.flat_map(|security| security.sysctls.iter().flatten());
+        let sysctls = sysctls.map(|sysctl| sysctl.name.clone()).collect();
+        let attached = self
+            .network()
+            .await
+            .attach_with(pod::uid(pod), netns, sysctls)
+            .await;
         let address = attached.map_err(AttachError::Network)?;
         for ip in address.all() {
             skiff_socket::budget::note_pod(ip, pod::namespace(pod));

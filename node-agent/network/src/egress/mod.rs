@@ -37,6 +37,7 @@ use tracing::warn;
 use crate::{
     Config, DualRange, Error, GATEWAY,
     added_ranges::AddedRanges,
+    kept_clients,
     link::{self, LOOPBACK, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
@@ -378,6 +379,7 @@ impl Relay {
         let prerouting = self
             .inside
             .pass(family)
+            .chain([kept_clients::pass_replies()])
             .chain(prerouting.iter().cloned())
             .collect();
         let table = table(

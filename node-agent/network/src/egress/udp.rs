@@ -1,8 +1,11 @@
 //! Outbound UDP: the first datagram of a flow comes to the transparent listener; then the flow has two connected sockets, one in
 //! the node namespace that sends to the pod from the remote address, one in the host namespace.
+//!
+//! The host sockets of one pod socket's flows share a port, which peers that use STUN rely on (RFC 4787, endpoint-independent mapping).
+//! Each is connected, so only the destinations of the pod's own datagrams can send to it.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     io::{self, IoSliceMut},
     net::SocketAddr,
     os::fd::AsRawFd,
@@ -44,7 +47,7 @@ const MAX_FLOWS_PER_POD: usize = 1024;
 const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
 
 /// A pod's socket address and its remote address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     pod: SocketAddr,
     far: SocketAddr,
@@ -56,7 +59,7 @@ struct Flow {
     _share: Share,
 }
 
-type Flows = Arc<Mutex<HashMap<Key, Flow>>>;
+type Flows = Arc<Mutex<BTreeMap<Key, Flow>>>;
 
 /// Listens in `node` for flows of a family and relays each from `host`; returns the port that packets have to be given to.
 pub(crate) async fn start(
@@ -149,6 +152,37 @@ async fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, 
         .await
 }
 
+/// Returns the host socket of any flow of this pod socket.
+fn sibling(flows: &Flows, pod: SocketAddr) -> Option<Arc<UdpSocket>> {
+    let far = SocketAddr::from(([0, 0, 0, 0], 0));
+    let flows = flows.lock();
+    let (key, flow) = flows.range(Key { pod, far }..).next()?;
+    (key.pod == pod).then(|| Arc::clone(&flow.to_world))
+}
+
+/// Creates a socket in the calling thread's namespace that is connected to `far`, with the port of `sibling` if there is one.
+fn host_socket(far: SocketAddr, sibling: Option<&UdpSocket>) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(far), Type::DGRAM.nonblocking(), None)?;
+    if far.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    let port = match sibling {
+        Some(sibling) => sibling.local_addr()?.port(),
+        None => 0,
+    };
+    let bind = |port| socket.bind(&SocketAddr::new(Family::of(far.ip()).unspecified(), port).into());
+    // SO_REUSEPORT admits only sockets of the same user. It is off while the kernel chooses a port, which could otherwise be another pod's.
+    socket.set_reuse_port(port != 0)?;
+    if bind(port).is_err() {
+        // Another program has the port at one of the host's other addresses.
+        socket.set_reuse_port(false)?;
+        bind(0)?;
+    }
+    socket.set_reuse_port(true)?;
+    socket.connect(&far.into())?;
+    Ok(socket.into())
+}
+
 async fn begin(
     node: &Arc<Namespace>,
     host: &Namespace,
@@ -159,10 +193,10 @@ async fn begin(
 ) -> io::Result<()> {
     let share = shares.take(key.pod.ip());
     let share = share.ok_or_else(|| io::Error::other("too many flows"))?;
+    let sibling = sibling(flows, key.pod);
     let world = host
-        .udp_socket((Family::of(key.far.ip()).unspecified(), 0).into())
-        .await?;
-    world.connect(key.far)?;
+        .run(move || host_socket(key.far, sibling.as_deref()))
+        .await??;
     let to_world = Arc::new(UdpSocket::from_std(world)?);
     SockRef::from(&*to_world).send(data)?;
     // From here on the pod's datagrams come to this socket: it matches them better than the listener does.
@@ -209,7 +243,11 @@ async fn carry(pod: &UdpSocket, world: &UdpSocket, key: Key) -> io::Result<()> {
         };
         let (from, to) = ready?;
         let moved = skiff_netns_proxy::relay::with_scratch(|scratch| {
-            let length = from.try_recv(scratch)?;
+            let (length, sender) = from.try_recv_from(scratch)?;
+            if sender != key.far && sender != key.pod {
+                // The datagram arrived before the socket was connected.
+                return Ok(());
+            }
             // Straight to the kernel: tokio's `try_send` also says "would block" before the socket's first event came.
             match SockRef::from(to).send(&scratch[..length]) {
                 // No room: lost, as on any wire.

@@ -65,7 +65,15 @@ impl Lan {
             .map_err(Error::of("create a network namespace"))?;
         let host = network.builders.namespace(&address.to_string(), netns);
         let (address, wire) = (network.config.pod_cidr.pair(address), network.peer_network.wire());
-        pod::connect(&network.node, network.node_address, &host, address, wire).await?;
+        pod::connect(
+            &network.node,
+            network.node_address,
+            &host,
+            address,
+            wire,
+            Vec::new(),
+        )
+        .await?;
         Ok(host)
     }
 

@@ -161,6 +161,8 @@ fn octets(address: IpAddr) -> Vec<u8> {
 pub(crate) enum Hook {
     /// First of all: priority of `raw`, type `filter`.
     Raw,
+    /// After connection tracking, and before [`Hook::Prerouting`].
+    EarlyPrerouting,
     /// Before routing: priority of `mangle`, type `filter`.
     Prerouting,
     /// For routed packets, with the priority and type of `filter`.
@@ -175,6 +177,8 @@ pub(crate) enum Hook {
     LateForward,
     /// Packets for sockets of the namespace: priority and type of `filter`.
     Input,
+    /// Packets from sockets of the namespace: priority and type of `filter`.
+    Output,
 }
 
 impl Hook {
@@ -187,9 +191,10 @@ impl Hook {
 
     fn number(self) -> u32 {
         match self {
-            Self::Raw | Self::Prerouting | Self::DestinationNat => 0,
+            Self::Raw | Self::EarlyPrerouting | Self::Prerouting | Self::DestinationNat => 0,
             Self::Input => 1,
             Self::Forward | Self::EarlyForward | Self::LateForward => 2,
+            Self::Output => 3,
             Self::SourceNat => 4,
         }
     }
@@ -197,10 +202,11 @@ impl Hook {
     fn priority(self) -> i32 {
         match self {
             Self::Raw => -300,
+            Self::EarlyPrerouting => -160,
             Self::Prerouting => -150,
             Self::DestinationNat => -100,
             Self::EarlyForward => -5,
-            Self::Forward | Self::Input => 0,
+            Self::Forward | Self::Input | Self::Output => 0,
             Self::LateForward => 5,
             Self::SourceNat => 100,
         }
@@ -327,6 +333,11 @@ impl Rule {
         self.with("ct", state)
             .masked(&CT_STATE_OF_ANSWERS.to_ne_bytes())
             .compare_as(NOT_EQUAL, &0_u32.to_ne_bytes())
+    }
+
+    /// Matches packets with this mark.
+    pub fn marked(self, mark: u32) -> Self {
+        self.load_meta(META_MARK).compare(&mark.to_ne_bytes())
     }
 
     /// Matches packets of a protocol (`libc::IPPROTO_TCP`).

@@ -206,6 +206,17 @@ impl Rule {
             .with("ct", Attributes::default().number(2, CT_MARK).number(4, REGISTER))
     }
 
+    /// Matches packets of connections with this mark.
+    pub fn connection_marked(self, mark: u32) -> Self {
+        self.load_connection(CT_MARK).compare(&mark.to_ne_bytes())
+    }
+
+    /// Matches the packet with which connection tracking begins a connection.
+    pub fn first_tracked(self) -> Self {
+        const IPS_CONFIRMED: u32 = 1 << 3;
+        self.connection_status(IPS_CONFIRMED, 0)
+    }
+
     /// Gives the packet the mark of its connection.
     pub fn mark_as_connection(self) -> Self {
         let mark = Attributes::default().number(2, META_MARK).number(3, REGISTER);

@@ -9,7 +9,10 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST};
 use skiff_netns_proxy::Front;
 
 use super::table::{SEEN_REPLY, protocol_number};
-use crate::netlink::{Attributes, Netlink, Reply, Request, attribute, number};
+use crate::{
+    kept_clients,
+    netlink::{Attributes, Netlink, Reply, Request, attribute, number},
+};
 
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;
@@ -79,11 +82,11 @@ impl Entry {
     }
 }
 
-/// Calls `each` with every connection that has a mark, of the calling thread's namespace.
+/// Calls `each` with every translated connection of the calling thread's namespace.
 fn each(netlink: &mut Netlink, mut each: impl FnMut(Entry)) -> io::Result<()> {
     let list = request("list conntrack entries", GET, NLM_F_DUMP, &Attributes::default());
     netlink.query_each(&list, |reply| {
-        if let Some(entry) = Entry::of(&reply).filter(|entry| entry.mark != 0) {
+        if let Some(entry) = Entry::of(&reply).filter(|entry| entry.mark > kept_clients::MARK) {
             each(entry);
         }
     })

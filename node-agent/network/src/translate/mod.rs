@@ -308,7 +308,11 @@ impl Translator for Translation {
             FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, front.address),
         };
         // From the client's own namespace, as its first packet came.
-        let pod = self.clients.read().get(client.ip()).cloned();
+        let pod = self
+            .clients
+            .read()
+            .get(client.ip())
+            .map(|pod| Arc::clone(&pod.namespace));
         let (Some(first), Some(pod)) = (first, pod) else {
             return;
         };

@@ -12,7 +12,7 @@ use skiff_netns_proxy::{Front, Protocol, Turns};
 
 use super::packet::{ACK, FIN, RST, SYN};
 use crate::{
-    link,
+    kept_clients, link,
     netlink::Refused,
     nftables::{self, Chain, Changes, Direction, Family, Hook, Key, Rule},
 };
@@ -75,8 +75,8 @@ pub(super) fn number(front: Front) -> u32 {
     let hash = bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
     });
-    // Zero is the mark of all other connections.
-    hash.max(1)
+    // The lower marks are those of connections that are not translated.
+    hash.max(kept_clients::MARK + 1)
 }
 
 pub(super) fn protocol_number(protocol: Protocol) -> u8 {

@@ -15,6 +15,37 @@ pub async fn outbound_tcp_and_udp_leave_through_sockets_of_the_host() -> Result<
     Ok(())
 }
 
+pub async fn outbound_datagrams_of_one_socket_keep_one_port() -> Result<()> {
+    let (_dir, network) = start().await?;
+    give_host_an_address(&network).await?;
+    let one = pod(&network, "one").await?;
+    let bind = || UdpSocket::bind((HOST, 0));
+    let (servers, stranger) = ([bind().await?, bind().await?, bind().await?], bind().await?);
+    let mut outside = Vec::new();
+    for client in [one.udp(0).await?, one.udp(0).await?] {
+        let mut seen = std::collections::BTreeSet::new();
+        // In the second round, the flows to all servers exist side by side.
+        for server in servers.iter().chain(&servers) {
+            client.send_to(b"?", server.local_addr()?).await?;
+            let (_, from) = timeout(SOON, server.recv_from(&mut [0; 8])).await??;
+            seen.insert(from);
+            stranger.send_to(b"stranger", from).await?;
+            server.send_to(b"server", from).await?;
+            let mut answer = [0; 8];
+            let (length, sender) = timeout(SOON, client.recv_from(&mut answer)).await??;
+            ensure!(
+                &answer[..length] == b"server" && sender == server.local_addr()?,
+                "{answer:?} from {sender}"
+            );
+        }
+        ensure!(seen.len() == 1, "{seen:?}");
+        outside.push(seen);
+    }
+    ensure!(outside[0] != outside[1], "two sockets share {:?}", outside[0]);
+    network.destroy().await?;
+    Ok(())
+}
+
 pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     let one = pod(network, "one").await?;
     let listener = TcpListener::bind((HOST, 0)).await?;

@@ -7,6 +7,7 @@ mod harness;
 mod hold;
 mod host;
 mod names;
+mod ownership;
 mod pods;
 mod services;
 mod sleep;
@@ -65,6 +66,10 @@ fn main() -> ExitCode {
             a_policy_may_have_hundreds_of_rules,
             destroying_leaves_nothing_behind,
             an_idle_node_uses_no_cpu_time;
+        ownership:
+            a_sidecars_redirect_gets_every_client_with_its_address needs Nft,
+            a_pod_with_a_vpn_as_its_default_route_answers_node_ports,
+            a_pods_own_changes_outlast_a_restart_and_a_new_mtu;
         services:
             pods_reach_each_other_and_a_service_of_theirs,
             a_node_port_is_served_in_the_host_namespace,
@@ -83,6 +88,7 @@ fn main() -> ExitCode {
             what_a_policy_forbids_is_refused_at_once_by_services_too;
         egress:
             outbound_tcp_and_udp_leave_through_sockets_of_the_host,
+            outbound_datagrams_of_one_socket_keep_one_port,
             echo_requests_are_answered_by_the_far_side_and_nobody_else,
             a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others,
             connections_of_one_pod_that_nobody_takes_leave_room_for_others,

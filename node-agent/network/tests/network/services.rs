@@ -121,9 +121,9 @@ pub async fn a_pod_behind_a_service_sees_its_clients_address() -> Result<()> {
     let to = "10.43.0.7:80".parse()?;
     let seen = exchange(timeout(SOON, client.connect(to)).await??).await?;
     ensure!(seen == IpAddr::V4(client.address), "{seen}");
-    // A pod that is its own backend, and the node, whose address means the pod's own neighbour.
+    // A pod that is its own backend sees the node, as with kube-proxy's masquerading.
     let seen = exchange(timeout(SOON, server.connect(to)).await??).await?;
-    ensure!(seen == IpAddr::V4(server.address), "{seen}");
+    ensure!(seen == IpAddr::V4(network.node_address().v4), "{seen}");
     let seen = exchange(timeout(SOON, network.connect(to)).await??).await?;
     ensure!(
         seen == IpAddr::V4(network.node_address().v4) || to.ip() == seen,

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::relay::{ClusterDialer, FOREIGN_CLIENT, INGRESS_CLIENT};
 
-/// Dials a local pod inside its namespace, a remote one through the relay, and any other address from the host.
+/// Dials a local pod from the node namespace, a remote one through the relay, and any other address from the host.
 pub(super) struct Connector {
     pub dialer: Arc<ClusterDialer>,
     /// The agent's runtime.

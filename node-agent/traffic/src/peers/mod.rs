@@ -60,7 +60,7 @@ const COOLDOWN_PER_NODE: Duration = Duration::from_micros(500);
 struct Listeners {
     key: Key,
     relay_port: u16,
-    _relay: Task,
+    _relay: [Task; 2],
 }
 
 /// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers, whether or not it succeeds.
@@ -289,11 +289,12 @@ async fn open_listeners(
         .open_tunnel(socket, key.secret, towards)
         .await
         .context("the tunnel")?;
+    let datagrams = dialer.serve_datagrams().await.context("the relay's UDP port")?;
     let (relay_port, relay) = dialer.serve(key.port).await.context("the relay's port")?;
     info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "listening for peer nodes");
     Ok(Listeners {
         key,
         relay_port,
-        _relay: relay,
+        _relay: [relay, datagrams],
     })
 }

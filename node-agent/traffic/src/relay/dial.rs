@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use skiff_netns_proxy::{
+    Dialer,
     accept::is_local_failure,
     netns::Namespace,
     remote::{self, Opener},
@@ -46,6 +47,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The time after which an agent of an earlier release is asked for its version again.
+const VERSION_LIFETIME: Duration = Duration::from_secs(60);
+
 /// The agent of another node.
 struct Agent {
     name: String,
@@ -55,6 +59,8 @@ struct Agent {
     host: Arc<Namespace>,
     /// The last handshake found no common protocol version.
     is_incompatible: AtomicBool,
+    /// The version of the last handshake that succeeded, and its time.
+    version: Mutex<Option<(Version, Instant)>>,
 }
 
 impl Agent {
@@ -66,6 +72,8 @@ impl Agent {
                 .connect(name, settle(tcp, DEAD_PEER_TIMEOUT)?)
                 .await
                 .map_err(version::explain)?;
+            let version = Version::negotiated(tls.get_ref().1.alpn_protocol());
+            *self.version.lock() = Some((version, Instant::now()));
             io::Result::Ok(TlsStream::from(tls))
         };
         let connected = timeout(deadline, dial)
@@ -83,13 +91,11 @@ impl Agent {
     }
 }
 
-/// Returns the namespace in which a client's connections through the tunnel start.
-pub(super) type Origin = Box<dyn Fn(IpAddr) -> Arc<Namespace> + Send + Sync>;
-
 /// The dialer for one other node.
 pub(super) struct NodeDialer {
     agent: Arc<Agent>,
-    origin: Origin,
+    /// Dials through the tunnel while the relay is unavailable.
+    tunnel: Arc<dyn Dialer>,
     idle: Arc<Mutex<IdlePool>>,
     /// Pools or closes connections that are returned while no stream is being opened.
     _collector: AbortOnDropHandle<()>,
@@ -128,7 +134,7 @@ impl NodeDialer {
         address: SocketAddr,
         tls: Arc<ClientConfig>,
         host: Arc<Namespace>,
-        origin: Origin,
+        tunnel: Arc<dyn Dialer>,
     ) -> Self {
         let (recycle, returned) = mpsc::unbounded_channel();
         let name = name.to_owned();
@@ -138,6 +144,7 @@ impl NodeDialer {
             tls,
             host,
             is_incompatible: AtomicBool::new(false),
+            version: Mutex::new(None),
         };
         let connections = Vec::new();
         let idle = Arc::new(Mutex::new(IdlePool {
@@ -148,7 +155,7 @@ impl NodeDialer {
         let collect = std::future::poll_fn(move |cx| collected.lock().poll_collect(cx));
         Self {
             agent: Arc::new(agent),
-            origin,
+            tunnel,
             idle,
             _collector: AbortOnDropHandle::new(succession::runtime().spawn(collect)),
             recycle,
@@ -218,7 +225,9 @@ impl Opener for NodeDialer {
         if let Some(answer) = self.ask(request).await {
             return answer.map(|connection| self.stream(connection));
         }
-        let socket = (self.origin)(client.ip()).tcp_connect(backend, None).await?;
+        let source = self.tunnel.source(client.ip(), backend.ip());
+        let namespace = self.tunnel.namespace(backend.ip());
+        let socket = namespace.tcp_connect_as(backend, source).await?;
         Ok(remote::Connection::Socket(socket))
     }
 }
@@ -237,6 +246,24 @@ impl NodeDialer {
             }
             Err(error) => Some(Err(error)),
         }
+    }
+
+    /// Whether the agent relays datagrams. Connects to it if that is not known.
+    pub async fn relays_datagrams(&self) -> bool {
+        let known = *self.agent.version.lock();
+        let is_current = known
+            .is_some_and(|(version, since)| version >= Version::V3 || since.elapsed() < VERSION_LIFETIME);
+        if !is_current && !self.is_reconnecting() {
+            match self.agent.connect(CONNECT_TIMEOUT).await {
+                Ok(connection) => self.idle.lock().keep(connection),
+                Err(error) if is_local_failure(&error) => {}
+                Err(_) => self.start_reconnecting(),
+            }
+        }
+        self.agent
+            .version
+            .lock()
+            .is_some_and(|(version, _)| version >= Version::V3)
     }
 
     /// Sends a request, and returns the connection if the agent accepts; `None` if it is unreachable.
@@ -289,7 +316,7 @@ async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io:
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{IpAddr, Ipv4Addr};
 
     use base64::{Engine as _, prelude::BASE64_STANDARD};
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
@@ -310,6 +337,20 @@ mod tests {
     /// The proxy's connect timeout for a backend.
     const PROXY_TIMEOUT: Duration = Duration::from_secs(1);
     const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 42, 3, 2)), 40_000);
+
+    /// Dials from the test's namespace, and checks that it is asked about the client's address.
+    struct Tunnel(Arc<Namespace>);
+
+    impl Dialer for Tunnel {
+        fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
+            Arc::clone(&self.0)
+        }
+
+        fn source(&self, client: IpAddr, _: IpAddr) -> Option<IpAddr> {
+            assert_eq!(client, CLIENT.ip());
+            None
+        }
+    }
 
     fn identity(node: &str) -> Identity {
         let mut authority = CertificateParams::default();
@@ -397,12 +438,8 @@ mod tests {
             let here = Namespace::current("test").unwrap();
             let mut tls = identity.client("other", None).unwrap();
             Arc::make_mut(&mut tls).alpn_protocols = offers;
-            let origin = Arc::clone(&here);
-            let of_client = move |client: IpAddr| {
-                assert_eq!(client, CLIENT.ip());
-                Arc::clone(&origin)
-            };
-            let dialer = NodeDialer::new("other", address, tls, here, Box::new(of_client));
+            let tunnel = Arc::new(Tunnel(Arc::clone(&here)));
+            let dialer = NodeDialer::new("other", address, tls, here, tunnel);
             (other, dialer)
         }
 
@@ -488,6 +525,20 @@ mod tests {
             };
             assert_eq!(dialer.predial(request).await.unwrap().is_ok(), predials);
             assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
+        }
+    }
+
+    #[tokio::test]
+    async fn datagrams_are_relayed_only_to_an_agent_of_version_3() {
+        let earlier = vec![b"skiff-relay/2".into()];
+        for (accepts, relays) in [
+            (Version::protocols(), true),
+            (earlier, false),
+            (Vec::new(), false),
+        ] {
+            let (_other, dialer) = FakePeer::speaking(accepts, Version::protocols()).await;
+            dialer.agent.connect(HANDSHAKE_TIMEOUT).await.unwrap();
+            assert_eq!(dialer.relays_datagrams().await, relays);
         }
     }
 

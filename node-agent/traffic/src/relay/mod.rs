@@ -2,9 +2,10 @@
 //! what packets through the tunnel cost.
 //!
 //! ```text
-//! client ─► proxy ═ dial ═ TLS over TCP, host to host ═ serve ═► socket made inside the backend's pod
+//! client ─► proxy ═ dial ═ TLS over TCP, host to host ═ serve ═► socket in the node namespace ─► backend
 //! ```
 
+mod datagrams;
 mod dial;
 pub(crate) mod keys;
 mod predial;
@@ -85,7 +86,7 @@ pub(crate) struct RelayPeer {
     pub key: Option<String>,
 }
 
-/// Connects the proxy to backends: a local one inside its namespace, a remote one through the agent of its node.
+/// Connects the proxy to backends: a local one from the node namespace, a remote one through the agent of its node.
 pub(crate) struct ClusterDialer {
     network: Arc<PodNetwork>,
     identity: RwLock<Arc<Identity>>,
@@ -162,7 +163,7 @@ impl ClusterDialer {
             peer.address,
             tls,
             self.network.host(),
-            Box::new(move |client| origin(&network, client)),
+            network,
         )))
     }
 
@@ -310,16 +311,16 @@ impl ClusterDialer {
         }
     }
 
-    /// Connects to a local backend from inside its namespace, with the client's address. The peer times out sooner if there are other backends.
+    /// Connects to a local backend with the client's address. The peer times out sooner if there are other backends.
     async fn dial(&self, node: &str, request: Request) -> io::Result<TcpStream> {
         let Request { backend, client, .. } = request;
         if !self.may_speak_for(node, client.ip()) || !self.admits(client, backend) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
-        let Some(pod) = self.network.pod(backend.ip()) else {
+        if self.network.pod(backend.ip()).is_none() {
             return Err(io::Error::from_raw_os_error(libc::EHOSTUNREACH));
-        };
-        timeout(MAX_CONNECT_TIME, pod.tcp_connect_as(backend, client)).await?
+        }
+        timeout(MAX_CONNECT_TIME, self.network.connect_for(client.ip(), backend)).await?
     }
 
     /// Whether the network policies of a local backend let a client of any node connect. A loopback client has no privileges here.
@@ -353,14 +354,6 @@ async fn authenticate(
     Ok((node, TlsStream::from(accepted)))
 }
 
-/// Returns the namespace in which `client` connects to pods of other nodes: its own if it is a pod, so that the packets have the source
-/// address that policies there match.
-fn origin(network: &PodNetwork, client: IpAddr) -> Arc<Namespace> {
-    network
-        .pod(client.to_canonical())
-        .unwrap_or_else(|| network.node())
-}
-
 #[async_trait::async_trait]
 impl Dialer for ClusterDialer {
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
@@ -373,21 +366,18 @@ impl Dialer for ClusterDialer {
         Some(Arc::clone(dialer) as Arc<dyn Opener>)
     }
 
-    fn origin(&self, client: IpAddr, backend: IpAddr) -> Arc<Namespace> {
-        if self.peers.read().at(backend.to_canonical()).is_some() {
-            origin(&self.network, client)
-        } else {
-            // A local pod keeps its source address, as on the kernel path, which the first flow to a Service may precede.
-            let client = client.to_canonical();
-            let is_local = client.is_ipv4() == backend.is_ipv4() && self.network.pod(backend).is_some();
-            self.network
-                .pod(client)
-                .filter(|_| is_local)
-                .unwrap_or_else(|| self.network.namespace(backend))
-        }
+    fn source(&self, client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
+        self.network.source(client, backend)
+    }
+
+    async fn datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
+        self.find_datagram_relay(client, backend).await
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
+        if protocol == Protocol::Udp && self.is_datagram_relay(backend) {
+            return false;
+        }
         // This client marks a request that a predecessor has handed over.
         if client == FOREIGN_CLIENT {
             return self.admits(client, backend);

@@ -11,10 +11,16 @@ pub(super) enum Version {
     V1,
     /// Adds pre-dials for a node's host listeners.
     V2,
+    /// Has the same frames, and shows that the node relays datagrams.
+    V3,
 }
 
 /// The supported versions, preferred first.
-const SUPPORTED: [(Version, &str); 2] = [(Version::V2, "skiff-relay/2"), (Version::V1, "skiff-relay/1")];
+const SUPPORTED: [(Version, &str); 3] = [
+    (Version::V3, "skiff-relay/3"),
+    (Version::V2, "skiff-relay/2"),
+    (Version::V1, "skiff-relay/1"),
+];
 
 impl Version {
     /// Returns the ALPN protocol names to offer and accept.

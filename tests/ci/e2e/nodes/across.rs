@@ -35,8 +35,8 @@ fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     let mut ported = pair.web("ported", far)?;
     ported["spec"]["containers"][0]["ports"][0]["hostPort"] = json!(8088);
     ported["spec"]["containers"][0]["ports"][0]["hostIP"] = json!(far.address().to_string());
-    ported["spec"]["securityContext"] =
-        json!({"sysctls": [{"name": "net.ipv4.ip_local_port_range", "value": "20000 30000"}]});
+    ported["spec"]["securityContext"] = json!({"sysctls": [{"name": "net.ipv4.ip_local_port_range", "value": "20000 30000"},
+            {"name": "net.ipv4.ip_unprivileged_port_start", "value": "1024"}]});
     let mut on_host = pair.web("on-host", far)?;
     on_host["spec"]["hostNetwork"] = json!(true);
     on_host["spec"]["containers"][0]["ports"][0]["hostPort"] = json!(8080);
@@ -74,8 +74,9 @@ fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     ports_of_the_host_answer(&pair, &ns)?;
     let seen = inside(&ns, "client", "cat /etc/hosts /etc/resolv.conf")?;
     has(&seen, &["elsewhere.test", &format!("spread.{domain}"), "ndots:2"])?;
-    let range = inside(&ns, "ported", "cat /proc/sys/net/ipv4/ip_local_port_range")?;
-    has(&range, &["20000\t30000"])
+    // The pod network has its own default for the second setting.
+    let settings = "cd /proc/sys/net/ipv4; cat ip_local_port_range ip_unprivileged_port_start";
+    has(&inside(&ns, "ported", settings)?, &["20000\t30000\n1024"])
 }
 
 /// Finds the backends by their Service, by the headless Service and by their own names, from both nodes.

@@ -2,7 +2,10 @@
 
 pub mod load;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -121,6 +124,28 @@ fn up(host: &Host) -> Result<String> {
         .ok()
 }
 
+/// Sends from outside to a NodePort of `host` whose pod is on another node.
+fn datagrams_keep_their_address_across_nodes(
+    ns: &Namespace<'_>,
+    host: &Host,
+    outside: &Place,
+    there: &Site,
+) -> Result<()> {
+    let port = json!({"protocol": "UDP", "port": 514, "nodePort": 30_514});
+    ns.apply(&[
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "syslog"},
+        "spec": {"type": "NodePort", "selector": {"app": "there"}, "ports": [port]}}),
+    ])?;
+    let bind = |place: &Place, port| place.run(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?));
+    let (client, server) = (bind(outside, 0)?, bind(&there.place, 514)?);
+    server.set_read_timeout(Some(Duration::from_millis(200)))?;
+    let (_, from) = eventually("a datagram", || {
+        client.send_to(b"?", (host.address(), 30_514))?;
+        Ok(server.recv_from(&mut [0; 8])?)
+    })?;
+    same(from.ip(), IpAddr::from(Lan::GATEWAY))
+}
+
 fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, far) = (lan.host(user)?, lan.host(User::Root)?);
@@ -139,12 +164,19 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
             (server.address(), here.node_port),
         ),
         path(
+            "a UDP NodePort of a pod on another node",
+            Kind::Udp,
+            &outside,
+            (server.address(), there.node_port),
+        ),
+        path(
             "another node's NodePort",
             Kind::Http,
             &there.place,
             (server.address(), there.node_port),
         ),
     ]);
+    datagrams_keep_their_address_across_nodes(&ns, &server, &outside, &there)?;
     let ready_since = || {
         server
             .kubectl(r#"get nodes -o jsonpath={..conditions[?(@.type=="Ready")].lastTransitionTime}"#)

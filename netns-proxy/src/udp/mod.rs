@@ -1,7 +1,10 @@
 //! UDP: a flow per client, each with a socket connected to its backend.
 //!
 //! Flows end after `IDLE` without a datagram in either direction, earlier if others need their slot, when their backend leaves the service,
-//! or when the backend's host reports the port unreachable; the client's next datagram then begins a new one.
+//! or when the backend's host reports the port unreachable; the client's next datagram then begins a new one. A flow to a pod of
+//! another node may go through that node's [`relay`].
+
+pub mod relay;
 
 use std::{
     collections::HashMap,
@@ -31,7 +34,7 @@ use crate::{
     accept::is_local_failure,
     balance::Requester,
     metrics::add,
-    netns::{Locality, Namespace, unspecified},
+    netns::{Locality, Namespace},
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, SlotLimiter},
@@ -195,10 +198,19 @@ pub async fn readable(socket: &UdpSocket) -> io::Result<()> {
 
 struct Flow {
     backend: SocketAddr,
+    /// The header of each datagram to a [`relay`]; empty if the socket is connected to the backend itself.
+    header: Box<[u8]>,
     to_backend: Arc<UdpSocket>,
     used: Arc<Mutex<Instant>>,
     answers: AbortOnDropHandle<()>,
     _share: Share,
+}
+
+impl Flow {
+    fn send(&self, payload: &[u8]) -> io::Result<()> {
+        let parts = [IoSlice::new(&self.header), IoSlice::new(payload)];
+        SockRef::from(&*self.to_backend).send_vectored(&parts).map(drop)
+    }
 }
 
 /// The flows of one listener.
@@ -225,6 +237,17 @@ impl Flows {
     /// Ends the flows whose backend is not kept.
     pub fn retain(&self, keep: impl Fn(SocketAddr) -> bool) {
         self.table.lock().retain(|_, flow| keep(flow.backend));
+    }
+
+    /// Removes the flow with this socket, unless another flow has taken its key.
+    fn remove(&self, key: &Key, socket: &Arc<UdpSocket>) {
+        let mut table = self.table.lock();
+        if table
+            .get(key)
+            .is_some_and(|flow| Arc::ptr_eq(&flow.to_backend, socket))
+        {
+            table.remove(key);
+        }
     }
 
     /// Takes a slot for another flow of `client`.
@@ -325,7 +348,7 @@ fn receive(port: &Arc<Shared>, socket: &ServiceSocket, flows: &Flows) -> Receive
         let mut table = flows.table.lock();
         if let Some(flow) = table.get(&key) {
             *flow.used.lock() = Instant::now();
-            match SockRef::from(&*flow.to_backend).send(&scratch[..length]) {
+            match flow.send(&scratch[..length]) {
                 // The previous datagram was refused (ICMP); this one was not sent yet, and goes to another backend.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     port.failed(flow.backend);
@@ -369,7 +392,9 @@ async fn begin(
         return;
     }
     add(&port.metrics.connections, 1);
-    let to_backend = match connect(port, key.client.ip(), backend).await {
+    let client = key.client.ip().to_canonical();
+    let relay = port.dialer.datagram_relay(client, backend.ip()).await;
+    let to_backend = match connect(port, client, relay.unwrap_or(backend)).await {
         Ok(socket) => Arc::new(socket),
         Err(error) => {
             debug!(service = %port.service, %backend, %error, "no UDP socket for a backend");
@@ -380,90 +405,91 @@ async fn begin(
             return;
         }
     };
-    let _ = SockRef::from(&*to_backend).send(data);
     let used = Arc::new(Mutex::new(Instant::now()));
-    let task = AbortOnDropHandle::new(tokio::spawn(answers(
-        Arc::clone(socket),
-        Arc::clone(&to_backend),
-        Arc::clone(&used),
+    let answers = Answers {
+        socket: Arc::clone(socket),
+        from_backend: Arc::clone(&to_backend),
+        is_relayed: relay.is_some(),
+        used: Arc::clone(&used),
         key,
         held,
-        Arc::clone(port),
-        Arc::clone(flows),
-    )));
+        port: Arc::clone(port),
+    };
     let mut table = flows.table.lock();
+    let flow = Flow {
+        backend,
+        header: relay.map_or_else(Box::default, |_| relay::Ends { client, backend }.header()),
+        to_backend,
+        used,
+        answers: AbortOnDropHandle::new(tokio::spawn(answers.forward(Arc::clone(flows)))),
+        _share: share,
+    };
+    let _ = flow.send(data);
     // The backend may have left while its socket was made; `Flows::retain` came too early to see this flow.
     if port.balancer.lock().contains(backend) {
-        table.insert(
-            key,
-            Flow {
-                backend,
-                to_backend,
-                used,
-                answers: task,
-                _share: share,
-            },
-        );
+        table.insert(key, flow);
     }
 }
 
 async fn connect(port: &Shared, client: IpAddr, backend: SocketAddr) -> io::Result<UdpSocket> {
-    let any = SocketAddr::new(unspecified(backend.ip()), 0);
-    let namespace = port.dialer.origin(client, backend.ip());
-    let socket = namespace.udp_socket(any).await?;
-    socket.connect(backend)?;
+    let source = port.dialer.source(client, backend.ip());
+    let namespace = port.dialer.namespace(backend.ip());
+    let socket = namespace.udp_connect_as(backend, source).await?;
     let is_own = || socket.local_addr().is_ok_and(|from| from.ip() == backend.ip());
-    if !namespace.is_pod() && port.listened.leads_back(port.protocol, backend, is_own) {
+    if port.listened.leads_back(port.protocol, backend, is_own) {
         return Err(rustix::io::Errno::LOOP.into());
     }
     UdpSocket::from_std(socket)
 }
 
-/// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the table.
-async fn answers(
+/// The direction of a flow from its backend to its client.
+struct Answers {
     socket: Arc<ServiceSocket>,
     from_backend: Arc<UdpSocket>,
+    is_relayed: bool,
     used: Arc<Mutex<Instant>>,
     key: Key,
     held: ConnectionGuard,
     port: Arc<Shared>,
-    flows: Arc<Flows>,
-) {
-    loop {
-        let deadline = *used.lock() + IDLE;
-        match timeout_at(deadline, readable(&from_backend)).await {
-            Ok(Ok(())) => {}
-            // An ICMP error says that nothing listens at the backend's address.
-            Ok(Err(error)) => {
-                debug!(service = %port.service, backend = %held.load.address, %error, "UDP backend refused");
-                port.failed(held.load.address);
+}
+
+impl Answers {
+    /// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the table.
+    async fn forward(self, flows: Arc<Flows>) {
+        loop {
+            let deadline = *self.used.lock() + IDLE;
+            let ready = match timeout_at(deadline, readable(&self.from_backend)).await {
+                Ok(ready) => ready,
+                Err(_) if *self.used.lock() + IDLE > Instant::now() => continue,
+                Err(_) => break,
+            };
+            if let Err(error) = ready.and_then(|()| with_scratch(|scratch| self.forward_one(scratch))) {
+                // An ICMP error, or the relay, says that nothing listens at the backend's address.
+                let backend = self.held.load.address;
+                debug!(service = %self.port.service, %backend, %error, "UDP backend refused");
+                self.port.failed(backend);
                 break;
             }
-            Err(_) if *used.lock() + IDLE > Instant::now() => continue,
-            Err(_) => break,
+            tokio::task::consume_budget().await;
         }
-        let received = with_scratch(|scratch| {
-            let length = from_backend.try_recv(scratch)?;
-            add(&port.metrics.sent, length as u64);
-            if held.load.has_failed() {
-                port.succeeded(&held.load);
-            }
-            let _ = socket.answer(&key, &scratch[..length]);
-            io::Result::Ok(())
-        });
-        match received {
-            Ok(()) => *used.lock() = Instant::now(),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            // `readable` handles the socket's errors.
-            Err(_) => {}
-        }
-        tokio::task::consume_budget().await;
+        flows.remove(&self.key, &self.from_backend);
     }
-    let mut table = flows.table.lock();
-    if table
-        .get(&key)
-        .is_some_and(|flow| Arc::ptr_eq(&flow.to_backend, &from_backend))
-    {
-        table.remove(&key);
+
+    fn forward_one(&self, buffer: &mut [u8]) -> io::Result<()> {
+        // `readable` handles the socket's errors.
+        let Ok(length) = self.from_backend.try_recv(buffer) else {
+            return Ok(());
+        };
+        let mut answer = &buffer[..length];
+        if self.is_relayed {
+            answer = relay::reply_in(answer)?;
+        }
+        add(&self.port.metrics.sent, answer.len() as u64);
+        if self.held.load.has_failed() {
+            self.port.succeeded(&self.held.load);
+        }
+        let _ = self.socket.answer(&self.key, answer);
+        *self.used.lock() = Instant::now();
+        Ok(())
     }
 }

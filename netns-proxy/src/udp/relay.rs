@@ -1,0 +1,275 @@
+//! Relays the datagrams of outside clients to pods of another node, so that those see the client's address.
+//!
+//! ```text
+//! client ─► proxy ═ header and payload, through the tunnel ═► [`start`] on the backend's node ─► socket with the client's address ─► pod
+//! ```
+//!
+//! The tunnel carries only addresses of the cluster, so each datagram to the backend has a header that names the client and the backend.
+//! Each datagram back begins with one byte, which says whether it is a reply or a refusal. A flow is one socket of the sending proxy.
+
+use std::{
+    io::{self, IoSlice},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use socket2::SockRef;
+use tokio::{
+    net::UdpSocket,
+    time::{Instant, sleep, timeout_at},
+};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use super::{Flow, Flows, IDLE, Key, ServiceSocket, listen, readable};
+use crate::{
+    Dialer,
+    netns::{Locality, Namespace},
+    pump::with_scratch,
+    succession::{self, Phase, Task},
+};
+
+/// The port at which a node receives relayed datagrams, at its address in the pod network.
+pub const PORT: u16 = 790;
+
+/// The first byte of a datagram from the backend's node: the backend's reply follows, or the backend's port is closed.
+const REPLY: u8 = 0;
+const REFUSED: u8 = 1;
+
+/// The client's address, the backend's address and the backend's port. IPv4 addresses are mapped.
+const HEADER_BYTES: usize = 16 + 16 + 2;
+
+/// How long a draining process keeps its flows, for the replies to the datagrams that it has forwarded.
+const LAST_REPLIES: Duration = Duration::from_secs(2);
+
+/// The two ends of a relayed flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ends {
+    /// The client's address.
+    pub client: IpAddr,
+    /// The backend.
+    pub backend: SocketAddr,
+}
+
+impl Ends {
+    /// Returns the header of the flow's datagrams to the backend.
+    pub(super) fn header(self) -> Box<[u8]> {
+        let octets = |address| match address {
+            IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+            IpAddr::V6(v6) => v6.octets(),
+        };
+        let port = self.backend.port().to_be_bytes();
+        [&octets(self.client)[..], &octets(self.backend.ip()), &port]
+            .concat()
+            .into()
+    }
+
+    fn parse(datagram: &[u8]) -> Option<Self> {
+        let (client, rest) = datagram.split_first_chunk::<16>()?;
+        let (backend, rest) = rest.split_first_chunk::<16>()?;
+        let address = |octets: &[u8; 16]| Ipv6Addr::from(*octets).to_canonical();
+        Some(Self {
+            client: address(client),
+            backend: SocketAddr::new(address(backend), u16::from_be_bytes(*rest.first_chunk()?)),
+        })
+    }
+}
+
+/// Returns the backend's reply in a datagram from its node.
+///
+/// # Errors
+/// `ConnectionRefused` if the datagram is a refusal.
+pub(super) fn reply_in(datagram: &[u8]) -> io::Result<&[u8]> {
+    match datagram {
+        [REPLY, reply @ ..] => Ok(reply),
+        _ => Err(io::ErrorKind::ConnectionRefused.into()),
+    }
+}
+
+/// Serves other nodes' relayed datagrams at `address` of the node namespace. `admits` decides about each new flow, given the address
+/// of the sending proxy.
+///
+/// # Errors
+/// As bind(2).
+pub async fn start(
+    node: &Namespace,
+    address: SocketAddr,
+    dialer: Arc<dyn Dialer>,
+    admits: impl Fn(SocketAddr, Ends) -> bool + Send + Sync + 'static,
+) -> io::Result<Task> {
+    let socket = Arc::new(listen(node, address, Locality::Assigned).await?);
+    let relay = Relay {
+        socket,
+        flows: Arc::new(Flows::new(false)),
+        dialer,
+    };
+    Ok(Task::spawn(relay.serve(admits)))
+}
+
+struct Relay {
+    socket: Arc<ServiceSocket>,
+    flows: Arc<Flows>,
+    dialer: Arc<dyn Dialer>,
+}
+
+/// Returns the key of a flow. The key has the client's address, so that the limits for each client apply to it and not to its proxy.
+fn key(proxy: SocketAddr, ends: Ends) -> Key {
+    Key {
+        client: SocketAddr::new(ends.client, proxy.port()),
+        asked: Some(proxy.ip()),
+    }
+}
+
+impl Relay {
+    /// Serves the socket while it is this process's turn. A datagram that was read is still forwarded.
+    async fn serve(self, admits: impl Fn(SocketAddr, Ends) -> bool) {
+        succession::reached(Phase::Serving).await;
+        let mut draining = pin!(succession::reached(Phase::Draining));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut draining => break,
+                Ok(()) = self.socket.socket.readable() => {}
+            }
+            if let Some((proxy, ends, payload)) = with_scratch(|scratch| self.receive(scratch))
+                && admits(proxy, ends)
+                && let Err(error) = self.begin(proxy, ends, &payload).await
+            {
+                debug!(%proxy, ?ends, %error, "failed to begin a relayed UDP flow");
+            }
+            tokio::task::consume_budget().await;
+        }
+        sleep(LAST_REPLIES).await;
+    }
+
+    /// Reads one datagram, and forwards it on its flow. Returns it with its sender if it has no flow yet.
+    fn receive(&self, buffer: &mut [u8]) -> Option<(SocketAddr, Ends, Box<[u8]>)> {
+        let (length, proxy) = self.socket.socket.try_recv_from(buffer).ok()?;
+        let ends = Ends::parse(&buffer[..length])?;
+        let payload = &buffer[HEADER_BYTES..length];
+        let table = self.flows.table.lock();
+        // The proxy may have given the port of an ended flow to one with another backend.
+        let Some(flow) = table
+            .get(&key(proxy, ends))
+            .filter(|flow| flow.backend == ends.backend)
+        else {
+            return Some((proxy, ends, payload.into()));
+        };
+        *flow.used.lock() = Instant::now();
+        if flow
+            .send(payload)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        {
+            send_back(&self.socket, proxy, REFUSED, &[]);
+        }
+        None
+    }
+
+    async fn begin(&self, proxy: SocketAddr, ends: Ends, payload: &[u8]) -> io::Result<()> {
+        let Ends { client, backend } = ends;
+        let share = self.flows.place(&mut self.flows.table.lock(), client);
+        let share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
+        let source = self.dialer.source(client, backend.ip());
+        let namespace = self.dialer.namespace(backend.ip());
+        let to_backend = namespace.udp_connect_as(backend, source).await?;
+        let to_backend = Arc::new(UdpSocket::from_std(to_backend)?);
+        let used = Arc::new(Mutex::new(Instant::now()));
+        let replies = Replies {
+            socket: Arc::clone(&self.socket),
+            from_backend: Arc::clone(&to_backend),
+            used: Arc::clone(&used),
+            proxy,
+        };
+        let (flows, key) = (Arc::downgrade(&self.flows), key(proxy, ends));
+        let mut table = self.flows.table.lock();
+        let flow = Flow {
+            backend,
+            header: Box::default(),
+            to_backend,
+            used,
+            answers: AbortOnDropHandle::new(tokio::spawn(replies.forward(flows, key))),
+            _share: share,
+        };
+        flow.send(payload)?;
+        table.insert(key, flow);
+        Ok(())
+    }
+}
+
+/// Sends a datagram to a proxy. One that does not fit into the socket's buffer is lost.
+fn send_back(socket: &ServiceSocket, proxy: SocketAddr, kind: u8, payload: &[u8]) {
+    let kind = [kind];
+    let parts = [IoSlice::new(&kind), IoSlice::new(payload)];
+    let _ = SockRef::from(&socket.socket).send_to_vectored(&parts, &proxy.into());
+}
+
+/// The direction of a flow from its backend to its proxy.
+struct Replies {
+    socket: Arc<ServiceSocket>,
+    from_backend: Arc<UdpSocket>,
+    used: Arc<Mutex<Instant>>,
+    proxy: SocketAddr,
+}
+
+impl Replies {
+    /// Forwards replies until the flow is idle or refused, and then removes it.
+    async fn forward(self, flows: Weak<Flows>, key: Key) {
+        loop {
+            let deadline = *self.used.lock() + IDLE;
+            match timeout_at(deadline, readable(&self.from_backend)).await {
+                Ok(Ok(())) => with_scratch(|scratch| {
+                    if let Ok(length) = self.from_backend.try_recv(scratch) {
+                        *self.used.lock() = Instant::now();
+                        send_back(&self.socket, self.proxy, REPLY, &scratch[..length]);
+                    }
+                }),
+                Ok(Err(_)) => {
+                    send_back(&self.socket, self.proxy, REFUSED, &[]);
+                    break;
+                }
+                Err(_) if *self.used.lock() + IDLE > Instant::now() => {}
+                Err(_) => break,
+            }
+            tokio::task::consume_budget().await;
+        }
+        if let Some(flows) = flows.upgrade() {
+            flows.remove(&key, &self.from_backend);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_is_read_back_and_a_short_one_is_refused() {
+        for (client, backend) in [("192.0.2.7", "10.42.4.2:53"), ("2001:db8::7", "[fd00:42::2]:514")] {
+            let ends = Ends {
+                client: client.parse().unwrap(),
+                backend: backend.parse().unwrap(),
+            };
+            let header = ends.header();
+            assert_eq!(header.len(), HEADER_BYTES);
+            assert_eq!(Ends::parse(&header), Some(ends));
+            assert!((0..HEADER_BYTES).all(|length| Ends::parse(&header[..length]).is_none()));
+        }
+    }
+
+    /// Nodes of different releases exchange these bytes.
+    #[test]
+    fn the_format_stays() {
+        let ends = Ends {
+            client: [192, 0, 2, 7].into(),
+            backend: ([10, 42, 4, 2], 514).into(),
+        };
+        let mapped = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255];
+        let expected = [&mapped[..], &[192, 0, 2, 7], &mapped, &[10, 42, 4, 2], &[2, 2]].concat();
+        assert_eq!(*ends.header(), expected);
+        assert_eq!(reply_in(b"\0pong").unwrap(), b"pong");
+        assert!(reply_in(&[1]).is_err());
+    }
+}
