@@ -1,4 +1,4 @@
-//! The devices of a container: those allocated to it, and all of the host's if it is privileged.
+//! The devices of a container: those allocated to it, all of the host's if it is privileged, and the tunnel device for a VPN.
 
 use std::{
     fs,
@@ -6,12 +6,14 @@ use std::{
     path::Path,
 };
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use serde_json::{Value, json};
 use skiff_devices::{AllocateError, ApplyError, Edits, ResolveError, Users};
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::RootFs;
+use skiff_volume::Bind;
 
+use super::spec;
 use crate::{context::Context, runtime_class};
 
 #[derive(Debug, thiserror::Error)]
@@ -96,6 +98,33 @@ pub(super) fn apply(
     Ok(edits.hook_config(spec, &root))
 }
 
+const TUN: &str = "/dev/net/tun";
+
+/// OCI `linux.devices` for a container on a rootless node. VPN clients create [`TUN`] themselves, which no user namespace allows, so a
+/// container that could create and use it on a root node gets the host's, if every user may open that. Blocks.
+pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
+    let mut found = Vec::new();
+    if needs_tun(security, binds) {
+        collect(Path::new("/dev/net"), &mut found);
+    }
+    found.retain(|device| {
+        device["path"] == TUN
+            && device["fileMode"]
+                .as_u64()
+                .is_some_and(|mode| mode & 0o666 == 0o666)
+    });
+    found
+}
+
+/// Returns whether a container has the capabilities to create and use [`TUN`], and no volume there or above.
+fn needs_tun(security: &SecurityContext, binds: &[Bind]) -> bool {
+    let capabilities = spec::capabilities(security);
+    let has = |wanted: &str| capabilities.iter().any(|name| name == wanted);
+    has("CAP_NET_ADMIN")
+        && has("CAP_MKNOD")
+        && !binds.iter().any(|bind| Path::new(TUN).starts_with(&bind.target))
+}
+
 /// The runtime gives every container these entries of `/dev`, or private replacements.
 const RUNTIME_DEVICES: &[&str] = &[
     "console", "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "tty", "urandom", "zero",
@@ -133,7 +162,34 @@ fn collect(dir: &Path, found: &mut Vec<Value>) {
 
 #[cfg(test)]
 mod tests {
+    use skiff_volume::{Access, Propagation};
+
     use super::*;
+
+    #[test]
+    fn the_tunnel_device_is_for_containers_that_could_create_and_use_it() {
+        let needs = |security: Value, target: &str| {
+            let security: SecurityContext = serde_json::from_value(security).unwrap();
+            let bind = Bind {
+                source: "/v".into(),
+                target: target.into(),
+                access: Access::Read,
+                recursive: false,
+                propagation: Propagation::None,
+            };
+            needs_tun(&security, &[bind])
+        };
+        assert!(needs(json!({"privileged": true}), "/data"));
+        assert!(needs(json!({"capabilities": {"add": ["NET_ADMIN"]}}), "/dev/shm"));
+        assert!(!needs(json!({}), "/data"));
+        assert!(!needs(
+            json!({"capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]}}),
+            "/data"
+        ));
+        for target in ["/dev", "/dev/net", TUN] {
+            assert!(!needs(json!({"privileged": true}), target), "{target}");
+        }
+    }
 
     #[test]
     fn devices_are_found_in_folders_too_and_nothing_else() {

@@ -254,6 +254,14 @@ fn build(
         &pod_security,
         &security,
     )?;
+    // In a user namespace each device would need a bind mount, and its users may open few of them.
+    let host_devices = if context.config.rootless {
+        devices::of_rootless(&security, &binds)
+    } else if security.privileged == Some(true) && !pod::own_users(pod) {
+        devices::of_host()
+    } else {
+        Vec::new()
+    };
     let mut value = spec::spec(&spec::Input {
         pod,
         container,
@@ -267,12 +275,7 @@ fn build(
             &context.config.cgroups,
             &with_pod_limits(container, &pod_level(pod)),
         ),
-        // In a user namespace each device would need a bind mount, and its users may open few of them.
-        devices: if security.privileged == Some(true) && !context.config.rootless && !pod::own_users(pod) {
-            devices::of_host()
-        } else {
-            Vec::new()
-        },
+        devices: host_devices,
         cgroups: context.config.cgroups.any,
         rootless: context.config.rootless,
         single_id: context.config.single_id,

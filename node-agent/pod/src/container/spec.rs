@@ -235,7 +235,7 @@ fn process(input: &Input<'_>, security: &SecurityContext) -> Value {
 }
 
 /// Returns the bounding set: the default, plus `add`, minus `drop`.
-fn capabilities(security: &SecurityContext) -> Vec<String> {
+pub(super) fn capabilities(security: &SecurityContext) -> Vec<String> {
     if security.privileged == Some(true) {
         return ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     }
