@@ -21,7 +21,6 @@ H2C = "An upgrade to h2c is ignored, because requests inside it would bypass the
 VALID_NAME = "Every valid header name is forwarded. nginx drops those with a dot or an underscore."
 ANY_METHOD = "The backend decides which methods it takes."
 REFRAMED = "Redundant framing is resolved as RFC 9112, section 6.3 permits, and the backend sees only one."
-UTF_8 = "The HTTP library takes only targets in UTF-8. Other bytes must be percent-encoded."
 MALFORMED = "A response with a malformed header is not passed on, because clients could read it in different ways."
 # By case and aspect: skiff's result, and the reason.
 LISTED = {
@@ -41,8 +40,6 @@ LISTED = {
     ("the same length twice", "verdict"): ("200 forwarded", REFRAMED),
     ("a length and chunks", "verdict"): ("200 forwarded", REFRAMED),
     ("two response lengths", "verdict"): ("502 forwarded", "A response with different lengths is invalid (RFC 9112, section 6.3)."),
-    ("Latin-1 in the path", "verdict"): ("400 refused", UTF_8),
-    ("Latin-1 in the query", "verdict"): ("400 refused", UTF_8),
     ("150 request headers", "verdict"): ("431 refused", "A request may have 100 header fields, the HTTP library's default."),
     ("a response line without a colon", "verdict"): ("502 forwarded", MALFORMED),
     ("a control character in a response", "verdict"): ("502 forwarded", MALFORMED),
@@ -51,7 +48,10 @@ LISTED = {
 
 
 def escaped(target: str) -> str:
-    return re.sub('["<>`]', lambda found: urllib.parse.quote(found[0]), target)
+    """Percent-encodes what the HTTP library refuses. A target has one character for each byte."""
+    text = target.encode("latin-1").decode(errors="surrogateescape")
+    text = re.sub('["<>`\udc80-\udcff]', lambda found: urllib.parse.quote(found[0], errors="surrogateescape"), text)
+    return text.encode().decode("latin-1")
 
 
 def is_ambiguous(case: Case) -> bool:
@@ -80,7 +80,7 @@ def reason(difference: Difference) -> str | None:
     if aspect in ("request forwarded", "request cdn-loop") and nginx is None:
         return "skiff adds Forwarded (RFC 7239) and CDN-Loop (RFC 8586)."
     if aspect == "target" and escaped(nginx) == escaped(skiff):
-        return 'A raw ", <, > or backtick that the HTTP library refuses arrives percent-encoded.'
+        return 'A raw ", <, >, backtick or byte outside UTF-8, which the HTTP library refuses, arrives percent-encoded.'
     if skiff == "400 refused" and case.delivery in ("pipelined", "after chunks") and escaped(case.target) != case.target:
         return 'A raw ", <, > or backtick gets 400 when pipelined or after a chunked request, where only the HTTP library knows the framing.'
     if is_ambiguous(case) and (skiff == "400 refused" or aspect == "target" and is_equivalent(nginx, skiff)):

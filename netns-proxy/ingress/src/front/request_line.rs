@@ -1,4 +1,5 @@
-//! Percent-encodes the characters of a request target that clients send and hyper refuses, such as the quotes in `?q={job="x"}`.
+//! Percent-encodes the characters of a request target that clients send and hyper refuses, such as the quotes in `?q={job="x"}`,
+//! and bytes that are not UTF-8.
 //!
 //! Only a request line may be changed. The scanner finds the end of each head itself, and learns the length of the body from hyper, so the
 //! two cannot disagree. Where the next request line is unknown (chunks, upgrades, pipelining, HTTP/2), scanning stops for good.
@@ -63,12 +64,25 @@ impl Position {
                     refused.push(at);
                     (*self, 1)
                 }
+                // Both parts of a character that two reads share are encoded.
+                (Self::Path | Self::Query, 0x80..=0xff) => {
+                    let length = character_length(&bytes[at..]);
+                    if length.is_none() {
+                        refused.push(at);
+                    }
+                    (*self, length.unwrap_or(1))
+                }
                 (Self::Method | Self::Path | Self::Query, _) => (*self, 1),
             };
             at += step;
         }
         refused
     }
+}
+
+/// Returns the length of the UTF-8 character that `bytes` start with, if they start with a whole one.
+fn character_length(bytes: &[u8]) -> Option<usize> {
+    (1..=bytes.len().min(4)).find(|length| std::str::from_utf8(&bytes[..*length]).is_ok())
 }
 
 fn encode(bytes: &[u8], offsets: &[usize]) -> Vec<u8> {
@@ -156,6 +170,29 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Escaping<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_of_a_target_that_are_not_utf_8_are_encoded() {
+        let request = b"GET /\xe9/\xe2\x82\xac?\xfc=\xc3 HTTP/1.1\r\nA: \xe9\r\n\r\n";
+        let passed = |size: usize| -> Vec<u8> {
+            let mut position = Position::Method;
+            request
+                .chunks(size)
+                .flat_map(|read| encode(read, &position.scan(read, || None)))
+                .collect()
+        };
+        assert_eq!(
+            passed(request.len()),
+            b"GET /%E9/\xe2\x82\xac?%FC=%C3 HTTP/1.1\r\nA: \xe9\r\n\r\n"
+        );
+        for size in [1, 8, 9] {
+            assert_eq!(
+                passed(size),
+                b"GET /%E9/%E2%82%AC?%FC=%C3 HTTP/1.1\r\nA: \xe9\r\n\r\n",
+                "{size}"
+            );
+        }
+    }
 
     #[test]
     fn only_targets_change_wherever_reads_end() {
