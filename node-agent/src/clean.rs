@@ -4,16 +4,26 @@
 use std::{collections::BTreeSet, io};
 
 use anyhow::Context as _;
-use skiff_pod::supervisors;
+use futures::future::join_all;
+use skiff_pod::{offline, saved, supervisors};
 use skiff_runtime::supervisor;
 use skiff_volume::{self as volume, entries};
 use tracing::warn;
 
-use crate::{Config, enter};
+use crate::{Config, enter, node::shutdown::is_plugin};
+
+/// How [`clean`] stops the containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stopping {
+    /// They get their stop signals and a few seconds first.
+    Graceful,
+    /// They are killed at once.
+    Immediate,
+}
 
 /// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace they
 /// left (`skiff down`). Must be called before any thread is started.
-pub fn clean(config: &Config) -> anyhow::Result<()> {
+pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     if !config.run_dir.exists() && !config.data_dir.exists() {
         return Ok(());
     }
@@ -29,6 +39,9 @@ pub fn clean(config: &Config) -> anyhow::Result<()> {
     let mounts_of_host = paths.mounts();
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
+    if stopping == Stopping::Graceful {
+        terminate(config)?;
+    }
     unpublish(config)?;
     let mut first = None;
     for (dir, alive) in supervisors::all(&config.run_dir) {
@@ -74,6 +87,18 @@ pub fn clean(config: &Config) -> anyhow::Result<()> {
     rest.sort_by_key(|path| !path.is_dir());
     rest.iter().try_for_each(skiff_sys::tree::remove)?;
     first.map_or(Ok(()), Err)
+}
+
+/// Lets the containers end by themselves, except those of CSI drivers, which have yet to release volumes.
+fn terminate(config: &Config) -> io::Result<()> {
+    // A corrupt file must not prevent the cleanup, which then kills all pods.
+    let pods = saved::load_all(&config.run_dir).unwrap_or_default();
+    let (runtime, dirs) = (runtime()?, config.dirs());
+    let ordinary = pods.iter().filter(|one| !is_plugin(&one.pod));
+    runtime.block_on(join_all(ordinary.map(|one| offline::terminate(&dirs, one))));
+    // The runtime is shut down without waiting for a supervisor that hangs.
+    runtime.shutdown_background();
+    Ok(())
 }
 
 /// Stops the pods with CSI volumes and releases those while their drivers still run. A pod that fails here is tried again with the rest.

@@ -41,7 +41,7 @@ pub use skiff_traffic::IngressConfig;
 use tracing::error;
 
 pub use self::{
-    clean::clean,
+    clean::{Stopping, clean},
     config::Config,
     displaced::{Displaced, DisplacedError},
     endpoint::kubelet::{KubeletConfig, KubeletPort},

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use skiff_node_agent::Stopping;
 
 use crate::{
     cli::DownArgs,
@@ -76,8 +77,13 @@ pub fn stop(paths: &Paths, args: &DownArgs, services: Services) -> Result<()> {
         .flatten()
         .unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
+    let stopping = if args.purge {
+        Stopping::Immediate
+    } else {
+        Stopping::Graceful
+    };
     // The process must still be single-threaded: `clean` enters the agent's namespaces, where files of other UIDs can be removed.
-    skiff_node_agent::clean(&config).context("clean up after the pods")?;
+    skiff_node_agent::clean(&config, stopping).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
     record_policies(paths, &policies);
     let others_keep_volumes = other_nodes.finish(paths, &policies)?;

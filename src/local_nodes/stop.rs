@@ -89,11 +89,8 @@ pub(super) fn clean(node: &Paths) -> Result<()> {
         "{:?} is not a stopped node",
         node.data
     );
-    skiff_node_agent::clean(&cluster::agent_config(
-        node,
-        &Default::default(),
-        &FixedSettings::default(),
-    ))
+    let config = cluster::agent_config(node, &Default::default(), &FixedSettings::default());
+    skiff_node_agent::clean(&config, skiff_node_agent::Stopping::Immediate)
 }
 
 /// Signals one process of each node, and waits until they have exited or the time is over.

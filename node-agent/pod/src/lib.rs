@@ -29,6 +29,7 @@ mod lifecycle;
 mod manager;
 mod message;
 pub mod model;
+pub mod offline;
 mod plan;
 pub mod pressure;
 mod probe;
