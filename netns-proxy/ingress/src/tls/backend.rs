@@ -10,12 +10,13 @@ use std::{
 };
 
 use rustls::{
-    CertificateError, ClientConfig,
+    CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::{
         Resumption,
-        danger::{ServerCertVerified, ServerCertVerifier},
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
+    crypto::{verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
     sign::SingleCertAndKey,
@@ -24,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
-use super::{Certificate, PROVIDER, Roots, verify_signatures};
+use super::{Certificate, PROVIDER, Roots, unverified::AnyServer};
 
 /// How to speak TLS to a backend.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -77,11 +78,15 @@ impl BackendTls {
         backend: IpAddr,
         alpn: Option<&str>,
     ) -> io::Result<TlsStream<T>> {
+        let verifier: Arc<dyn ServerCertVerifier> = match self.options.roots {
+            Some(_) => self.options.clone(),
+            None => Arc::new(AnyServer),
+        };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(self.options.clone());
+            .with_custom_certificate_verifier(verifier);
         let mut config = match &self.options.identity {
             Some(identity) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity.0))))
@@ -107,9 +112,7 @@ impl ServerCertVerifier for BackendTlsOptions {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(roots) = &self.roots else {
-            return Ok(ServerCertVerified::assertion());
-        };
+        let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let parsed = ParsedCertificate::try_from(leaf)?;
         let (_, fields) = parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
         // `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL take that as a leaf, and webpki does not.
@@ -139,5 +142,25 @@ impl ServerCertVerifier for BackendTlsOptions {
         Ok(ServerCertVerified::assertion())
     }
 
-    verify_signatures!();
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
 }

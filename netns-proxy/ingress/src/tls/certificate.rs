@@ -6,7 +6,7 @@ use std::{
 };
 
 use rustls::{
-    InconsistentKeys, RootCertStore,
+    RootCertStore,
     crypto::ring,
     pki_types::{
         CertificateDer, PrivateKeyDer,
@@ -14,6 +14,8 @@ use rustls::{
     },
     sign::CertifiedKey,
 };
+
+use super::public_key::PublicKey;
 
 /// A certificate chain with its private key.
 #[derive(Clone)]
@@ -35,7 +37,7 @@ pub enum CertificateError {
     #[error("the private key does not match the first certificate")]
     KeyMismatch,
     /// The first certificate cannot be parsed.
-    #[error("the first certificate is not a valid X.509 v3 certificate")]
+    #[error("the first certificate is not a valid X.509 certificate")]
     Malformed(#[source] rustls::Error),
 }
 
@@ -43,19 +45,16 @@ impl Certificate {
     /// Parses a PEM chain, leaf first, and its PEM key in PKCS #8, PKCS #1 or SEC1 form.
     ///
     /// # Errors
-    /// If either is unusable, or they do not belong together. Expiry and issuer are left to clients.
+    /// If either is unusable, or they do not belong together. The version, expiry and issuer are left to clients.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
         let chain = parse_chain(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let key = ring::sign::any_supported_type(&key).map_err(|_| CertificateError::UnsupportedKey)?;
-        let certified = CertifiedKey::new(chain, key);
-        match certified.keys_match() {
-            Ok(()) => Ok(Self(Arc::new(certified))),
-            Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-                Err(CertificateError::KeyMismatch)
-            }
-            Err(error) => Err(CertificateError::Malformed(error)),
+        let public = PublicKey::of(&chain[0]).map_err(CertificateError::Malformed)?;
+        if key.public_key().as_deref() != Some(public.der) {
+            return Err(CertificateError::KeyMismatch);
         }
+        Ok(Self(Arc::new(CertifiedKey::new(chain, key))))
     }
 
     /// Returns the first certificate of the chain, in DER.

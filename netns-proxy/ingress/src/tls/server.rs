@@ -3,18 +3,15 @@
 use std::{io, sync::Arc};
 
 use rustls::{
-    DistinguishedName, ServerConfig,
+    ServerConfig,
     client::verify_server_name,
     crypto::ring,
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    pki_types::{CertificateDer, ServerName},
+    server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier},
     sign::CertifiedKey,
 };
 
-use super::{Certificate, PROVIDER, Roots, verify_signatures};
+use super::{Certificate, PROVIDER, Roots, unverified::AnyClient};
 
 /// Asks clients for a certificate.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,31 +25,6 @@ impl ClientValidation {
     pub fn new(roots: Roots, is_optional: bool) -> Self {
         Self { roots, is_optional }
     }
-}
-
-/// Asks for a certificate of these issuers, and accepts every client.
-#[derive(Debug)]
-struct AnyClient(Vec<DistinguishedName>);
-
-impl ClientCertVerifier for AnyClient {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.0
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    verify_signatures!();
 }
 
 struct Resolver<F>(F);
