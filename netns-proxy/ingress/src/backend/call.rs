@@ -439,5 +439,7 @@ pub(crate) fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> 
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
+    // The extensions hold the case of the header names.
+    *copy.extensions_mut() = request.extensions().clone();
     copy
 }

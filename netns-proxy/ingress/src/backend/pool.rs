@@ -234,6 +234,8 @@ where
     } else {
         let (sender, connection) = http1::Builder::new()
             .writev(false)
+            .preserve_header_case(true)
+            .title_case_headers(true)
             .max_headers(MAX_RESPONSE_FIELDS)
             .max_buf_size(MAX_HEADER_BYTES)
             .handshake(stream)

@@ -42,6 +42,8 @@ pub(super) fn builder() -> Builder<TokioExecutor> {
     builder
         .http1()
         .writev(false)
+        .preserve_header_case(true)
+        .title_case_headers(true)
         .header_read_timeout(None)
         .max_buf_size(MAX_HEADER_BYTES);
     builder

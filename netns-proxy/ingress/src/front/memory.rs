@@ -235,7 +235,9 @@ fn size(headers: &HeaderMap) -> usize {
 
 /// Estimates the memory of a request while it waits. Its head counts twice, because a backend or an authentication server gets a copy.
 pub(super) fn cost(request: &Request<Incoming>, is_http2: bool) -> usize {
-    let headers = 2 * size(request.headers());
+    // An HTTP/1 request has a second table, for the case of its header names.
+    let spellings = if is_http2 { 0 } else { request.headers().len() };
+    let headers = 2 * (size(request.headers()) + spellings * HEADER_BYTES);
     let uri = request.uri();
     let target = uri.path_and_query().map_or(0, |target| target.as_str().len())
         + uri.authority().map_or(0, |authority| authority.as_str().len());

@@ -63,6 +63,8 @@ fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Pa
     head.method = auth.method.clone();
     head.uri = url::target(url::expand(&auth.target, facts, None), None)?;
     head.headers = original.headers.clone();
+    // The extensions hold the case of the header names.
+    head.extensions = original.extensions.clone();
     // Servers made for Traefik would believe the two `x-forwarded-` headers, which a trusted proxy passes on from its client.
     for name in [
         "content-length",

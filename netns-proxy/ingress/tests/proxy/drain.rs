@@ -23,6 +23,6 @@ async fn a_drain_closes_a_connection_only_after_telling_its_client() {
     assert!((&mut drain).now_or_never().is_none());
     eventually(|| http2.is_closed()).await;
     http1.write_all(REQUEST.as_bytes()).await.unwrap();
-    assert_has(&until_closed(&mut http1).await, &["200", "connection: close"]);
+    assert_has(&until_closed(&mut http1).await, &["200", "Connection: close"]);
     soon(drain).await;
 }

@@ -38,7 +38,7 @@ async fn a_rewrite_keeps_the_clients_text_inside_its_place() {
         ("/files../secret", "400 Bad"),
         ("/files%2e%2e%5csecret", "400 Bad"),
         ("/find/a&admin=1?b", "GET /?q=a%26admin%3D1&b "),
-        ("/old/%0d%0aX:y", "location: https://new.test/%0D%0AX:y\r"),
+        ("/old/%0d%0aX:y", "Location: https://new.test/%0D%0AX:y\r"),
         ("/a/b", "GET / "),
         ("/a//%62/c?d", "GET /c?d "),
         ("/a/b/c//%7E", "GET /c//%7E "),
@@ -54,7 +54,7 @@ async fn redirects_name_the_port_that_the_client_can_reach() {
     fixture.set_rule(|rule| rule.filters.push(Filter::RequireHttps));
     assert_has(
         &fixture.ask("POST /a?b").await,
-        &["308", "location: https://app.test/a?b\r"],
+        &["308", "Location: https://app.test/a?b\r"],
     );
     assert_has(
         &fixture
@@ -102,7 +102,7 @@ async fn header_edits_cannot_change_the_framing() {
         &seen,
         &[
             "x-role: guest\n",
-            "x-role: guest\r",
+            "X-Role: guest\r",
             "x-list: a,b\n",
             "!admin",
             "!x-gone",
@@ -115,9 +115,9 @@ async fn header_edits_cannot_change_the_framing() {
 async fn cors_grants_only_listed_origins_and_never_names_one_for_the_wildcard_of_nginx() {
     let fixture = Fixture::new(&[]);
     for (allowed, is_nginx, expected) in [
-        ("*", true, "allow-origin: *\r"),
-        ("*", false, "allow-origin: https://a.test\r"),
-        ("https://b.test", true, "!access-control"),
+        ("*", true, "Allow-Origin: *\r"),
+        ("*", false, "Allow-Origin: https://a.test\r"),
+        ("https://b.test", true, "!Access-Control"),
     ] {
         let cors = Cors {
             origins: vec![allowed.into()],
@@ -202,7 +202,7 @@ async fn overrides_then_cookies_then_weights_choose_the_backend() {
     let sticky = format!(
         "GET /\nCookie: {}",
         answer
-            .split("set-cookie: ")
+            .split("Set-Cookie: ")
             .nth(1)
             .unwrap()
             .split(';')
@@ -210,7 +210,7 @@ async fn overrides_then_cookies_then_weights_choose_the_backend() {
             .unwrap()
     );
     for _ in 0..20 {
-        assert_has(&fixture.ask(&sticky).await, &["two GET", "!set-cookie"]);
+        assert_has(&fixture.ask(&sticky).await, &["two GET", "!Set-Cookie"]);
     }
     let trying = format!("{sticky}; try=always");
     assert_has(&fixture.ask(&trying).await, &["new GET"]);
@@ -218,5 +218,5 @@ async fn overrides_then_cookies_then_weights_choose_the_backend() {
     fixture
         .proxy
         .set_backends("web", group(&[one.address], &[two.address]));
-    assert_has(&fixture.ask(&trying).await, &["one GET", "set-cookie"]);
+    assert_has(&fixture.ask(&trying).await, &["one GET", "Set-Cookie"]);
 }

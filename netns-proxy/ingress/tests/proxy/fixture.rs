@@ -34,6 +34,10 @@ pub const LOOPBACK: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCA
 /// A backend address that [`Loopback`] never finishes connecting to.
 pub const UNRESPONSIVE: SocketAddr = LOOPBACK;
 
+/// Backend addresses for which [`Loopback`] fails without connecting.
+pub const DENIED: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1));
+pub const UNROUTABLE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 2));
+
 /// A timeout that a test waits out.
 pub const SHORT: Duration = Duration::from_millis(200);
 
@@ -51,8 +55,11 @@ impl Connector for Loopback {
         if reach == Reach::Outside {
             backend.set_ip(LOOPBACK.ip());
         }
-        if backend == UNRESPONSIVE {
-            return std::future::pending().await;
+        match backend {
+            UNRESPONSIVE => return std::future::pending().await,
+            DENIED => return Err(io::ErrorKind::PermissionDenied.into()),
+            UNROUTABLE => return Err(io::ErrorKind::HostUnreachable.into()),
+            _ => {}
         }
         let stream = TcpStream::connect(backend).await?;
         Ok(match self.relayed {
@@ -284,11 +291,16 @@ pub fn group(ready: &[SocketAddr], terminating: &[SocketAddr]) -> BackendGroup {
 
 /// Reads a request's or response's head and nothing after it, in lowercase.
 pub async fn read_head(stream: &mut TcpStream) -> String {
+    read_exact_head(stream).await.to_lowercase()
+}
+
+/// Reads a head as [`read_head`] does, but keeps its case.
+pub async fn read_exact_head(stream: &mut TcpStream) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(soon(stream.read_u8()).await.expect(&head).into());
     }
-    head.to_lowercase()
+    head
 }
 
 /// Fails the test if `future` hangs. The limit is below the proxy's default timeouts for clients and responses.

@@ -143,7 +143,7 @@ async fn the_authentication_server_decides_and_alone_states_the_identity() {
                     "!forged",
                 ][..],
             ),
-            (401, &["302", "location: https://app.test/in?rd=%2Fa%3Fb\r"]),
+            (401, &["302", "Location: https://app.test/in?rd=%2Fa%3Fb\r"]),
             (403, &["403", "!private"]),
             (302, &["500", "!private"]),
         ] {

@@ -1,10 +1,10 @@
 //! The headers that backends and clients see.
 
-use tokio::io::AsyncWriteExt as _;
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
 use crate::{
     backends::{Backend, Scripted, until_closed},
-    fixture::{Fixture, assert_has, group, read_head, request},
+    fixture::{Fixture, LOOPBACK, assert_has, group, read_exact_head, read_head, request, soon},
 };
 
 const CLAIMS: &str = "GET / HTTP/1.1
@@ -196,4 +196,37 @@ async fn the_body_of_a_pipelined_request_is_never_taken_for_a_request_line() {
     }
     client.write_all(body.as_bytes()).await.unwrap();
     assert_eq!(until_closed(&mut client).await, body);
+}
+
+#[tokio::test]
+async fn header_names_keep_their_case_in_both_directions_and_in_a_resend() {
+    const REQUEST: &str =
+        "GET / HTTP/1.1\r\nHost: a\r\nSOAPAction: 1\r\nx-lower: 2\r\nX-TWICE: 3\r\nx-Twice: 4\r\n\r\n";
+    const RESPONSE: &str = "HTTP/1.1 204 No Content\r\nETag: 1\r\nx-lower: 2\r\n\r\n";
+    let listener = TcpListener::bind(LOOPBACK).await.unwrap();
+    let fixture = Fixture::new(&[listener.local_addr().unwrap()]);
+    let (mut client, mut pooled) = (fixture.send("").await, None);
+    for _ in 0..2 {
+        client.write_all(REQUEST.as_bytes()).await.unwrap();
+        // The second request finds its pooled connection closing, and is sent again.
+        if let Some(mut closing) = pooled.take() {
+            read_head(&mut closing).await;
+        }
+        let (mut upstream, _) = soon(listener.accept()).await.unwrap();
+        assert_has(
+            &read_exact_head(&mut upstream).await,
+            &[
+                "\nSOAPAction: 1",
+                "\nx-lower: 2",
+                "\nX-TWICE: 3\r\nx-Twice: 4",
+                "\nX-Forwarded-For: ",
+            ],
+        );
+        upstream.write_all(RESPONSE.as_bytes()).await.unwrap();
+        assert_has(
+            &read_exact_head(&mut client).await,
+            &["\nETag: 1", "\nx-lower: 2", "\nDate: "],
+        );
+        pooled = Some(upstream);
+    }
 }
