@@ -64,6 +64,10 @@ pub struct Config {
     pub budget: &'static Budget,
     /// The bytes that the requests in progress of all clients may hold. Unread HTTP/2 responses may hold as much again. Default: 256 MiB.
     pub memory: usize,
+    /// The directory on whose file system request bodies are buffered. Default: that for temporary files.
+    pub buffer_dir: PathBuf,
+    /// The most bytes that buffered bodies may hold there, however much space is free. Default: 64 GiB.
+    pub buffer_bytes: u64,
     /// The file that gets a line for each request. Default: none.
     pub access_log: Option<PathBuf>,
 }
@@ -78,6 +82,8 @@ impl Default for Config {
             timeouts: Timeouts::default(),
             budget: &DESCRIPTORS,
             memory: 256 << 20,
+            buffer_dir: std::env::temp_dir(),
+            buffer_bytes: 64 << 30,
             access_log: None,
         }
     }

@@ -18,7 +18,9 @@
 
 mod access_log;
 mod backend;
+mod buffer;
 mod config;
+mod fault;
 mod front;
 mod headers;
 mod htpasswd;
@@ -51,6 +53,7 @@ use tracing::warn;
 use self::{
     access_log::AccessLog,
     backend::Outside,
+    buffer::Disk,
     front::{Admission, Memory, Servers},
     report::RouteLabels,
     request::RateLimiter,
@@ -59,6 +62,7 @@ use self::{
 pub use self::{
     backend::is_permitted_outside,
     config::{Challenges, Config, Connector, Reach, Timeouts},
+    fault::{Fault, FaultSink},
     front::Server,
     htpasswd::Passwords,
     model::*,
@@ -82,6 +86,7 @@ struct Shared {
     registry: Arc<Mutex<Registry>>,
     servers: Servers,
     challenges: OnceLock<Arc<dyn Challenges>>,
+    faults: OnceLock<Arc<dyn FaultSink>>,
     outside: Outside,
     rate_limiter: RateLimiter,
     access_log: Option<AccessLog>,
@@ -89,6 +94,7 @@ struct Shared {
     shed: ShedCounter,
     admission: Admission,
     memory: Memory,
+    disk: Arc<Disk>,
 }
 
 impl Proxy {
@@ -103,6 +109,7 @@ impl Proxy {
         Self(Arc::new(Shared {
             admission: Admission::new(config.budget),
             memory: Memory::new(config.memory),
+            disk: Disk::new(config.buffer_dir.clone(), config.buffer_bytes),
             access_log: config.access_log.clone().and_then(start_log),
             config,
             connector,
@@ -110,6 +117,7 @@ impl Proxy {
             registry,
             servers: Servers::default(),
             challenges: OnceLock::new(),
+            faults: OnceLock::new(),
             outside: Outside::default(),
             rate_limiter: RateLimiter::default(),
             unrouted: AtomicU64::new(0),
@@ -163,6 +171,11 @@ impl Proxy {
         self.0.challenges.get_or_init(|| challenges);
     }
 
+    /// Sets the receiver of the reasons for 502 responses. Only the first call counts.
+    pub fn set_fault_sink(&self, sink: Arc<dyn FaultSink>) {
+        self.0.faults.get_or_init(|| sink);
+    }
+
     /// Accepts connections on `listeners`. All servers share one set of threads, which ends with the last of them.
     ///
     /// # Errors
@@ -197,6 +210,11 @@ impl Proxy {
             "skiff_ingress_memory_bytes",
             "Memory that requests in progress and unread responses hold",
             self.0.memory.held() as u64,
+        );
+        metrics.gauge(
+            "skiff_ingress_buffered_bytes",
+            "Disk space that buffered request bodies hold",
+            self.0.disk.held(),
         );
         if let Some(log) = &self.0.access_log {
             metrics.counter(

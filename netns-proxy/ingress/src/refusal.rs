@@ -1,6 +1,10 @@
 //! Responses that the proxy generates itself.
 
+use std::io;
+
 use http::StatusCode;
+
+use crate::Fault;
 
 /// Why a request gets no response from a backend. The message is the response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,10 +25,8 @@ pub(crate) enum Refusal {
     BodyTimeout,
     #[error("unsupported transfer coding")]
     TransferCoding,
-    #[error("cannot connect to a backend")]
-    Unreachable,
-    #[error("the backend closed the connection or sent an invalid response")]
-    InvalidResponse,
+    #[error("{}", .0.public_text())]
+    BadGateway(Fault),
     #[error("the service has no ready endpoints")]
     NoBackends,
     #[error("the service is asleep or not ready, and this request does not wake it")]
@@ -61,12 +63,24 @@ pub(crate) enum Refusal {
     RateLimited,
     #[error("the request body is too large")]
     BodyTooLarge,
+    #[error("there is no room to buffer the request body; send it with a Content-Length, or try again later")]
+    BufferFull,
+    #[error("cannot buffer the request body: {0}")]
+    BufferFailed(io::ErrorKind),
     #[error("the route has no valid backend, or an invalid filter")]
     Misconfigured(StatusCode),
 }
 
 impl Refusal {
     pub const INVALID_RULE: Self = Self::Misconfigured(StatusCode::INTERNAL_SERVER_ERROR);
+
+    /// Returns the fault that the route's owner is told about.
+    pub fn fault(self) -> Option<Fault> {
+        match self {
+            Self::BadGateway(fault) => Some(fault),
+            _ => None,
+        }
+    }
 
     pub fn status(self) -> StatusCode {
         match self {
@@ -82,7 +96,9 @@ impl Refusal {
             Self::Misconfigured(status) => status,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::Connect | Self::TransferCoding => StatusCode::NOT_IMPLEMENTED,
-            Self::Unreachable | Self::InvalidResponse => StatusCode::BAD_GATEWAY,
+            Self::BadGateway(_) => StatusCode::BAD_GATEWAY,
+            Self::BufferFull => StatusCode::INSUFFICIENT_STORAGE,
+            Self::BufferFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::Loop => StatusCode::LOOP_DETECTED,
             // A rate-limited request gets 503 instead of 429, as in ingress-nginx.

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use parking_lot::Mutex;
 
+use crate::fault::Reported;
+
 /// Upper bounds of the latency buckets, in microseconds.
 pub(crate) const BOUNDS: [u64; 18] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
@@ -31,6 +33,7 @@ pub(crate) struct Counters {
     /// 5xx responses, and others whose body the backend broke off.
     pub errors: u64,
     pub retries: u64,
+    pub reported: Reported,
     /// Times to the response headers.
     pub latency: Buckets,
     pub latency_sum: Duration,
@@ -41,8 +44,8 @@ pub(crate) struct Counters {
 }
 
 impl RouteStats {
-    pub fn update(&self, change: impl FnOnce(&mut Counters)) {
-        change(&mut self.0.lock());
+    pub fn update<T>(&self, change: impl FnOnce(&mut Counters) -> T) -> T {
+        change(&mut self.0.lock())
     }
 
     pub fn snapshot(&self, now: Instant) -> Counters {

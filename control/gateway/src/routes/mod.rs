@@ -144,6 +144,7 @@ pub fn bind(
         Item::Route(Route {
             kind: kind.name().to_owned(),
             owner,
+            uid: route.meta.uid.clone(),
             created,
             attachments,
             rules,

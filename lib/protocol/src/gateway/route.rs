@@ -11,6 +11,9 @@ pub struct Route {
     pub kind: String,
     /// `namespace/name`.
     pub owner: String,
+    /// The UID, for events. Release 0.3.0 neither sends nor reads this field.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub uid: String,
     /// The creation timestamp. Of two equal matches, that of the older route wins.
     pub created: String,
     /// The listeners that the route is attached to.

@@ -1,4 +1,4 @@
-//! Request bodies, passed on frame by frame.
+//! Request bodies, passed on frame by frame from the client or from a buffer.
 
 use std::{
     pin::Pin,
@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::{front::UnreadBody, headers, refusal::Refusal};
+use crate::{buffer::Reader, front::UnreadBody, headers, refusal::Refusal};
 
 /// How far a mirror may fall behind before it is cut off. A mirror never slows the request.
 const MAX_COPY_BYTES: usize = 1 << 20;
@@ -45,7 +45,16 @@ pub(crate) enum RequestBody {
     #[default]
     Empty,
     Upload(Box<Upload>),
+    Buffered(Box<Buffered>),
     Copy(mpsc::UnboundedReceiver<Chunk>),
+}
+
+/// A body that has been read from the client, completely or as far as there was room.
+pub(crate) struct Buffered {
+    reader: Reader,
+    /// The part that the client has yet to send.
+    rest: RequestBody,
+    progress: Arc<Mutex<Progress>>,
 }
 
 pub(crate) struct Upload {
@@ -108,9 +117,30 @@ impl RequestBody {
         Self::Copy(receiver)
     }
 
+    /// Puts the data that has been read from this body back before the rest.
+    pub fn prepend(&mut self, reader: Reader) {
+        let Some(progress) = self.progress() else {
+            return;
+        };
+        let is_complete = matches!(progress.lock().stage, Stage::Complete);
+        if is_complete {
+            *self = Self::Empty;
+        }
+        if reader.remaining() > 0 {
+            progress.lock().stage = Stage::AwaitsBackend;
+            let rest = std::mem::take(self);
+            *self = Self::Buffered(Box::new(Buffered {
+                reader,
+                rest,
+                progress,
+            }));
+        }
+    }
+
     pub(super) fn progress(&self) -> Option<Arc<Mutex<Progress>>> {
         match self {
             Self::Upload(upload) => Some(Arc::clone(&upload.progress)),
+            Self::Buffered(buffered) => Some(Arc::clone(&buffered.progress)),
             _ => None,
         }
     }
@@ -172,6 +202,29 @@ impl Upload {
     }
 }
 
+impl Buffered {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+        if self.reader.remaining() == 0 {
+            return Pin::new(&mut self.rest).poll_frame(cx);
+        }
+        let data = ready!(self.reader.poll_data(cx));
+        let stage = match &data {
+            Err(refusal) => Stage::Failed(*refusal),
+            Ok(_) if self.is_end_stream() => Stage::Complete,
+            Ok(_) => Stage::AwaitsBackend,
+        };
+        *self.progress.lock() = Progress {
+            at: Instant::now(),
+            stage,
+        };
+        Poll::Ready(Some(data.map(Frame::data)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.reader.remaining() == 0 && self.rest.is_end_stream()
+    }
+}
+
 impl Body for RequestBody {
     type Data = Bytes;
     type Error = Refusal;
@@ -180,6 +233,7 @@ impl Body for RequestBody {
         match &mut *self {
             Self::Empty => Poll::Ready(None),
             Self::Upload(upload) => upload.poll(cx),
+            Self::Buffered(buffered) => buffered.poll(cx),
             Self::Copy(chunks) => Poll::Ready(match ready!(chunks.poll_recv(cx)) {
                 Some(chunk) => chunk.map(|(data, _)| Ok(Frame::data(data))),
                 None => Some(Err(Refusal::InvalidBody)),
@@ -191,6 +245,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => true,
             Self::Upload(upload) => upload.body.is_end_stream(),
+            Self::Buffered(buffered) => buffered.is_end_stream(),
             Self::Copy(_) => false,
         }
     }
@@ -199,6 +254,10 @@ impl Body for RequestBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Upload(upload) => upload.body.size_hint(),
+            // Only a body with a declared length has a rest.
+            Self::Buffered(buffered) => {
+                SizeHint::with_exact(buffered.reader.remaining() + buffered.rest.size_hint().lower())
+            }
             Self::Copy(_) => SizeHint::default(),
         }
     }

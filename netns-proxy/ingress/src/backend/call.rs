@@ -34,7 +34,7 @@ use super::{
     body::{Progress, Stage},
     pool::{Key, Outcome, Sender, handshake},
 };
-use crate::{BackendTls, Connector, keepalive, refusal::Refusal, stats::RouteStats};
+use crate::{BackendTls, Connector, Fault, keepalive, refusal::Refusal, stats::RouteStats};
 
 /// Retries after a connection was open. The request itself may be what crashes backends.
 const MAX_RESENDS: u32 = 3;
@@ -101,9 +101,9 @@ impl Held {
 /// A failed attempt on an open connection.
 enum SendError {
     /// Nothing was written, so the request is intact.
-    Unsent(Box<Request<RequestBody>>),
+    Unsent(Box<Request<RequestBody>>, Fault),
     /// The connection ended without a response; the backend may have processed the request.
-    Lost,
+    Lost(Fault),
     Final(Refusal),
 }
 
@@ -201,8 +201,8 @@ impl Call<'_> {
                     return Ok((response, held));
                 }
                 Err(SendError::Final(refusal)) => return Err(refusal),
-                Err(error) => {
-                    (refusal, now) = (Refusal::InvalidResponse, Instant::now());
+                Err(error @ (SendError::Unsent(_, fault) | SendError::Lost(fault))) => {
+                    (refusal, now) = (Refusal::BadGateway(fault), Instant::now());
                     if is_reused {
                         self.pool.evict(key);
                     } else {
@@ -212,7 +212,7 @@ impl Call<'_> {
                         tried.push(key.backend);
                     }
                     match error {
-                        SendError::Unsent(request) => *request,
+                        SendError::Unsent(request, _) => *request,
                         _ => copy.ok_or(refusal)?,
                     }
                 }
@@ -242,14 +242,16 @@ impl Call<'_> {
         let stream = self.through_successor(socket, Some(self.alpn())).await?;
         let mut sender = handshake(stream, self.http2)
             .await
-            .map_err(|_| Refusal::Unreachable)?;
+            .map_err(|error| Refusal::BadGateway(self.fault_of(&error)))?;
         let (progress, now) = (request.body().progress(), Instant::now());
         let deadline = self.limit.map(|limit| now + limit);
         let awaiting = self.await_response(sender.send(request), progress.as_deref(), now, deadline);
         let response = match awaiting.await {
             Ok(response) => response,
             Err(SendError::Final(refusal)) => return Err(refusal),
-            Err(_) => return Err(Refusal::InvalidResponse),
+            Err(SendError::Unsent(_, fault) | SendError::Lost(fault)) => {
+                return Err(Refusal::BadGateway(fault));
+            }
         };
         let held = Held {
             backend: None,
@@ -262,7 +264,26 @@ impl Call<'_> {
     /// Prepares a connection through the successor process. There is no connect timeout, because the successor may hold the connection.
     async fn through_successor(&self, socket: TcpStream, alpn: Option<&str>) -> Result<Stream, Refusal> {
         let securing = self.secure(Connection::Socket(socket), Ipv4Addr::UNSPECIFIED.into(), alpn);
-        securing.await.map_err(|_| Refusal::Unreachable)
+        securing
+            .await
+            .map_err(|error| Refusal::BadGateway(self.fault_of_securing(&error)))
+    }
+
+    /// Classifies an error of [`Self::secure`].
+    fn fault_of_securing(&self, error: &io::Error) -> Fault {
+        match self.tls {
+            Some(_) => Fault::of_handshake(error),
+            None => Fault::Closed,
+        }
+    }
+
+    fn fault_of(&self, error: &hyper::Error) -> Fault {
+        let lost = if self.http2 {
+            Fault::StreamFailed
+        } else {
+            Fault::Closed
+        };
+        Fault::of_request(error, lost)
     }
 
     fn alpn(&self) -> &'static str {
@@ -303,7 +324,9 @@ impl Call<'_> {
     async fn connect_http(&self, lease: &Lease, key: Key, caller: &mut Caller) -> Result<Sender, Refusal> {
         let stream = self.connect(lease, Some(self.alpn()), caller).await?;
         let adopting = self.pool.adopt(self.group, key, stream, self.http2);
-        adopting.await.map_err(|_| Refusal::Unreachable)
+        adopting
+            .await
+            .map_err(|error| Refusal::BadGateway(self.fault_of(&error)))
     }
 
     /// Sets the socket's options, and starts TLS if the route has it.
@@ -356,7 +379,8 @@ impl Call<'_> {
         }
         Err(match error.kind() {
             io::ErrorKind::TimedOut => Refusal::ConnectTimeout,
-            _ => Refusal::Unreachable,
+            _ if has_accepted => Refusal::BadGateway(self.fault_of_securing(&error)),
+            _ => Refusal::BadGateway(Fault::of_connect(&error)),
         })
     }
 
@@ -409,11 +433,12 @@ impl Call<'_> {
             let unsent = error.take_message();
             let error = error.into_error();
             debug!(?error, "backend request failed");
+            let fault = self.fault_of(&error);
             match (unsent, upload().stage) {
-                (Some(request), _) => SendError::Unsent(Box::new(request)),
+                (Some(request), _) => SendError::Unsent(Box::new(request), fault),
                 (_, Stage::Failed(refusal)) => SendError::Final(refusal),
-                _ if error.is_parse() => SendError::Final(Refusal::InvalidResponse),
-                _ => SendError::Lost,
+                _ if error.is_parse() => SendError::Final(Refusal::BadGateway(fault)),
+                _ => SendError::Lost(fault),
             }
         })
     }

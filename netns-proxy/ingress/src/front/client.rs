@@ -168,6 +168,15 @@ impl OpenRequest {
         self.cost.map(drop)
     }
 
+    /// Charges `bytes` more for this request, until its response begins.
+    pub fn reserve_memory(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let cost = self.cost?;
+        let account = &mut self.client.activity.lock().account;
+        account.begin_wait(self.client.memory(), bytes)?;
+        self.cost = Ok(cost + bytes);
+        Ok(())
+    }
+
     /// Exchanges the memory of the request for that of its response's head, which an HTTP/2 client can leave unread in every stream.
     pub fn begin_response(&mut self, headers: &HeaderMap) -> Result<(), Refusal> {
         let cost = std::mem::replace(&mut self.cost, Ok(0)).unwrap_or(0);

@@ -101,6 +101,8 @@ pub struct Route {
     pub kind: Option<&'static str>,
     /// `namespace/name` of the object that defines the route.
     pub owner: String,
+    /// The UID of that object, for events; empty if it is unknown.
+    pub uid: String,
     /// The route's rights towards the routes of other namespaces.
     pub tenancy: Tenancy,
     /// Host condition.
@@ -174,6 +176,8 @@ impl Rule {
 pub struct Limits {
     /// The largest request body, in bytes.
     pub body_size: Option<u64>,
+    /// Whether a request body is read completely before an HTTP/1 backend gets the request.
+    pub buffers_body: bool,
     /// The timeout of one attempt to connect.
     pub connect: Option<Duration>,
     /// How long a backend may send nothing, before the headers or in the body. Replaces the proxy's response timeout.

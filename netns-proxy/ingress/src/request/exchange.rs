@@ -7,7 +7,7 @@ use tracing::debug;
 
 use super::{rate_limit::Slot, send::BodyTimer};
 use crate::{
-    Rule,
+    Fault, Rule,
     access_log::Entry,
     backend::{Call, Caller, Held},
     front::{OpenRequest, Worker},
@@ -104,6 +104,22 @@ impl Exchange {
                 counters.record_error(now);
             }
         });
+    }
+
+    /// Tells the route's owner why its backend failed, unless that has been done lately.
+    pub(super) fn report(&self, fault: Fault) {
+        if let Some(sink) = self.worker().proxy.faults.get()
+            && let Some(choice) = self.choice
+            && self
+                .stats()
+                .update(|counters| counters.reported.insert(fault, Instant::now()))
+        {
+            sink.report(
+                &self.target.route,
+                &self.rule().backends[choice.index].service,
+                fault,
+            );
+        }
     }
 
     pub(super) fn sent(&mut self, bytes: u64) {

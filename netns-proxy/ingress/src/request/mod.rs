@@ -1,5 +1,6 @@
 //! The path of a request: route it, pass it through its rule, send it, and turn the backend's answer into the response.
 
+mod buffering;
 mod cors;
 mod exchange;
 mod external_auth;
@@ -30,6 +31,7 @@ use self::{
     response::{Answer, ResponseBody},
 };
 use crate::{
+    Fault,
     access_log::Entry,
     backend::RequestBody,
     front::{Client, OpenRequest, UnreadBody},
@@ -92,7 +94,12 @@ pub(crate) async fn handle(
     };
     let (mut response, mut rest) = match outcome.and_then(|response| accept(response, upgrade)) {
         Ok(accepted) => accepted,
-        Err(answer) => (answer.into_response(is_head), Rest::Nothing),
+        Err(answer) => {
+            if let Some(fault) = answer.fault {
+                exchange.report(fault);
+            }
+            (answer.into_response(is_head), Rest::Nothing)
+        }
     };
     filters::edit_response(&exchange, &facts, &mut response);
     if let Err(refusal) = exchange.request.begin_response(response.headers()) {
@@ -223,7 +230,7 @@ fn accept(
         let parties = upgrade.zip(head.extensions.remove());
         let ((client, backend), protocol) = parties
             .zip(head.headers.remove(UPGRADE))
-            .ok_or(Refusal::InvalidResponse)?;
+            .ok_or(Refusal::BadGateway(Fault::UpgradeInvalid))?;
         headers::rewrite_response(&mut head.headers);
         headers::set_upgrade(&mut head.headers, protocol);
         Rest::Tunnel(client, backend)

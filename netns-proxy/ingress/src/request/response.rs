@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::Exchange;
-use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
+use crate::{Fault, config::MAX_HEADER_BYTES, refusal::Refusal};
 
 pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -22,6 +22,8 @@ pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct Answer {
     pub status: StatusCode,
     pub headers: Vec<(HeaderName, HeaderValue)>,
+    /// The reason for a 502.
+    pub fault: Option<Fault>,
     text: Option<String>,
 }
 
@@ -30,6 +32,7 @@ impl Answer {
         Self {
             status,
             headers: Vec::new(),
+            fault: None,
             text: None,
         }
     }
@@ -73,7 +76,10 @@ impl Answer {
 
 impl From<Refusal> for Answer {
     fn from(refusal: Refusal) -> Self {
-        Self::text(refusal.status(), format!("{}: {refusal}\n", refusal.status()))
+        Self {
+            fault: refusal.fault(),
+            ..Self::text(refusal.status(), format!("{}: {refusal}\n", refusal.status()))
+        }
     }
 }
 

@@ -11,10 +11,11 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use tokio::time::{Sleep, sleep};
 
-use super::{Exchange, Facts};
+use super::{Exchange, Facts, buffering};
 use crate::{
     Limits, Rule, Timeouts,
     backend::{Call, Caller, Held, RequestBody, StageTimeouts, copy_head, within},
+    buffer::Writer,
     headers,
     refusal::Refusal,
 };
@@ -25,15 +26,34 @@ pub(super) async fn send(
     exchange: &mut Exchange,
     facts: &Facts,
     mut head: Parts,
-    body: RequestBody,
+    mut body: RequestBody,
 ) -> Result<Response<Incoming>, Refusal> {
-    let (rule, mut call) = (exchange.rule(), exchange.call()?);
     let is_grpc = !facts.is_upgrade && headers::is_grpc(&head.headers);
+    // A request to an HTTP/2 backend may be a stream that waits for the response. An upgrade has no body.
+    let is_buffered =
+        exchange.rule().limits.buffers_body && !body.is_end_stream() && !is_grpc && !exchange.call()?.http2;
+    if is_buffered {
+        exchange
+            .request
+            .reserve_memory(Writer::memory_for(body.size_hint().exact()))?;
+    }
+    let (rule, mut call) = (exchange.rule(), exchange.call()?);
     call.spares_backend = is_grpc && !call.http2;
     call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
     call.timeouts = stage_timeouts(&rule.limits, exchange.worker().timeouts(), is_grpc);
     call.limit = finite(rule.limits.attempt);
     let mut caller = facts.caller(call.group, &head);
+    if is_buffered {
+        // The future is boxed to keep that of other requests small.
+        Box::pin(buffering::buffer(
+            exchange,
+            facts,
+            &mut head,
+            &mut body,
+            call.timeouts.client,
+        ))
+        .await?;
+    }
     call.adapt(&mut head)?;
     let request = Request::from_parts(head, body);
     let ((response, held), deadline) =
@@ -41,8 +61,8 @@ pub(super) async fn send(
             // The future is boxed to keep that of requests without retries or deadlines small.
             Box::pin(attempts(&call, rule, request, exchange.started, &mut caller)).await?
         } else {
-            // The time that authentication took does not count against the backend.
-            let now = if rule.guards.is_some() {
+            // The time that authentication and buffering took does not count against the backend.
+            let now = if rule.guards.is_some() || is_buffered {
                 Instant::now()
             } else {
                 exchange.started

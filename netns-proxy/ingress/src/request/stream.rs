@@ -63,13 +63,16 @@ pub(crate) async fn forward(
         let mut caller = Caller::enter(call.group, address, None);
         let opened = tokio::select! {
             opened = call.open(&mut caller) => opened,
-            () = exchange.request.client().closed() => Err(Refusal::Unreachable),
+            () = exchange.request.client().closed() => Err(Refusal::Overloaded),
         };
         exchange.caller = caller;
         opened
     };
     let opened = opening.await;
     exchange.is_turned_away = matches!(opened, Err(Refusal::Asleep));
+    if let Err(Refusal::BadGateway(fault)) = &opened {
+        exchange.report(*fault);
+    }
     exchange.responded(match &opened {
         Ok(_) => StatusCode::OK,
         Err(refusal) => refusal.status(),

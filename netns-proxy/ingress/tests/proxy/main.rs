@@ -2,8 +2,10 @@
 
 mod backends;
 mod budget;
+mod buffering;
 mod drain;
 mod failures;
+mod faults;
 mod filters;
 mod fixture;
 mod guards;

@@ -34,11 +34,11 @@ pub fn serve(fixture: &Fixture, at: SocketAddr, listeners: impl Into<Vec<SiteLis
     }]);
 }
 
-fn roots(issued: &Issued) -> Roots {
+pub fn roots(issued: &Issued) -> Roots {
     Roots::from_pem(issued.cert.pem().as_bytes()).unwrap()
 }
 
-fn https(fixture: &Fixture, host: &str, own: &Issued, clients: Option<&Issued>) -> SiteListener {
+pub fn https(fixture: &Fixture, host: &str, own: &Issued, clients: Option<&Issued>) -> SiteListener {
     let termination = Termination {
         certificates: vec![load(own, own).unwrap()],
         clients: clients.map(|issuer| ClientValidation::new(roots(issuer), false)),

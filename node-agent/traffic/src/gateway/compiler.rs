@@ -120,6 +120,7 @@ mod tests {
         Route {
             kind: "HTTPRoute".into(),
             owner: owner.into(),
+            uid: String::new(),
             created: String::new(),
             attachments: Vec::new(),
             rules: vec![rule],

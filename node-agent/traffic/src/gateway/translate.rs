@@ -54,6 +54,7 @@ pub(super) fn route(
             matches.iter().map(move |(index, (path, conditions))| Route {
                 kind: Some(kind),
                 owner: route.owner.clone(),
+                uid: route.uid.clone(),
                 tenancy: tenancy.clone(),
                 host: Host::parse(host),
                 path: path.clone(),

@@ -12,6 +12,7 @@ mod certificate;
 mod class;
 mod compiler;
 mod connector;
+mod faults;
 mod groups;
 mod listeners;
 mod mirror;
@@ -101,6 +102,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         access_log: settings
             .access_log
             .then(|| context.config.data_dir.join("access.log")),
+        buffer_dir: context.config.data_dir.clone(),
         shared_address: context.config.router,
         trusted_proxies: settings.trusted_proxies.clone(),
         ..Default::default()
@@ -118,6 +120,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         .get_or_init(|| Proxy::new(config, Arc::new(connector)))
         .clone();
     crate::challenges::start(&context, &proxy);
+    proxy.set_fault_sink(Arc::new(faults::Events(context.node.events.clone())));
     let problems = watch::Sender::default();
     context.tasks.spawn(events::report::<Ingress>(
         context.node.client.clone(),

@@ -35,6 +35,11 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         ("rewrite", "/app/(.+)=web:80", "rewrite-target=/$1 limit-rps=many"),
         ("basic", "/*=web:80", "auth-type=basic auth-secret=users"),
         ("external", "/*=web:80", &auth_url),
+        (
+            "grpc",
+            "/*=web:80",
+            "backend-protocol=GRPC proxy-request-buffering=off",
+        ),
     ] {
         let flags: String = annotations
             .split_whitespace()
@@ -51,10 +56,18 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     expect(
         "http://tls.test:8080/a?b",
         &[],
-        &["308", "location: https://tls.test:8443/a?b"],
+        &["308", "Location: https://tls.test:8443/a?b"],
     )?;
     expect("https://tls.test/", &["--insecure"], &["Hello from web-"])?;
     expect("http://rewrite.test/APP/index.html", &[], &["Hello from web-"])?;
+
+    expect("http://grpc.test/", &[], &["HTTP/1.1 502"])?;
+    eventually("the reason for the 502", || {
+        has(
+            &ns.kubectl("describe ingress grpc").ok()?,
+            &["BackendStreamFailed"],
+        )
+    })?;
 
     let sign_in = |password, answer| {
         expect(

@@ -33,6 +33,7 @@ pub(super) struct Settings {
     pub is_passthrough: bool,
     /// The timeouts and the body size, for which zero means no limit.
     pub limits: Limits,
+    pub buffers_body: Option<bool>,
     pub access: Access,
     pub cookie: Option<Cookie>,
     pub canary: Option<Canary>,
@@ -86,6 +87,9 @@ impl Settings {
                 send: reader.get("proxy-send-timeout", seconds),
                 ..Limits::default()
             },
+            buffers_body: reader
+                .word("proxy-request-buffering", &["on", "off"])
+                .map(|word| word == "on"),
             cookie: Cookie::read(reader),
             canary: Canary::read(reader),
             ignored: reader.take_faults(),

@@ -126,6 +126,25 @@ fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
 }
 
 #[test]
+fn the_class_decides_whether_bodies_are_buffered_unless_an_annotation_does() {
+    for (class, words, expected) in [
+        ("skiff", "", false),
+        ("skiff", "proxy-request-buffering=on", true),
+        ("nginx", "", true),
+        ("nginx", "proxy-request-buffering=off", false),
+        ("nginx", "proxy-request-buffering=false", true),
+    ] {
+        let mut spec = site("a.test", "/");
+        spec["ingressClassName"] = json!(class);
+        let plan = plan(&[with("a/site", 2020, words, spec)], &[]);
+        assert_eq!(
+            plan.table.routes[0].rule.limits.buffers_body, expected,
+            "{class} {words}"
+        );
+    }
+}
+
+#[test]
 fn patterns_cover_the_host_within_a_namespace_and_a_guest_is_confined() {
     let all = [
         with(

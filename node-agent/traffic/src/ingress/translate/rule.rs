@@ -127,6 +127,8 @@ impl<'a> Translator<'a> {
                 limits.send.get_or_insert(NGINX_TIMEOUT);
             }
         }
+        let buffers_body = ingress.settings.buffers_body;
+        limits.buffers_body = buffers_body.unwrap_or_else(|| self.has_nginx_defaults(ingress));
         limits.body_size = limits.body_size.filter(|size| *size != 0);
         limits
     }

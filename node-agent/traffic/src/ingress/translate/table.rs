@@ -108,6 +108,7 @@ impl<'a> Draft<'a> {
         Arc::new(Route {
             kind: None,
             owner: self.ingress.key(),
+            uid: self.ingress.uid.clone(),
             tenancy: Tenancy {
                 tenant: tenant.to_owned(),
                 shared_with: self.ingress.shared_with.clone(),
