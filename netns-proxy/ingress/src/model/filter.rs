@@ -21,6 +21,8 @@ pub enum Filter {
     Redirect(Redirect),
     /// Answers with a redirect to this URL.
     RedirectTo(StatusCode, Template),
+    /// Replaces the first text by the second at the start of a URL to which the backend redirects.
+    CorrectRedirects(Template, Template),
     /// Answers a request for `/` with a redirect to this path.
     RedirectRoot(Arc<str>),
     /// Answers plain HTTP with a redirect to the Ingress's HTTPS port, except for ACME challenges.

@@ -2,11 +2,11 @@
 
 use http::{
     HeaderMap, Response, StatusCode,
-    header::{COOKIE, HOST, SET_COOKIE, VARY},
+    header::{COOKIE, HOST, LOCATION, REFRESH, SET_COOKIE, VARY},
     request::Parts,
 };
 
-use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, cors, url};
+use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, cors, redirects, url};
 use crate::{
     Filter, HeaderEdits,
     backend::Group,
@@ -88,6 +88,12 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
     for filter in exchange.target.filters(exchange.choice) {
         match filter {
             Filter::ResponseHeaders(edits) => edit(headers, edits),
+            Filter::CorrectRedirects(from, to)
+                if headers.contains_key(LOCATION) || headers.contains_key(REFRESH) =>
+            {
+                let [from, to] = [from, to].map(|text| url::expand(text, facts, None));
+                redirects::correct(headers, &from, &to);
+            }
             Filter::Cors(cors) if !cors.is_nginx => cors::remove_grants(headers),
             _ => {}
         }

@@ -9,6 +9,7 @@ mod filters;
 mod guards;
 mod mirror;
 mod rate_limit;
+mod redirects;
 mod response;
 mod send;
 pub(crate) mod stream;

@@ -6,7 +6,7 @@ use http::{
     HeaderName, HeaderValue, StatusCode,
     uri::{Authority, PathAndQuery},
 };
-use skiff_ingress::{Cors, Filter, HeaderEdits};
+use skiff_ingress::{Cors, Filter, HeaderEdits, Template};
 
 use super::reader::{Invalid, Reader, header_value, list, number, parsed, switch};
 
@@ -28,6 +28,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Vec<Filter> {
             .then(|| Filter::Cors(Arc::new(cors(reader)))),
         redirect(reader, "temporal-redirect", StatusCode::FOUND),
         redirect(reader, "permanent-redirect", StatusCode::MOVED_PERMANENTLY),
+        corrected_redirects(reader),
         reader.get("upstream-vhost", host).map(Filter::RewriteHost),
         reader.get("x-forwarded-prefix", header_value).map(prefix),
     ];
@@ -49,6 +50,20 @@ fn redirect(reader: &mut Reader<'_>, name: &str, default: StatusCode) -> Option<
         _ => Err(Invalid::Expected("a status from 300 to 308")),
     });
     Some(Filter::RedirectTo(status.unwrap_or(default), url))
+}
+
+/// Reads the replacement in the backend's redirects. Under ingress-nginx, `off` and `default` replace nothing that a backend sends.
+fn corrected_redirects(reader: &mut Reader<'_>) -> Option<Filter> {
+    let mut text = |name| {
+        let read = reader.get(name, |value| match value {
+            "off" | "default" => Ok(None),
+            _ if value.starts_with('~') => Err(Invalid::Expected("a text, not a regular expression")),
+            _ => Ok(Some(value.parse::<Template>()?)),
+        });
+        read.flatten()
+    };
+    let (from, to) = (text("proxy-redirect-from"), text("proxy-redirect-to"));
+    Some(Filter::CorrectRedirects(from?, to?))
 }
 
 /// Reads the CORS settings. The defaults are generous, so an invalid value allows nothing instead of the default.
