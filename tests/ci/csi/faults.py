@@ -141,7 +141,7 @@ def mount_left(case: Case) -> None:
 
 def mounted_on_host(case: Case) -> None:
     """The driver mounts from the host's namespace. The pod must not start on an empty directory."""
-    assert "csi /var/lib tmpfs" in pathlib.Path("/proc/self/mounts").read_text(), "run this through tests/compare/csi"
+    assert "node /var/lib tmpfs" in pathlib.Path("/proc/self/mounts").read_text(), "run this through tests/compare/csi"
     case.install(STAGE, spec=NO_ATTACH)
     for pod, field in (("staged", "staging_target_path"), ("published", "target_path")):
         case.inject(NodeStageVolume="lie", NodePublishVolume="fail")
