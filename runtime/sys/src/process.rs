@@ -60,12 +60,14 @@ pub struct Life {
 /// `NotFound` if there is no such process; otherwise errors from reading `/proc`.
 pub fn life(pid: u32) -> io::Result<Life> {
     let path = format!("/proc/{pid}/stat");
-    let stat = crate::file::read(&path).map_err(|e| match e.raw_os_error() {
+    let stat = fs::read(&path).map_err(|e| match e.raw_os_error() {
         // The process exited between the open and the read.
         Some(libc::ESRCH) => io::ErrorKind::NotFound.into(),
         _ => e,
     })?;
-    parse_life(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, path))
+    // The kernel cuts the name after 15 bytes, even inside a character.
+    parse_life(&String::from_utf8_lossy(&stat))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, path))
 }
 
 /// Start time of process `pid`; `None` when there is none or it has ended.
@@ -337,8 +339,8 @@ fn close_range(first: u32, last: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Resets every named signal to its default action and unblocks all signals, as a new program expects. (The exec does the rest: only
-/// ignored signals survive it, and signals without a predefined meaning are not ignored in practice.)
+/// Resets every named signal and every ignored one to its default action, and unblocks all signals, as a new program expects. The exec
+/// does the rest, because only ignored signals survive it.
 pub fn reset_signals() {
     for signal in 1..=31 {
         if signal == libc::SIGKILL || signal == libc::SIGSTOP {
@@ -347,6 +349,26 @@ pub fn reset_signals() {
         // SAFETY: SIG_DFL is a valid action for any signal number; errors (numbers the C library keeps for itself)
         // change nothing.
         unsafe { libc::signal(signal, libc::SIG_DFL) };
+    }
+    // glibc's posix_spawn leaves signals 32 and 33 ignored, and its sigaction refuses to change them.
+    for signal in 32..=64 {
+        // The kernel's `struct sigaction` starts with the handler, and all-zero is the default action.
+        let (mut action, default) = ([0_usize; 5], [0_usize; 5]);
+        let set_size = size_of::<u64>();
+        // SAFETY: both arrays are live and at least as large as the kernel's structure; the other pointer may be null.
+        unsafe {
+            let none = ptr::null_mut::<usize>();
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal,
+                none,
+                action.as_mut_ptr(),
+                set_size,
+            );
+            if action[0] == libc::SIG_IGN {
+                libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), none, set_size);
+            }
+        }
     }
     // SAFETY: all-zero is a valid sigset_t, which is live; the old mask is not asked for.
     unsafe {
@@ -494,6 +516,16 @@ mod tests {
     use std::os::fd::AsFd;
 
     use super::*;
+
+    #[test]
+    fn a_process_name_need_not_be_utf_8() {
+        let inspect = || {
+            fs::write("/proc/thread-self/comm", b"caf\xc3").unwrap();
+            let link = fs::read_link("/proc/thread-self").unwrap();
+            life(link.file_name().unwrap().to_str().unwrap().parse().unwrap())
+        };
+        assert!(!std::thread::spawn(inspect).join().unwrap().unwrap().ended);
+    }
 
     #[test]
     fn only_unwritable_private_file_mappings_are_forgotten() {
