@@ -32,6 +32,8 @@ pub(crate) struct Created {
     pub gate: OwnedFd,
     /// The master of its terminal.
     pub console: Option<OwnedFd>,
+    /// Its mount namespace, if that is the only way to find the container's other processes.
+    pub mount_namespace: Option<OwnedFd>,
     /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
     /// Whether the process has already been told to start; [`super::started`] waits for the exec.
@@ -83,16 +85,16 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
         if started {
             send_to_child(&ours, &ToChild::Start, &[])?;
         }
-        let (console, notes) = ready(&plan, &child, &ours, deviations)?;
-        Ok((console, notes, started))
+        Ok((ready(&plan, &child, &ours, deviations)?, started))
     });
     match prepared {
-        Ok((console, notes, started)) => Ok(Created {
+        Ok((report, started)) => Ok(Created {
             started,
             child,
             gate: ours,
-            console,
-            notes,
+            console: report.console,
+            mount_namespace: report.mount_namespace,
+            notes: report.notes,
         }),
         Err(e) => {
             // Take the devices back before the kill, while their namespace still exists.
@@ -233,14 +235,17 @@ fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     Ok(owner)
 }
 
-/// Serves the child's requests until it is ready. Returns its terminal's master, and notes on deviations from the configuration.
-fn ready(
-    plan: &Plan,
-    child: &Child,
-    socket: &OwnedFd,
-    mut deviations: Vec<String>,
-) -> io::Result<(Option<OwnedFd>, Vec<String>)> {
-    let mut console = None;
+/// The parts of [`Created`] that the child sends during its setup.
+#[derive(Default)]
+struct Report {
+    console: Option<OwnedFd>,
+    mount_namespace: Option<OwnedFd>,
+    notes: Vec<String>,
+}
+
+/// Serves the child's requests until it is ready.
+fn ready(plan: &Plan, child: &Child, socket: &OwnedFd, mut deviations: Vec<String>) -> io::Result<Report> {
+    let mut report = Report::default();
     loop {
         let (message, fds) = wire::receive::<FromChild>(socket).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -271,10 +276,11 @@ fn ready(
                     .ok_or_else(|| io::Error::other("the mount request has no reply socket"))?;
                 wire::send(answer, &(), &[tree.as_fd()])?;
             }
-            FromChild::Console => console = fds.into_iter().next(),
+            FromChild::Console => report.console = fds.into_iter().next(),
+            FromChild::MountNamespace => report.mount_namespace = fds.into_iter().next(),
             FromChild::Ready(mut notes) => {
                 notes.append(&mut deviations);
-                return Ok((console, notes));
+                return Ok(Report { notes, ..report });
             }
             FromChild::Failed(failure) => return Err(failure.into()),
             FromChild::Listener => {

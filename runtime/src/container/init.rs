@@ -128,6 +128,10 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         expect(socket, &ToChild::Mapped)?;
     }
     enter_namespaces(plan)?;
+    if plan.is_tracked_by_mount_namespace() {
+        let namespace = super::open_namespace("self", "mnt")?;
+        wire::send(socket, &FromChild::MountNamespace, &[namespace.as_fd()])?;
+    }
     let process = plan.spec.process().as_ref();
     let process = process.ok_or_else(|| invalid("the configuration has no process"))?;
     let mut notes = Vec::new();

@@ -97,6 +97,12 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Returns whether a supervisor must find the container's processes by their mount namespace, because neither a cgroup nor a PID
+    /// namespace holds them.
+    fn is_tracked_by_mount_namespace(&self) -> bool {
+        self.die_with_parent && self.cgroup.is_none() && self.new & libc::CLONE_NEWPID as u64 == 0
+    }
+
     /// Returns the container's state for hooks and the seccomp agent.
     fn state(&self, status: &str, pid: u32) -> serde_json::Value {
         hooks::state(&self.id, status, Some(pid), &self.bundle, self.spec.annotations())
@@ -161,6 +167,8 @@ enum FromChild {
     NeedHooks,
     /// The master of the terminal is attached.
     Console,
+    /// Its mount namespace is attached, which the creator cannot open because the process is non-dumpable.
+    MountNamespace,
     /// The listener of the system call filter is attached.
     Listener,
     /// Everything up to the exec is done; holds notes on deviations from the configuration.

@@ -35,6 +35,8 @@ pub(super) struct Task {
     /// Whether the container was told to start at once, and so does not wait at the gate.
     pub started_at_once: bool,
     pub cgroup: Option<Cgroup>,
+    /// Set until the exit, if only this namespace identifies the container's processes.
+    pub mount_namespace: Option<OwnedFd>,
     pub seccomp: Option<Filter>,
     /// The seccomp agent of its first process, notified at the start.
     pub agent: Option<Agent>,

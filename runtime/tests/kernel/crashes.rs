@@ -72,7 +72,7 @@ fn kill_within(command: &mut Command, longest: Duration, random: &mut Random) ->
 
 /// Lists the processes with this test's mark in their environment, which the runtime's children inherit, except this
 /// one and its parents.
-fn marked(world: &World, word: &str) -> Vec<u32> {
+pub fn marked(world: &World, word: &str) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else {

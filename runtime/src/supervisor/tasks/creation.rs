@@ -133,6 +133,7 @@ impl Tasks<'_> {
             gate: Some(created.gate),
             started_at_once: created.started,
             cgroup,
+            mount_namespace: created.mount_namespace,
             seccomp,
             agent: Agent::of(&spec, || {
                 let pid = Some(state.pid);

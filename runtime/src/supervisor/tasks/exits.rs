@@ -4,7 +4,7 @@ use std::os::fd::AsFd;
 
 use rustix::process::{WaitOptions, WaitStatus};
 
-use super::{CHUNK, Tasks, now};
+use super::{CHUNK, Tasks, leftovers, now};
 use crate::supervisor::{Event, Exit, server::Poll};
 
 impl Tasks<'_> {
@@ -72,6 +72,9 @@ impl Tasks<'_> {
         // With a PID namespace of its own the kernel has killed the rest already.
         if let Some(cgroup) = &task.cgroup {
             cgroup.kill();
+        }
+        if let Some(namespace) = task.mount_namespace.take() {
+            leftovers::kill_in(&namespace);
         }
         self.events.push(Event::Exited(task.state.clone()));
         let _ = self.save();

@@ -3,6 +3,7 @@
 mod creation;
 mod execs;
 mod exits;
+mod leftovers;
 mod pause;
 mod streams;
 
@@ -292,6 +293,10 @@ impl<'a> Tasks<'a> {
             if let Err(e) = self.remove(poll, &id) {
                 first_error.get_or_insert(e);
             }
+        }
+        if self.sandbox.host_pid && self.cgroup.is_none() {
+            // A daemon may have left its container's mount namespace.
+            leftovers::kill_all();
         }
         if let Some(pause) = &self.pause {
             let _ = pidfd_signal(pause.child.pidfd.as_fd(), libc::SIGKILL);

@@ -9,12 +9,17 @@ use skiff_runtime::spawner::Spawner;
 use super::{exec, start};
 use crate::{
     Outcome, Test,
+    crashes::marked,
     world::{World, eventually},
 };
 
 pub const TESTS: &[Test] = &[
     ("pod_containers_share_a_pid_namespace_when_asked", shared_pid),
     ("pod_containers_see_host_processes_when_asked", host_pid),
+    (
+        "pod_container_without_a_pid_namespace_leaves_no_process",
+        leftovers,
+    ),
     ("pod_container_is_confined", confined),
     ("pod_container_runs_as_the_user_asked_for", user),
     ("pod_users_can_be_others_on_the_host", users),
@@ -84,6 +89,32 @@ fn host_pid(world: &World) -> Outcome {
     Ok(None)
 }
 
+fn leftovers(world: &World) -> Outcome {
+    let spawner = Spawner::start()?;
+    for (name, shared_pid) in [("shared", true), ("host", false)] {
+        let sandbox = world.sandbox();
+        let pod = spawner.create_pod(&skiff_runtime::supervisor::Sandbox {
+            dir: sandbox.dir.with_file_name(name),
+            shared_pid,
+            host_pid: !shared_pid,
+            ..sandbox
+        })?;
+        let [ends, stays] = ["ends", "stays"].map(|role| format!("{name}-{role}"));
+        for (id, seconds) in [(&ends, 1004), (&stays, 1005)] {
+            let script = format!("(busybox setsid sleep {seconds} &); exec sleep 1000");
+            pod.run(&world.shell(id, &script))?;
+        }
+        let daemons = || ["sleep\x001004", "sleep\x001005"].map(|command| marked(world, command).len());
+        let expect = |what, counts| eventually(what, || (daemons() == counts).then_some(()));
+        expect("both daemons", [1, 1])?;
+        pod.kill(&ends, 9, false)?;
+        expect("only the other container's daemon", [0, 1])?;
+        pod.stop()?;
+        expect("no daemon", [0, 0])?;
+    }
+    Ok(None)
+}
+
 fn confined(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     let script = r#"
@@ -127,6 +158,10 @@ fn confined(world: &World) -> Outcome {
         );
     }
     ensure!(!log.contains("\nno "), "{log}");
+    // A shell would ignore some signals itself.
+    let status = world.container("b", &["/bin/grep", "^Sig[BI]", "/proc/self/status"]);
+    let (_, signals) = world.run(&pod, &status)?;
+    ensure!(signals.matches(":\t0000000000000000").count() == 2, "{signals}");
     for ns in ["mnt", "pid", "net", "ipc", "uts"] {
         let own = fs::read_link(format!("/proc/self/ns/{ns}"))?;
         ensure!(
