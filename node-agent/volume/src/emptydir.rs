@@ -66,21 +66,25 @@ fn empty_dir(
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
         _ => {}
     }
-    match wanted.medium.as_deref().unwrap_or_default() {
-        "" => {}
+    let default_mode = match wanted.medium.as_deref().unwrap_or_default() {
+        "" => 0o777,
         "Memory" => {
             let limit = wanted.size_limit.as_ref().and_then(quantity::value);
             let size = limit
                 .filter(|bytes| (1..memory).contains(bytes))
                 .unwrap_or(memory);
             tmpfs(path, Some(size), 0).map_err(Error::io("mount tmpfs at", path))?;
+            // The kubelet keeps the sticky bit of a new tmpfs, without which some programs refuse a directory for temporary files.
+            0o1777
         }
         other => return Err(Error::UnsupportedMedium(other.into())),
-    }
+    };
     if fs::metadata(path).map_err(failed)?.mode() & 0o777 != 0 {
         return Ok(());
     }
-    let mut mode = wanted.mode.map_or(0o777, |mode| mode.cast_unsigned() & 0o1777);
+    let mut mode = wanted
+        .mode
+        .map_or(default_mode, |mode| mode.cast_unsigned() & 0o1777);
     if let Some(group) = group {
         match std::os::unix::fs::chown(path, None, Some(group)) {
             Ok(()) => mode |= 0o2770,

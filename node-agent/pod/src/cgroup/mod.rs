@@ -5,8 +5,8 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
-use skiff_pod_spec::pod::init_and_main;
-use skiff_pod_spec::resources::{Bound, amount, qos, request, sum};
+use skiff_pod_spec::pod::{self, Kind, init_and_main, is_critical};
+use skiff_pod_spec::resources::{Bound, amount, qos, request, requested, sum};
 
 /// The cgroup features that are available on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct Support {
     pub controllers: Vec<String>,
     /// The host has cgroup v2.
     pub v2: bool,
+    /// The host has cgroup v1, and its kernel accounts for swap.
+    pub has_memsw: bool,
     /// The reason that cgroups or a controller are unavailable.
     pub reason: Option<String>,
 }
@@ -29,6 +31,7 @@ impl Support {
             any: available.version != skiff_runtime::Version::None,
             controllers: available.controllers,
             v2: available.version == skiff_runtime::Version::V2,
+            has_memsw: Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
             reason: available.reason,
         }
     }
@@ -113,7 +116,7 @@ fn resources(
     }
     if let Some(bytes) = memory_limit {
         value["memory"] = json!({ "limit": bytes });
-        if support.v2 {
+        if support.v2 || support.has_memsw {
             value["memory"]["swap"] = json!(bytes);
         }
     }
@@ -150,22 +153,45 @@ fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
         .collect()
 }
 
-/// Returns the `oom_score_adj` of a container. Source: Kubernetes, "Node-pressure Eviction", node out of memory behavior.
+/// Returns the `oom_score_adj` of a container. Source: Kubernetes, `pkg/kubelet/qos/policy.go`.
 pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
+    let class = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.priority_class_name.as_deref());
     match qos(pod) {
+        _ if class == Some("system-node-critical") && is_critical(pod) => -997,
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let request = request(container.resources.as_ref(), "memory").unwrap_or(0);
-            (1000 - request.saturating_mul(1000) / node_memory.max(1)).clamp(3, 999)
+            let memory = credited_memory(pod, container);
+            (1000 - memory.saturating_mul(1000) / node_memory.max(1)).clamp(3, 999)
         }
     }
 }
 
+/// Returns the bytes that protect a Burstable container from the OOM killer: its request, and an equal share of the pod-level request
+/// that no container claims. A sidecar counts as no smaller than the smallest main container, so that it is not killed first.
+fn credited_memory(pod: &Pod, container: &Container) -> i64 {
+    let of = |container: &Container| request(container.resources.as_ref(), "memory").unwrap_or(0);
+    let mut own = of(container);
+    let Some(spec) = &pod.spec else { return own };
+    if pod::container(pod, &container.name).is_some_and(|(kind, _)| kind == Kind::Sidecar) {
+        own = own.max(spec.containers.iter().map(of).min().unwrap_or(0));
+    }
+    let Some(whole) = request(spec.resources.as_ref(), "memory") else {
+        return own;
+    };
+    let mut containers_only = pod.clone();
+    if let Some(spec) = &mut containers_only.spec {
+        (spec.resources, spec.overhead) = (None, None);
+    }
+    let unclaimed = whole.saturating_sub(requested(&containers_only, "memory")).max(0);
+    own.saturating_add(unclaimed / init_and_main(pod).count().max(1) as i64)
+}
+
 #[cfg(test)]
 mod tests {
-    use skiff_pod_spec::resources::requested;
-
     use super::*;
 
     fn pod(resources: Value) -> Pod {
@@ -209,14 +235,17 @@ mod tests {
             container_resources(&Support::default(), container),
             json!({"cpu": {"shares": 256, "period": 100_000, "quota": 50_000}, "memory": {"limit": 67_108_864}})
         );
-        let support = Support {
-            v2: true,
-            ..Support::default()
-        };
-        assert_eq!(
-            pod_resources(&support, &pod)["memory"],
-            json!({"limit": 67_108_864, "swap": 67_108_864})
-        );
+        for v2 in [true, false] {
+            let support = Support {
+                v2,
+                has_memsw: !v2,
+                ..Support::default()
+            };
+            assert_eq!(
+                pod_resources(&support, &pod)["memory"],
+                json!({"limit": 67_108_864, "swap": 67_108_864})
+            );
+        }
     }
 
     #[test]
@@ -236,6 +265,24 @@ mod tests {
         assert_eq!(limit(&pod), 40);
         assert_eq!(requested(&pod, "memory"), 40);
         assert_eq!(qos(&pod), "Guaranteed");
+    }
+
+    #[test]
+    fn the_oom_score_follows_priority_sidecars_and_pod_level_requests() {
+        let scores = |mut spec: Value| -> Vec<i64> {
+            let with = |name: &str, memory: &str| json!({"name": name, "resources": {"requests": {"memory": memory}}});
+            spec["initContainers"] = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
+            spec["containers"] = json!([with("a", "100"), with("b", "300")]);
+            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("pod");
+            let score = |container| oom_score_adj(&pod, container, 1000);
+            init_and_main(&pod).map(score).collect()
+        };
+        assert_eq!(scores(json!({})), [999, 900, 900, 700]);
+        let pod_level = json!({"resources": {"requests": {"memory": "600"}}});
+        assert_eq!(scores(pod_level), [950, 850, 850, 650]);
+        let class = |name| json!({"priorityClassName": name, "priority": 2_000_001_000});
+        assert_eq!(scores(class("system-node-critical")), [-997; 4]);
+        assert_eq!(scores(class("system-cluster-critical")), [999, 900, 900, 700]);
     }
 
     #[test]

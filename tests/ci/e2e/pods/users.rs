@@ -52,7 +52,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
         pod("p", spec),
     ])?;
     ns.wait_ready("p")?;
-    let said = "0\n0 2000 2777\n0 2000 2777\n0 0 755\n0 2000 644\n0 2000 440\nwritten\n0 2000\n0 0\n0 2000\nadministers\n";
+    let said = "0\n0 2000 2777\n0 2000 3777\n0 0 755\n0 2000 644\n0 2000 440\nwritten\n0 2000\n0 0\n0 2000\nadministers\n";
     eventually("its words", || {
         same(ns.kubectl("logs p -c main").ok()?.as_str(), said)
     })?;
