@@ -243,19 +243,44 @@ pub(crate) fn arguments(
     cmd: &[String],
     given: &[(String, String)],
 ) -> Vec<String> {
-    let bytes = std::cell::Cell::new(0);
-    let see = |name: &str| {
+    let expanded = expander(|name| {
         let (_, value) = given.iter().find(|(known, _)| known == name)?;
-        // Beyond the limit, the command line is too long to be executed anyway.
-        (bytes.replace(bytes.get() + value.len()) <= MAX_BYTES).then(|| value.clone())
-    };
-    let expanded = |list: &[String]| list.iter().map(|text| expand(text, see)).collect::<Vec<_>>();
+        Some(value.as_str())
+    });
     let command = container.command.as_deref().filter(|command| !command.is_empty());
     let args = container.args.as_deref().filter(|args| !args.is_empty());
     match (command, args) {
         (Some(command), args) => [expanded(command), expanded(args.unwrap_or_default())].concat(),
         (None, Some(args)) => [entrypoint.to_vec(), expanded(args)].concat(),
         (None, None) => [entrypoint, cmd].concat(),
+    }
+}
+
+/// Returns the command of an exec probe. As in the kubelet, `$(NAME)` becomes the literal `value` in `env`, which is empty for a variable
+/// with `valueFrom`. So no secret appears in a probe's command line or events.
+pub(crate) fn probe_command(container: &Container, command: &[String]) -> Vec<String> {
+    let variables = container.env.iter().flatten();
+    let values: BTreeMap<&str, &str> = variables
+        .map(|variable| {
+            (
+                variable.name.as_str(),
+                variable.value.as_deref().unwrap_or_default(),
+            )
+        })
+        .collect();
+    expander(|name| values.get(name).copied())(command)
+}
+
+/// Returns a function that expands `$(NAME)` in the parts of one command line.
+fn expander<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> impl Fn(&[String]) -> Vec<String> {
+    let bytes = std::cell::Cell::new(0);
+    move |words| {
+        let see = |name: &str| {
+            let value = value_of(name)?;
+            // Beyond the limit, the command line is too long to be executed anyway.
+            (bytes.replace(bytes.get() + value.len()) <= MAX_BYTES).then(|| value.to_owned())
+        };
+        words.iter().map(|text| expand(text, see)).collect()
     }
 }
 
@@ -266,6 +291,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_probe_command_gets_only_literal_values() {
+        let container = serde_json::from_value(json!({"name": "c", "env": [
+            {"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "B", "value": "$(A)"},
+            {"name": "S", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
+        ]}))
+        .expect("container");
+        let command = ["-U$(A)", "$(B)", "$(S)", "$(date)", "$$(A)"].map(String::from);
+        assert_eq!(
+            probe_command(&container, &command),
+            ["-U2", "$(A)", "", "$(date)", "$(A)"]
+        );
+    }
 
     fn facts() -> downward::Facts {
         downward::Facts {

@@ -29,7 +29,7 @@ use self::{
     early::EarlyAttempts,
     threshold::{Outcome, ThresholdCounter},
 };
-use crate::{context::Context, exec, handle::Handle, model};
+use crate::{context::Context, env, exec, handle::Handle, model};
 
 /// A probe's report to the worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,7 +219,7 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
     let _unpaused = target.activity.read().await;
     if let Some(exec) = &probe.exec {
         let id = model::instance_id(&target.container.name, target.attempt);
-        let command = exec.command.clone().unwrap_or_default();
+        let command = env::probe_command(&target.container, exec.command.as_deref().unwrap_or_default());
         let dirs = target.context.config.dirs.pod(&target.pod);
         let run = exec::run(&dirs, &target.handle, &id, command.clone(), MAX_OUTPUT_BYTES);
         return match tokio::time::timeout(timeout, run).await {
