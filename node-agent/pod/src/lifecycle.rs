@@ -1,11 +1,19 @@
 //! Stops containers gracefully and runs their lifecycle hooks.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use skiff_pod_spec::pod;
 use skiff_protocol::events::Severity;
 use skiff_support::chain;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -13,6 +21,10 @@ use crate::{context::Context, exec, handle::Handle, probe, supervisors};
 
 /// How often a killed container that still counts as running is checked for a lost exit.
 const LOST_EXIT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The least time between the stop signal and SIGKILL, if a hook or other containers have delayed the signal. Source: the kubelet's
+/// `minimumGracePeriodInSeconds`.
+const MIN_GRACE: Duration = Duration::from_secs(2);
 
 /// The failure of a lifecycle hook. The text may hold secrets from the hook's output.
 #[derive(Debug, thiserror::Error)]
@@ -42,18 +54,23 @@ pub(crate) struct Stop {
     pub hook: bool,
     /// Cancelled when the process has exited.
     pub exited: CancellationToken,
+    /// The exits of other containers, which the stop signal waits for.
+    pub after: Vec<CancellationToken>,
+    /// Whether the instance has had its stop signal. Many programs take a second one as a demand to quit at once.
+    pub is_signalled: Arc<AtomicBool>,
     /// Address of the pod, for hooks.
     pub pod_ip: IpAddr,
 }
 
-/// Runs the preStop hook, sends the stop signal, and sends SIGKILL at the end of the grace period.
+/// Runs the preStop hook, waits for the container's turn, sends the stop signal, and sends SIGKILL at the end of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
         return kill(&handle, &stop.id, &stop.exited).await;
     }
     let grace = seconds(stop.grace_s, 1);
-    let deadline = tokio::time::Instant::now() + grace;
+    let deadline = Instant::now() + grace;
     let lifecycle = stop.container.lifecycle.clone().unwrap_or_default();
+    let is_delayed = lifecycle.pre_stop.is_some() || !stop.after.is_empty();
     if stop.hook
         && let Some(pre_stop) = &lifecycle.pre_stop
     {
@@ -79,18 +96,27 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
             () = tokio::time::sleep_until(deadline) => {}
         }
     }
-    let name = lifecycle.stop_signal.or(stop.signal).unwrap_or_default();
-    let signal = signal_number(&name).unwrap_or(nix::libc::SIGTERM);
-    let id = stop.id.clone();
-    if let Err(error) = handle
-        .call(move |supervisor| supervisor.kill(&id, signal, false))
-        .await
-    {
-        debug!(%error, "signal a container");
+    let turn = futures::future::join_all(stop.after.iter().map(CancellationToken::cancelled));
+    tokio::select! {
+        _ = turn => {}
+        () = stop.exited.cancelled() => return,
+        () = tokio::time::sleep_until(deadline) => {}
     }
-    // A hook that took the whole period leaves the process two seconds, as Kubernetes documents.
-    let last = if deadline <= tokio::time::Instant::now() {
-        tokio::time::Instant::now() + Duration::from_secs(2)
+    if !stop.is_signalled.load(Ordering::Relaxed) {
+        let name = lifecycle.stop_signal.or(stop.signal).unwrap_or_default();
+        let signal = signal_number(&name).unwrap_or(nix::libc::SIGTERM);
+        let (id, is_signalled) = (stop.id.clone(), stop.is_signalled);
+        let send = move |supervisor: &skiff_runtime::supervisor::Pod| {
+            supervisor.kill(&id, signal, false)?;
+            is_signalled.store(true, Ordering::Relaxed);
+            Ok(())
+        };
+        if let Err(error) = handle.call(send).await {
+            debug!(%error, "signal a container");
+        }
+    }
+    let last = if is_delayed {
+        deadline.max(Instant::now() + MIN_GRACE)
     } else {
         deadline
     };

@@ -39,6 +39,8 @@ pub(crate) enum Action {
         grace_s: i64,
         /// Another instance follows, whatever the exit code.
         again: bool,
+        /// The containers whose exit the stop signal waits for, within the grace period. The preStop hook does not wait.
+        after: Vec<String>,
     },
     /// Apply a running container's new resources.
     Resize(String),
@@ -101,8 +103,14 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
         restart_all(view, &containers, &mut plan);
         return plan;
     }
+    let mut is_held = false;
     for container in due_containers(pod, view, &containers) {
         advance(pod, view, container, now, &mut plan);
+        if is_held {
+            let start = Action::Start(container.name.clone());
+            plan.actions.retain(|action| *action != start);
+        }
+        is_held |= holds_later_containers(view, container, &plan);
     }
     for (_, container) in &containers {
         let Some(instance) = view.containers.get(&container.name) else {
@@ -117,6 +125,7 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
                 why: unhealthy.message.clone(),
                 grace_s: unhealthy.grace_s.unwrap_or_else(|| grace(pod)),
                 again: restart_policy(pod, container) != "Never",
+                after: Vec::new(),
             });
         } else if container
             .image
@@ -131,6 +140,7 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
                 ),
                 grace_s: grace(pod),
                 again: true,
+                after: Vec::new(),
             });
         } else {
             resize(pod, view, container, instance, now, &mut plan);
@@ -158,6 +168,7 @@ fn restart_all(view: &View, containers: &[(Kind, Container)], plan: &mut Plan) {
                 why: format!("Stopping container {} to restart all containers", container.name),
                 grace_s: 0,
                 again: *kind != Kind::Ephemeral,
+                after: Vec::new(),
             });
         }
     }
@@ -194,6 +205,7 @@ fn resize(
             why: format!("Container {name} resize requires restart"),
             grace_s: grace(pod),
             again: true,
+            after: Vec::new(),
             name,
         }),
         Step::Doing => {}
@@ -278,6 +290,22 @@ fn due_containers<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)
         ended.is_none_or(|ended| restarts(pod, container, ended))
     });
     due
+}
+
+/// Returns whether a container's postStart hook is running or about to. The kubelet starts containers one after the other, each with its
+/// hook, and service meshes rely on that to hold an application until its proxy is ready. A container that fails to start holds no other.
+fn holds_later_containers(view: &View, container: &Container, plan: &Plan) -> bool {
+    let lifecycle = container.lifecycle.as_ref();
+    if lifecycle.is_none_or(|lifecycle| lifecycle.post_start.is_none()) {
+        return false;
+    }
+    let is_planned = |action: &Action| matches!(action, Action::Pull(name) | Action::Start(name) if *name == container.name);
+    let is_under_way = |instance: &Instance| {
+        instance.hooking
+            || instance.state == State::Creating
+            || matches!(instance.image, Image::Pulling { .. })
+    };
+    plan.actions.iter().any(is_planned) || view.containers.get(&container.name).is_some_and(is_under_way)
 }
 
 /// Plans the next step towards running a container that is due.
@@ -429,7 +457,8 @@ fn grace(pod: &Pod) -> i64 {
     pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).max(1)
 }
 
-/// Stops the other containers first, then the sidecars from the last to the first, then the sandbox.
+/// Stops all containers, and then the sandbox. All preStop hooks run at once. The sidecars get their signals after the other containers
+/// have exited, from the last to the first.
 fn terminate(
     pod: &Pod,
     view: &View,
@@ -443,22 +472,10 @@ fn terminate(
             .get(&container.name)
             .is_some_and(|i| i.state.is_alive())
     };
-    let others: Vec<_> = containers
+    let to_stop: Vec<_> = containers
         .iter()
-        .filter(|(kind, c)| *kind != Kind::Sidecar && alive(c))
-        .map(|(_, c)| c)
+        .filter(|(_, container)| alive(container))
         .collect();
-    let to_stop = if others.is_empty() {
-        containers
-            .iter()
-            .rev()
-            .find(|(kind, c)| *kind == Kind::Sidecar && alive(c))
-            .map(|(_, c)| c)
-            .into_iter()
-            .collect()
-    } else {
-        others
-    };
     if !to_stop.is_empty() {
         let spent = view
             .terminating_since
@@ -470,18 +487,24 @@ fn terminate(
             grace(pod)
         };
         let grace_s = grace.saturating_sub(spent).max(1);
-        for container in to_stop {
+        for (index, (kind, container)) in to_stop.iter().enumerate() {
             match view.containers.get(&container.name).map(|i| &i.state) {
                 Some(State::Running { .. }) => {}
                 // A later, shorter grace period takes precedence.
                 Some(State::Stopping { grace_s: given, .. }) if grace < *given => {}
                 _ => continue,
             }
+            // The other containers all come later in the pod, except for init containers that ended before the sidecar started.
+            let after = match kind {
+                Kind::Sidecar => &to_stop[index + 1..],
+                _ => &[],
+            };
             plan.actions.push(Action::Stop {
                 name: container.name.clone(),
                 why: format!("Stopping container {}", container.name),
                 grace_s,
                 again: false,
+                after: after.iter().map(|(_, other)| other.name.clone()).collect(),
             });
         }
         return;

@@ -248,18 +248,21 @@ fn deletion_stops_containers_then_sidecars_then_everything() {
             .actions
             .into_iter()
             .map(|action| match action {
-                Action::Stop { name, .. } => name,
+                Action::Stop { name, after, .. } => format!("{name} after {after:?}"),
                 other => format!("{other:?}"),
             })
             .collect()
     };
-    assert_eq!(stops(&states(running(), running())), ["a"]);
+    assert_eq!(
+        stops(&states(running(), running())),
+        [r#"s after ["a"]"#, "a after []"]
+    );
     let stopping = State::Stopping {
         started_at: at(0),
         grace_s: 30,
     };
-    assert!(stops(&states(stopping, running())).is_empty());
-    assert_eq!(stops(&states(exited(0, 3), running())), ["s"]);
+    assert!(stops(&states(stopping.clone(), stopping)).is_empty());
+    assert_eq!(stops(&states(exited(0, 3), running())), ["s after []"]);
     let mut ended = states(exited(0, 3), exited(0, 4));
     assert_eq!(stops(&ended), ["Teardown"]);
     ended.sandbox = Sandbox::Removed;
@@ -267,6 +270,52 @@ fn deletion_stops_containers_then_sidecars_then_everything() {
     assert_eq!(stops(&ended), ["Finalize"]);
     ended.gone = true;
     assert_eq!(stops(&ended), ["Forget"]);
+}
+
+#[test]
+fn the_sidecars_of_a_completed_pod_are_signalled_from_the_last_to_the_first() {
+    let sidecar = |name| json!({"name": name, "image": "i", "restartPolicy": "Always"});
+    let pod = pod(
+        json!({"restartPolicy": "Never", "initContainers": [sidecar("s"), sidecar("t")], "containers": [{"name": "a"}]}),
+    );
+    let view = view(&[("s", running()), ("t", running()), ("a", exited(0, 1))]);
+    let actions = plan(&pod, &view, at(2)).actions;
+    let [
+        Action::Stop { after: first, .. },
+        Action::Stop { after: second, .. },
+    ] = &actions[..]
+    else {
+        panic!("{actions:?}");
+    };
+    assert_eq!(*first, ["t"]);
+    assert!(second.is_empty());
+}
+
+#[test]
+fn a_post_start_hook_holds_the_later_containers_unless_its_own_cannot_start() {
+    let hooked = json!({"name": "b", "image": "i", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}});
+    let pod = pod(json!({"containers": [{"name": "a", "image": "i"}, hooked, {"name": "c", "image": "i"}]}));
+    let actions = |change: &dyn Fn(&mut Instance)| {
+        let mut view = view(&["a", "b", "c"].map(|name| (name, State::Waiting)));
+        change(view.containers.get_mut("b").expect("b"));
+        plan(&pod, &view, at(1)).actions
+    };
+    assert_eq!(actions(&|_| ()), [start("a"), start("b")]);
+    let pull = Action::Pull("b".into());
+    assert_eq!(actions(&|b| b.image = Image::Unknown), [start("a"), pull]);
+    let pulling = Image::Pulling {
+        hold: None,
+        backoff_s: 0,
+    };
+    assert_eq!(actions(&|b| b.image = pulling.clone()), [start("a")]);
+    assert_eq!(actions(&|b| b.state = State::Creating), [start("a")]);
+    assert_eq!(
+        actions(&|b| (b.state, b.hooking) = (running(), true)),
+        [start("a")]
+    );
+    assert_eq!(actions(&|b| b.state = running()), [start("a"), start("c")]);
+    let crashing = |b: &mut Instance| (b.state, b.backoff_s) = (exited(1, 0), 10);
+    assert_eq!(actions(&crashing), [start("a"), start("c")]);
 }
 
 #[test]
@@ -309,6 +358,7 @@ fn an_unhealthy_container_is_stopped_with_the_probes_grace() {
         why: "failed".into(),
         grace_s: 3,
         again: true,
+        after: Vec::new(),
     };
     assert_eq!(
         plan(&pod(two()), &view, at(1)).actions,

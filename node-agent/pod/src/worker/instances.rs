@@ -154,7 +154,15 @@ impl Worker {
         tokio::spawn(task.in_current_span());
     }
 
-    pub(super) fn stop(&mut self, name: String, why: String, grace_s: i64, again: bool, now: Timestamp) {
+    pub(super) fn stop(
+        &mut self,
+        name: String,
+        why: String,
+        grace_s: i64,
+        again: bool,
+        after: &[String],
+        now: Timestamp,
+    ) {
         let Some(container) = self.container(&name) else {
             return;
         };
@@ -180,8 +188,13 @@ impl Worker {
             self.event(Some(&container), Severity::Normal, "Killing", &why);
         }
         self.end_tasks(&name);
-        if let Some(stop) = self.stops.remove(&name) {
-            stop.abort();
+        let mut is_signalled = Arc::default();
+        if let Some((earlier, has_signalled)) = self.stops.remove(&name) {
+            earlier.abort();
+            // The entry may be that of an instance that was lost with its supervisor.
+            if told {
+                is_signalled = has_signalled;
+            }
         }
         let (Some(handle), Some(exited)) = (self.handle.clone(), self.exits.get(&name).cloned()) else {
             return;
@@ -193,11 +206,16 @@ impl Worker {
             grace_s,
             hook: !told,
             exited,
+            after: after
+                .iter()
+                .filter_map(|other| self.exits.get(other).cloned())
+                .collect(),
+            is_signalled: Arc::clone(&is_signalled),
             pod_ip: self.ip(),
         };
         let stopping = lifecycle::stop(self.context.clone(), self.pod.clone(), handle, stop);
         let task = tokio::spawn(stopping.in_current_span());
-        self.stops.insert(name, task.abort_handle());
+        self.stops.insert(name, (task.abort_handle(), is_signalled));
     }
 
     pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, PullFailure>) {
@@ -252,6 +270,12 @@ impl Worker {
         };
         if instance.attempt != attempt || !matches!(instance.state, State::Creating) {
             return;
+        }
+        // The sidecars of a terminating pod may be waiting for this instance.
+        if result.is_err()
+            && let Some(exits) = self.exits.remove(name)
+        {
+            exits.cancel();
         }
         match result {
             Ok(state) => {

@@ -6,7 +6,11 @@ mod instances;
 mod resizing;
 mod sandboxing;
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
@@ -127,8 +131,8 @@ struct Worker {
     tasks: HashMap<String, Vec<AbortHandle>>,
     /// Cancelled when the instance has ended.
     exits: HashMap<String, CancellationToken>,
-    /// Stops under way by container.
-    stops: HashMap<String, AbortHandle>,
+    /// Stops under way by container, each with whether it has sent its signal.
+    stops: HashMap<String, (AbortHandle, Arc<AtomicBool>)>,
     refresh: Option<volume::Refresher>,
     /// The task that watches the pod's disk usage.
     usage: Option<AbortHandle>,
@@ -225,7 +229,8 @@ impl Worker {
                 why,
                 grace_s,
                 again,
-            } => self.stop(name, why, grace_s, again, now),
+                after,
+            } => self.stop(name, why, grace_s, again, &after, now),
             Action::StartOver => {
                 self.view.restart_all(&self.pod);
                 // Nothing else would lead to the next plan.
@@ -421,7 +426,7 @@ impl Worker {
             .tasks
             .into_values()
             .flatten()
-            .chain(self.stops.into_values())
+            .chain(self.stops.into_values().map(|(task, _)| task))
             .chain(self.usage)
             .chain(self.host_ports)
         {

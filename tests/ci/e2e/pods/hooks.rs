@@ -13,6 +13,7 @@ skiff_tests::cases! {
         a_post_start_hook_that_fails_ends_the_container,
         pre_stop_asks_a_server_before_the_signal,
         pre_stop_sleeps_before_the_signal,
+        a_sidecar_runs_its_pre_stop_hook_at_once_and_is_signalled_last,
         a_pre_stop_hook_that_fails_or_never_ends_does_not_hold_the_pod;
 }
 
@@ -121,6 +122,34 @@ fn pre_stop_sleeps_before_the_signal(cluster: &Cluster) -> Result<()> {
     let at: i64 = std::fs::read_to_string(folder.join("term"))?.trim().parse()?;
     ensure!(at - told >= 2, "the signal came after {} s", at - told);
     Ok(())
+}
+
+fn a_sidecar_runs_its_pre_stop_hook_at_once_and_is_signalled_last(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let (folder, volumes, mounts) = notes(&ns)?;
+    let image = cluster.image("v1")?;
+    let script = |name: &str, first: &str| {
+        format!(
+            "trap '{first}; echo {name} >>/notes/log; exit 0' TERM; touch /tmp/{name}; while true; do sleep 0.1; done"
+        )
+    };
+    let ready = json!({"exec": {"command": ["test", "-f", "/tmp/$(NAME)"]}, "periodSeconds": 1});
+    let container = |name: &str, first: &str| {
+        json!({"name": name, "image": image, "command": ["sh", "-c", script(name, first)], "volumeMounts": mounts,
+            "env": [{"name": "NAME", "value": name}], "readinessProbe": ready})
+    };
+    let mut sidecar = container("sidecar", "true");
+    sidecar["restartPolicy"] = json!("Always");
+    sidecar["lifecycle"] = json!({"preStop": {"exec": {"command": ["sh", "-c", "echo hook >>/notes/log"]}}});
+    let main = container("main", "until test -s /notes/log; do sleep 0.1; done; sleep 0.3");
+    let spec = json!({"volumes": volumes, "initContainers": [sidecar], "containers": [main]});
+    ns.apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec})])?;
+    ns.wait_ready("p")?;
+    ns.kubectl("delete pod p").ok()?;
+    same(
+        std::fs::read_to_string(folder.join("log"))?.as_str(),
+        "hook\nmain\nsidecar\n",
+    )
 }
 
 fn a_pre_stop_hook_that_fails_or_never_ends_does_not_hold_the_pod(cluster: &Cluster) -> Result<()> {
