@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use skiff_tasks::Tasks;
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep_until},
+    time::{Instant, Sleep, sleep_until},
 };
 
 use crate::{error::Error, trust_bundle};
@@ -60,7 +60,9 @@ impl Source {
 pub(super) enum Freshness {
     /// For a pod that starts: it sees every write before this call, also an immutable object that was created again.
     Latest,
-    /// For a refresh.
+    /// For a refresh that a change of the pod asks for: it sees every write before this time.
+    Since(Instant),
+    /// For the periodic refresh.
     LastTick,
 }
 
@@ -123,9 +125,9 @@ impl Objects {
         objects
     }
 
-    /// Waits for the next tick.
-    pub(super) async fn tick(&self) {
-        sleep_until(self.next_tick()).await;
+    /// Returns a timer for the next tick.
+    pub(super) fn tick(&self) -> Sleep {
+        sleep_until(self.next_tick())
     }
 
     fn next_tick(&self) -> Instant {
@@ -141,6 +143,7 @@ impl Objects {
         if let Some(known) = &mut *content {
             let is_fresh = match freshness {
                 Freshness::Latest => known.read_at > asked_at,
+                Freshness::Since(time) => known.is_immutable || known.read_at > time,
                 // After a failed request the files stay as they are until the next tick.
                 Freshness::LastTick => known.is_immutable || known.tried_at + PERIOD >= next_tick,
             };
@@ -264,6 +267,14 @@ mod tests {
             assert_eq!(get("fixed", Freshness::LastTick).await, "1");
         }
         assert_eq!(get("fixed", Freshness::Latest).await, "8");
+        // Pods that are annotated together do not wait for the tick, and share one read too.
+        let annotated = Freshness::Since(Instant::now());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(
+            join_all((0..50).map(|_| get("plain", annotated))).await,
+            ["9"; 50]
+        );
+        assert_eq!(get("fixed", annotated).await, "8");
         tokio::time::sleep(PERIOD * 4).await;
         assert!(objects.entries.lock().is_empty());
     }

@@ -1,13 +1,13 @@
 //! Volumes whose files come from API objects: configMap, secret, downwardAPI and projected.
 
-use std::{fs, sync::Arc};
+use std::{fs, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_pod_spec::dirs::SCRATCH;
 use skiff_support::chain;
 use skiff_tasks::offload::on_path;
-use tokio::sync::Notify;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
 
@@ -21,6 +21,9 @@ use crate::{
     payload,
     plugin::{Plugin, Ready, Request, Teardown},
 };
+
+/// The pause after a requested update. It bounds the API requests that a pod causes by changing all the time.
+const WAKE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Projected;
 
@@ -65,7 +68,8 @@ impl Plugin for Projected {
 /// The task that keeps a pod's volumes of this kind up to date, until it is dropped.
 #[derive(Debug)]
 pub struct Refresher {
-    wake: Arc<Notify>,
+    /// The time of the latest request for an update.
+    wake: watch::Sender<Instant>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -76,17 +80,25 @@ impl Refresher {
         latest: impl Fn() -> Arc<Pod> + Send + 'static,
     ) -> Option<Self> {
         payload_volumes(&latest()).next()?;
-        let wake = Arc::new(Notify::new());
-        let (context, woken) = (Arc::clone(context), Arc::clone(&wake));
+        let (wake, mut woken) = watch::channel(Instant::now());
+        let context = Arc::clone(context);
         let refresh = async move {
+            // The tick outlives each round, so that one which falls into a requested update is not lost.
+            let mut tick = std::pin::pin!(context.objects.tick());
             loop {
-                tokio::select! {
-                    () = context.objects.tick() => {}
-                    () = woken.notified() => {}
-                }
+                let freshness = tokio::select! {
+                    () = &mut tick => {
+                        tick.set(context.objects.tick());
+                        Freshness::LastTick
+                    }
+                    Ok(()) = woken.changed() => Freshness::Since(*woken.borrow_and_update()),
+                };
                 let pod = latest();
                 // Boxed, so that the task is small while it waits.
-                Box::pin(update(&context, &pod)).await;
+                Box::pin(update(&context, &pod, freshness)).await;
+                if matches!(freshness, Freshness::Since(_)) {
+                    tokio::time::sleep(WAKE_INTERVAL).await;
+                }
             }
         };
         let task = tokio::spawn(refresh.in_current_span());
@@ -96,17 +108,17 @@ impl Refresher {
         })
     }
 
-    /// Updates the volumes now, or again after an update that is running.
+    /// Updates the volumes from the current objects now, or again after an update that is running.
     pub fn wake(&self) {
-        self.wake.notify_one();
+        self.wake.send_replace(Instant::now());
     }
 }
 
-async fn update(context: &Context, pod: &Pod) {
+async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
     let dirs = context.config.dirs.pod(pod);
     for volume in payload_volumes(pod).collect::<Vec<_>>() {
         let path = dirs.data.join(SCRATCH).join(&volume.name);
-        match payload::collect(context, pod, volume, Freshness::LastTick).await {
+        match payload::collect(context, pod, volume, freshness).await {
             Ok(files) => {
                 let (dir, group) = (path.clone(), fs_group(pod));
                 // The write runs in the pod's lane, because two writes at once would delete each other's directory.

@@ -106,6 +106,10 @@ impl Worker {
             }
             instance.last = Some(ended);
             instance.attempt += 1;
+            // The kubelet refreshes a pod's volumes whenever one of its containers exits.
+            if let Some(refresh) = &self.refresh {
+                refresh.wake();
+            }
         }
         instance.state = State::Creating;
         if let Some(pending) = &self.view.resize_pending {

@@ -258,6 +258,7 @@ impl Worker {
                 let meta = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone());
                 let relabelled = meta(&pod) != meta(&self.pod);
                 let resized = self.note_resources(&pod);
+                let is_changed = relabelled || resized || pod.spec != self.pod.spec;
                 let has_ended = pod::ended(&pod).is_some() != pod::ended(&self.pod).is_some();
                 if pod != self.pod {
                     self.saved = None;
@@ -271,8 +272,8 @@ impl Worker {
                     self.context.traffic.note_relabelled();
                     self.context.volumes.csi().refresh(pod::uid(&self.pod));
                 }
-                // Files with labels, annotations and resources follow at once.
-                if let Some(refresh) = self.refresh.as_ref().filter(|_| relabelled || resized) {
+                // As under the kubelet, a change of the pod refreshes its ConfigMaps and Secrets too.
+                if let Some(refresh) = self.refresh.as_ref().filter(|_| is_changed) {
                     refresh.wake();
                 }
             }

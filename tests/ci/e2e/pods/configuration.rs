@@ -153,11 +153,20 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let map = |value: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"key": value}});
     let mut object = shell_pod("p", &cluster.image("v1")?, "sleep 1000");
-    object["spec"]["volumes"] = json!([{"name": "map", "configMap": {"name": "m"}}]);
+    let note = json!({"path": "note", "fieldRef": {"fieldPath": "metadata.annotations['note']"}});
+    let sources = json!([{"configMap": {"name": "m"}}, {"downwardAPI": {"items": [note]}}]);
+    object["spec"]["volumes"] = json!([{"name": "map", "projected": {"sources": sources}}]);
     object["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "map", "mountPath": "/map"}]);
     ns.apply(&[map("old"), object])?;
     ns.wait_ready("p")?;
     same(ns.kubectl("exec p -- cat /map/key").ok()?.as_str(), "old")?;
+    ns.apply(&[map("annotated")])?;
+    ns.kubectl("annotate pod p note=seen").ok()?;
+    // The files of a volume change together, so the update that brings the annotation must have read the ConfigMap too.
+    eventually("the annotation", || {
+        same(ns.exec("p", None, &["cat", "/map/note"])?.as_str(), "seen")
+    })?;
+    same(ns.exec("p", None, &["cat", "/map/key"])?.as_str(), "annotated")?;
     ns.apply(&[map("new")])?;
     // The agent polls ConfigMaps once a minute.
     eventually_after(Duration::from_secs(60), "the new value", || {
