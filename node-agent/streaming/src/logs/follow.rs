@@ -1,47 +1,67 @@
-//! Detects that a log file grew or was rotated, without polling (inotify(7)).
+//! Detects that a log file grew or was rotated: by inotify(7), or by polling when the user's instances or watches are used up.
 
-use std::{io, mem::MaybeUninit, os::fd::OwnedFd, path::Path};
+use std::{io, mem::MaybeUninit, os::fd::OwnedFd, path::Path, time::Duration};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
+/// The interval at which a log is read without inotify.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Changes in the directory of a log file, which holds the logs of one container only.
 pub struct Changes {
-    inotify: AsyncFd<OwnedFd>,
+    /// `None` while polling.
+    inotify: Option<AsyncFd<OwnedFd>>,
 }
 
 impl Changes {
     /// Starts watching the directory of `path`. Blocks.
-    pub fn of(path: &Path) -> io::Result<Self> {
-        let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let dir = path.parent().unwrap_or(Path::new("/"));
-        let events = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::CLOSE_WRITE;
-        inotify::add_watch(&fd, dir, events)?;
-        // Deprecated because a type may lie about its descriptor; an OwnedFd does not.
-        let inotify = skiff_tasks::watch_readable(fd)?;
-        Ok(Self { inotify })
+    pub fn of(path: &Path) -> Self {
+        let inotify = watch(path.parent().unwrap_or(Path::new("/")))
+            .inspect_err(|error| tracing::debug!(?path, %error, "polling a log, because inotify failed"))
+            .ok();
+        Self { inotify }
     }
 
-    /// Resolves after one or more changes. Cancel safe: unread events are read next time.
-    pub async fn next(&mut self) -> io::Result<()> {
-        loop {
-            let mut ready = self.inotify.readable().await?;
-            let mut buffer = [MaybeUninit::uninit(); 4096];
-            let mut reader = inotify::Reader::new(ready.get_inner(), &mut buffer);
-            let mut seen = false;
-            let ended = loop {
-                match reader.next() {
-                    Ok(_) => seen = true,
-                    Err(error) => break error,
+    /// Resolves when the log may have changed. Cancel safe: unread events are read next time.
+    pub async fn next(&mut self) {
+        match &self.inotify {
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+            Some(inotify) => {
+                if events(inotify).await.is_err() {
+                    self.inotify = None;
                 }
-            };
-            if ended != rustix::io::Errno::AGAIN {
-                return Err(ended.into());
             }
-            ready.clear_ready();
-            if seen {
-                return Ok(());
+        }
+    }
+}
+
+fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
+    let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+    let events = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::CLOSE_WRITE;
+    inotify::add_watch(&fd, dir, events)?;
+    skiff_tasks::watch_readable(fd)
+}
+
+/// Waits for one or more events, and discards them.
+async fn events(inotify: &AsyncFd<OwnedFd>) -> io::Result<()> {
+    loop {
+        let mut ready = inotify.readable().await?;
+        let mut buffer = [MaybeUninit::uninit(); 4096];
+        let mut reader = inotify::Reader::new(ready.get_inner(), &mut buffer);
+        let mut seen = false;
+        let ended = loop {
+            match reader.next() {
+                Ok(_) => seen = true,
+                Err(error) => break error,
             }
+        };
+        if ended != rustix::io::Errno::AGAIN {
+            return Err(ended.into());
+        }
+        ready.clear_ready();
+        if seen {
+            return Ok(());
         }
     }
 }

@@ -115,19 +115,14 @@ pub async fn answer(
     let options = Options::parse(query, Timestamp::now())?;
     let files = node.logs(ns, pod, container, query.is_set("previous")).await?;
     let admitted = node.admit_log(ns)?;
+    let reader = Reader::open(files, &options).await.map_err(|error| NodeError {
+        code: 500,
+        message: format!("failed to open the log file: {error}"),
+    })?;
     let (sender, receiver) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         let _admitted = admitted;
-        let LogFiles { path, stopped } = files;
-        let mut output = Output::new(sender, &options);
-        let stopped = stopped.filter(|_| options.follow);
-        let copied = copy(&path, &options, stopped, &mut output).await;
-        if let Err(error) = copied
-            && error.kind() != io::ErrorKind::BrokenPipe
-        {
-            tracing::debug!(?path, %error, "reading a log failed");
-            let _ = output.sender.send(Err(error)).await;
-        }
+        reader.send(&options, Output::new(sender, &options)).await;
     });
     let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
     Ok(typed("text/plain", BodyExt::boxed(StreamBody::new(frames))))
@@ -185,42 +180,70 @@ impl Output {
     }
 }
 
-/// Copies the existing lines and, when following, new ones until `stopped`.
-async fn copy(
-    path: &Path,
-    options: &Options,
-    stopped: Option<BoxFuture<'static, ()>>,
-    output: &mut Output,
-) -> io::Result<()> {
-    // The watch starts before the first read, so that one of the two sees a write in between.
-    let changes = match stopped {
-        Some(stopped) => {
-            let path = path.to_owned();
-            let changes = tokio::task::spawn_blocking(move || Changes::of(&path));
-            Some((changes.await??, stopped))
+/// The open log of one request.
+struct Reader {
+    path: PathBuf,
+    files: Files,
+    /// The changes to follow, and the end of the container.
+    following: Option<(Changes, BoxFuture<'static, ()>)>,
+}
+
+impl Reader {
+    /// Opens the files at the first line to send. This precedes the response, so that a failure can be its status.
+    async fn open(log: LogFiles, options: &Options) -> io::Result<Self> {
+        let LogFiles { path, stopped } = log;
+        // The watch starts before the first read, so that one of the two sees a write in between.
+        let following = match stopped.filter(|_| options.follow) {
+            Some(stopped) => {
+                let path = path.clone();
+                let changes = tokio::task::spawn_blocking(move || Changes::of(&path));
+                Some((changes.await?, stopped))
+            }
+            None => None,
+        };
+        let mut files = Files::default();
+        files.look(&path).await?;
+        if let Some(lines) = options.tail {
+            files.keep_last(lines).await?;
         }
-        None => None,
-    };
-    let mut files = Files::default();
-    files.look(path).await?;
-    if let Some(lines) = options.tail {
-        files.keep_last(lines).await?;
+        Ok(Self {
+            path,
+            files,
+            following,
+        })
     }
-    files.copy(options, output).await?;
-    let Some((mut changes, mut stopped)) = changes else {
-        return Ok(());
-    };
-    let mut is_stopped = false;
-    while !is_stopped {
-        tokio::select! {
-            changed = changes.next() => changed?,
-            () = &mut stopped => is_stopped = true,
-            () = output.sender.closed() => return Ok(()),
+
+    /// Sends the log. As with the kubelet, the cause of a failure is its last line: a client shows none for an aborted response.
+    async fn send(mut self, options: &Options, mut output: Output) {
+        if let Err(error) = self.copy(options, &mut output).await
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            tracing::debug!(path = ?self.path, %error, "reading a log failed");
+            let separator = if output.is_line_over { "" } else { "\n" };
+            let text = format!("{separator}failed to read the log file: {error}\n");
+            output.buffer.extend_from_slice(text.as_bytes());
+            let _ = output.flush().await;
         }
-        files.look(path).await?;
-        files.copy(options, output).await?;
     }
-    Ok(())
+
+    /// Copies the existing lines and, when following, new ones until the container has stopped.
+    async fn copy(&mut self, options: &Options, output: &mut Output) -> io::Result<()> {
+        self.files.copy(options, output).await?;
+        let Some((changes, stopped)) = &mut self.following else {
+            return Ok(());
+        };
+        let mut is_stopped = false;
+        while !is_stopped {
+            tokio::select! {
+                () = changes.next() => {}
+                () = &mut *stopped => is_stopped = true,
+                () = output.sender.closed() => return Ok(()),
+            }
+            self.files.look(&self.path).await?;
+            self.files.copy(options, output).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The files of a log that are not read to their end, the oldest first: a rotation keeps the lines of one container in several. They

@@ -18,6 +18,20 @@ fn options(query: &str) -> Options {
     Options::parse(&Query::parse(query), "2026-01-02T03:05:00Z".parse().unwrap()).unwrap()
 }
 
+async fn open(path: &Path, options: &Options, stopped: Option<BoxFuture<'static, ()>>) -> io::Result<Reader> {
+    let path = path.to_owned();
+    Reader::open(LogFiles { path, stopped }, options).await
+}
+
+async fn copy(
+    path: &Path,
+    options: &Options,
+    stopped: Option<BoxFuture<'static, ()>>,
+    output: &mut Output,
+) -> io::Result<()> {
+    open(path, options, stopped).await?.copy(options, output).await
+}
+
 async fn read(path: &Path, query: &str) -> String {
     let (sender, mut receiver) = mpsc::channel(1024);
     let options = options(query);
@@ -219,4 +233,28 @@ async fn following_sees_every_line_once_across_a_rotation_and_ends_with_the_cont
     }
     let all: String = (0..6).map(|n| format!("line {n}\n")).collect();
     assert_eq!(text, all);
+}
+
+#[tokio::test]
+async fn a_log_that_cannot_be_watched_is_polled_and_a_failure_is_its_last_line() {
+    let dir = tempfile::tempdir().unwrap();
+    // No watch can be added to a missing directory.
+    let (logs, options) = (dir.path().join("late"), options("follow=true"));
+    let path = logs.join("0.log");
+    let running = || Some(std::future::pending().boxed());
+    let reader = open(&path, &options, running()).await.unwrap();
+    let (sender, mut receiver) = mpsc::channel(1);
+    let client = async {
+        std::fs::create_dir(&logs).unwrap();
+        std::fs::write(&path, log(0..1)).unwrap();
+        assert_eq!(receiver.recv().await.unwrap().unwrap(), "line 0\n");
+        // A link to itself cannot be opened.
+        std::os::unix::fs::symlink("0.log", logs.join("loop")).unwrap();
+        std::fs::rename(logs.join("loop"), &path).unwrap();
+        let last = receiver.recv().await.unwrap().unwrap();
+        assert!(last.starts_with(b"failed to read the log file: "), "{last:?}");
+        assert!(receiver.recv().await.is_none());
+    };
+    tokio::join!(reader.send(&options, Output::new(sender, &options)), client);
+    assert!(open(&path, &options, running()).await.is_err());
 }
