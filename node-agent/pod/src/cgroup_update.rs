@@ -26,9 +26,15 @@ pub(crate) async fn resize(
     if !context.config.cgroups.any {
         return Ok(());
     }
-    let whole = cgroup::as_update(cgroup::pod_resources(&context.config.cgroups, pod));
+    let whole = cgroup::as_update(
+        &context.config.cgroups,
+        cgroup::pod_resources(&context.config.cgroups, pod),
+    );
     let container = &with_pod_limits(container, &pod_level(pod));
-    let own = cgroup::as_update(cgroup::container_resources(&context.config.cgroups, container));
+    let own = cgroup::as_update(
+        &context.config.cgroups,
+        cgroup::container_resources(&context.config.cgroups, container),
+    );
     let changed = handle.call(move |pod| {
         // Grow the pod first, but shrink the container first: the kernel refuses the other order.
         let first = pod.update_pod(&whole);
@@ -50,7 +56,10 @@ pub(crate) async fn resize_pod(
     if !context.config.cgroups.any {
         return Ok(());
     }
-    let whole = cgroup::as_update(cgroup::pod_resources(&context.config.cgroups, pod));
+    let whole = cgroup::as_update(
+        &context.config.cgroups,
+        cgroup::pod_resources(&context.config.cgroups, pod),
+    );
     handle
         .call(move |pod| pod.update_pod(&whole))
         .await

@@ -88,7 +88,7 @@ pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
 }
 
 /// Turns resources into an update: absent limits are lifted, and a memory limit below the current usage is refused.
-pub(crate) fn as_update(mut resources: Value) -> Value {
+pub(crate) fn as_update(support: &Support, mut resources: Value) -> Value {
     if resources["cpu"]["quota"].is_null() {
         resources["cpu"]["quota"] = json!(-1);
     }
@@ -96,6 +96,16 @@ pub(crate) fn as_update(mut resources: Value) -> Value {
         resources["memory"]["limit"] = json!(-1);
     }
     resources["memory"]["checkBeforeUpdate"] = json!(true);
+    without_missing(support, resources)
+}
+
+/// Removes the settings of those controllers that the node's cgroups lack, because they have no file to be written to.
+fn without_missing(support: &Support, mut resources: Value) -> Value {
+    if let Some(sections) = resources.as_object_mut().filter(|_| support.any) {
+        for controller in support.missing() {
+            sections.remove(controller);
+        }
+    }
     resources
 }
 
@@ -120,7 +130,7 @@ fn resources(
             value["memory"]["swap"] = json!(bytes);
         }
     }
-    value
+    without_missing(support, value)
 }
 
 /// The reason of the event with [`unenforced_warning`].
@@ -295,6 +305,10 @@ mod tests {
             ..Support::default()
         };
         assert!(unenforced(&pod, &memory).is_empty());
+        // The pod starts and resizes without the missing controller.
+        let resources = pod_resources(&memory, &pod);
+        assert_eq!(resources, json!({"memory": {"limit": 67_108_864}}));
+        assert!(as_update(&memory, resources).get("cpu").is_none());
     }
 
     #[test]
