@@ -15,7 +15,8 @@ use crate::edits::{Edits, Node};
 /// The default timeout of a hook, which blocks its pod's supervisor while it runs.
 const HOOK_TIMEOUT_S: u32 = 120;
 const HOOK_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const KEEP_GROUPS: &str = "run.oci.keep_original_groups";
+/// The OCI annotation with which a container keeps the supplementary groups of the node's user, in place of its own.
+pub const KEEP_GROUPS: &str = "run.oci.keep_original_groups";
 
 /// The user namespace of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

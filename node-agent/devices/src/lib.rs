@@ -24,7 +24,7 @@ use tracing::warn;
 
 pub use self::{
     allocate::AllocateError,
-    apply::{ApplyError, Users},
+    apply::{ApplyError, KEEP_GROUPS, Users},
     cdi::{ResolveError, is_resource_name},
     edits::Edits,
     ledger::LedgerError,

@@ -4,6 +4,7 @@ pub(crate) mod apparmor;
 pub(crate) mod declared_volumes;
 mod devices;
 mod error;
+mod host_groups;
 mod objects;
 mod rootfs;
 pub(crate) mod seccomp;
@@ -32,7 +33,7 @@ use skiff_runtime::supervisor::{self, ContainerState, RootFs};
 use skiff_tasks::offload::on_path;
 use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted, Propagation};
 
-use self::error::CreateError;
+use self::{error::CreateError, host_groups::HostGroups};
 pub(crate) use self::{error::StartError, objects::ObjectCache};
 use crate::{cgroup, context::Context, env, handle::Handle, model};
 
@@ -229,6 +230,11 @@ fn build(
     fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
     let rootfs = rootfs::create(context, &request.source, &instance)?;
     let mut binds = volume::binds(&request.mounted, container, given)?;
+    let host_groups = if context.config.rootless {
+        HostGroups::of(pod, container, &user, &binds)
+    } else {
+        HostGroups::default()
+    };
     add_pod_files(&mut binds, context, request)?;
     declared_volumes::add(&request.source, &instance, &mut binds)?;
     let shm = if has_host_ipc(pod) {
@@ -292,6 +298,9 @@ fn build(
         edits.add_node(device.source, device.target, device.access);
     }
     let hook_config = devices::apply(context, pod, &edits, &rootfs, &mut value)?;
+    for warning in host_groups.apply(&mut value) {
+        context.node.events.warn_pod(pod, "DeviceAccess", warning);
+    }
     // Execs use this file as their process template, also after a restart of the agent.
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;

@@ -235,6 +235,9 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     ns.apply(&[sharing("left")?, right])?;
     prints(&ns, "left", PROBE, "stick-a")?;
     prints(&ns, "right", PROBE, "stick-a")?;
+    if user == User::Ordinary {
+        host_paths_are_opened_through_the_groups_of_the_user(&machine, &ns)?;
+    }
     eventually("the event", || {
         has(
             &machine.cluster.kubectl("get events --all-namespaces").ok()?,
@@ -243,6 +246,31 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     })?;
     fs::remove_file(machine.dir.path().join("gpus.yaml"))?;
     machine.wait_counts(GPU, "0", "0")
+}
+
+fn host_paths_are_opened_through_the_groups_of_the_user(machine: &Machine, ns: &Namespace<'_>) -> Result<()> {
+    let with = |name: &str, source: &Path, target: &str, groups: &[u32]| {
+        let mut pod = machine.pod(name, json!({}))?;
+        let spec = &mut pod["spec"];
+        spec["securityContext"]["supplementalGroups"] = json!(groups);
+        spec["volumes"] = json!([{"name": "v", "hostPath": {"path": source}}]);
+        spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": target}]);
+        anyhow::Ok(pod)
+    };
+    let (dir, stick) = (machine.dir.path(), machine.dir.path().join("stick-b"));
+    ns.apply(&[
+        with("node", &stick, "/dev/stick-b", &[GROUP])?,
+        with("directory", dir, "/dev/host", &[GROUP])?,
+        with("unasked", &stick, "/dev/stick-b", &[])?,
+    ])?;
+    prints(ns, "node", PROBE, "stick-b")?;
+    let in_directory = PROBE.replace("cd /dev", "cd /dev/host").replace("nvidia? ", "");
+    prints(ns, "directory", &in_directory, "stick-a stick-b stick-c")?;
+    prints(ns, "unasked", PROBE, "")?;
+    eventually("the events", || {
+        let texts = ["name that group in supplementalGroups", "UserNamespaceShared"];
+        has(&ns.kubectl("get events").ok()?, &texts)
+    })
 }
 
 fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {

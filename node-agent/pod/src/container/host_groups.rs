@@ -1,0 +1,291 @@
+//! Lets a container of a rootless node open those hostPath volumes that the node's user opens through a supplementary group.
+//!
+//! The user's groups are not mapped into the node's user namespace, so a process can only inherit all of them, in place of its own.
+//! They are therefore kept only for a pod's own `hostPath`, which Pod Security `baseline` forbids, and never for a claim. As in
+//! Kubernetes, the container must also run as root or name `supplementalGroups`.
+
+use std::{
+    fs::{self, Metadata},
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext};
+use rustix::fs::{Access, access};
+use serde_json::Value;
+use skiff_devices::KEEP_GROUPS;
+use skiff_pod_spec::path;
+use skiff_volume::Bind;
+
+use super::user::User;
+
+/// The most entries of a volume that are searched for device nodes.
+const MAX_ENTRIES: usize = 2048;
+/// The read and write bits of one class of a file's mode.
+const READ_WRITE: u32 = 0o6;
+const READ: u32 = 0o4;
+
+/// The way in which a container's process can open a file of the host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// The groups of the node's user make no difference.
+    Nothing,
+    /// Only a group of the node's user gives access.
+    Groups,
+    /// The file is a device that the node's user may not open either.
+    Membership,
+}
+
+/// The result of comparing a container's hostPath volumes with its user.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct HostGroups {
+    is_kept: bool,
+    warnings: Vec<String>,
+}
+
+impl HostGroups {
+    /// Inspects the hostPath volumes among the `binds` of a container on a rootless node. Blocks.
+    pub(super) fn of(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Self {
+        let mut volumes = host_paths(pod, container, binds).peekable();
+        if volumes.peek().is_none() {
+            return Self::default();
+        }
+        let (unmapped, security) = (unmapped_group(), pod.spec.as_ref());
+        let security = security.and_then(|spec| spec.security_context.clone());
+        let needs = volumes.map(|(name, bind)| (name, need_of_volume(bind, user, unmapped)));
+        Self::decide(needs, &security.unwrap_or_default(), user)
+    }
+
+    fn decide<'a>(
+        needs: impl IntoIterator<Item = (&'a str, Need)>,
+        security: &PodSecurityContext,
+        user: &User,
+    ) -> Self {
+        let names_groups = security.supplemental_groups.iter().flatten().next().is_some();
+        let needs_fs_group = security.fs_group.is_some_and(|gid| gid != i64::from(user.gid));
+        let mut found = Self::default();
+        for (volume, need) in needs {
+            let remedy = match need {
+                Need::Nothing => continue,
+                Need::Membership => {
+                    "the node's user may not open it either; add that user to its group on the host, log in again and restart skiff"
+                }
+                Need::Groups if user.uid != 0 && needs_fs_group => {
+                    "a rootless node cannot give the host's groups beside an fsGroup; set runAsGroup to the fsGroup, and name the \
+                     host's group in supplementalGroups"
+                }
+                Need::Groups if user.uid != 0 && !names_groups => {
+                    "it lacks the host's group; name that group in supplementalGroups"
+                }
+                Need::Groups => {
+                    found.is_kept = true;
+                    continue;
+                }
+            };
+            found.warnings.push(format!(
+                "The container may be denied access to the hostPath volume {volume:?}: {remedy}"
+            ));
+        }
+        found
+    }
+
+    /// Changes the OCI configuration, to which the allocated devices were added, and returns warnings for the pod's owner.
+    pub(super) fn apply(self, spec: &mut Value) -> Vec<String> {
+        if self.is_kept {
+            spec["annotations"][KEEP_GROUPS] = "1".into();
+        }
+        self.warnings
+    }
+}
+
+/// Returns the names and binds of the container's hostPath volumes.
+fn host_paths<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+    binds: &'a [Bind],
+) -> impl Iterator<Item = (&'a str, &'a Bind)> {
+    let is_host_path = |name: &str| {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes.any(|volume| volume.name == name && volume.host_path.is_some())
+    };
+    let mounts = container.volume_mounts.iter().flatten();
+    mounts
+        .filter(move |mount| is_host_path(&mount.name))
+        .filter_map(move |mount| {
+            let target = path::absolute(&mount.mount_path);
+            Some((
+                mount.name.as_str(),
+                binds.iter().find(|bind| bind.target == target)?,
+            ))
+        })
+}
+
+/// Returns the ID that files show for a group which this user namespace lacks.
+fn unmapped_group() -> u32 {
+    let text = fs::read_to_string("/proc/sys/kernel/overflowgid").unwrap_or_default();
+    text.trim().parse().unwrap_or(65_534)
+}
+
+fn need_of_volume(bind: &Bind, user: &User, unmapped: u32) -> Need {
+    let Ok(top) = fs::metadata(&bind.source) else {
+        return Need::Nothing;
+    };
+    let need = |path: &Path, file: &Metadata| {
+        let wanted = match bind.access {
+            // A read-only mount does not keep a device from being written.
+            _ if is_device(file) => READ_WRITE,
+            // The group of a daemon's socket, such as Docker's, often stands for the host's root.
+            _ if !file.is_dir() && !file.is_file() => return Need::Nothing,
+            skiff_volume::Access::Write => READ_WRITE,
+            _ => READ,
+        };
+        need_of_file(path, file, wanted, user, unmapped)
+    };
+    let own = need(&bind.source, &top);
+    if own == Need::Nothing && top.is_dir() {
+        let mut devices = devices_in(&bind.source).into_iter();
+        if devices.any(|(path, file)| need(&path, &file) == Need::Groups) {
+            return Need::Groups;
+        }
+    }
+    own
+}
+
+/// Compares the `wanted` bits of a file's mode with what the container's user and the node's user have.
+fn need_of_file(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped: u32) -> Need {
+    let (of_group, of_others) = (file.mode() >> 3 & wanted, file.mode() & wanted);
+    let is_owner = file.uid() == user.uid && file.uid() != unmapped;
+    if is_owner || file.gid() != unmapped {
+        return Need::Nothing;
+    }
+    let extra = of_group & !of_others;
+    let tested = if extra & READ != 0 {
+        Access::READ_OK
+    } else {
+        Access::WRITE_OK
+    };
+    if extra != 0 && access(path, tested).is_ok() {
+        Need::Groups
+    } else if is_device(file) && of_others == 0 {
+        Need::Membership
+    } else {
+        Need::Nothing
+    }
+}
+
+fn is_device(file: &Metadata) -> bool {
+    file.file_type().is_char_device() || file.file_type().is_block_device()
+}
+
+/// Returns the device nodes in a directory. Subdirectories are searched only in `/dev`, as for `/dev/bus/usb`.
+fn devices_in(top: &Path) -> Vec<(PathBuf, Metadata)> {
+    let (mut dirs, mut found, mut budget) = (vec![top.to_owned()], Vec::new(), MAX_ENTRIES);
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().take(budget).flatten() {
+            budget -= 1;
+            let Ok(kind) = entry.file_type() else { continue };
+            if kind.is_char_device() || kind.is_block_device() {
+                found.extend(entry.metadata().map(|file| (entry.path(), file)));
+            } else if kind.is_dir() && top.starts_with("/dev") && entry.path() != Path::new("/dev/shm") {
+                dirs.push(entry.path());
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::{fs::PermissionsExt as _, net::UnixListener};
+
+    use serde_json::json;
+    use skiff_volume::Propagation;
+
+    use super::*;
+
+    fn user(uid: u32, gid: u32) -> User {
+        User {
+            uid,
+            gid,
+            ..User::default()
+        }
+    }
+
+    fn bind(source: &Path, target: &str, access: skiff_volume::Access) -> Bind {
+        Bind {
+            source: source.to_owned(),
+            target: target.into(),
+            access,
+            recursive: true,
+            propagation: Propagation::None,
+        }
+    }
+
+    #[test]
+    fn groups_are_kept_for_root_and_on_request_but_never_in_place_of_an_fs_group() {
+        for (uid, security, need, remedy) in [
+            (0, json!({"fsGroup": 5}), Need::Groups, None),
+            (7, json!({"supplementalGroups": [20]}), Need::Groups, None),
+            (
+                7,
+                json!({"supplementalGroups": [20], "fsGroup": 9}),
+                Need::Groups,
+                None,
+            ),
+            (
+                7,
+                json!({"supplementalGroups": [20], "fsGroup": 5}),
+                Need::Groups,
+                Some("runAsGroup"),
+            ),
+            (7, json!({}), Need::Groups, Some("supplementalGroups")),
+            (0, json!({}), Need::Membership, Some("add that user")),
+        ] {
+            let security = serde_json::from_value(security).unwrap();
+            let found = HostGroups::decide([("a", Need::Nothing), ("b", need)], &security, &user(uid, 9));
+            assert_eq!(found.is_kept, remedy.is_none(), "{security:?}");
+            assert_eq!(found.warnings.len(), usize::from(remedy.is_some()));
+            assert!(found.warnings.concat().contains(remedy.unwrap_or_default()));
+        }
+    }
+
+    #[test]
+    fn only_a_mode_that_favours_a_group_of_the_host_needs_the_groups() {
+        use skiff_volume::Access::{Read, Write};
+        let dir = tempfile::tempdir().unwrap();
+        let owner = fs::metadata(dir.path()).unwrap();
+        // The directory's own group stands in for an unmapped one.
+        let (stranger, unmapped) = (user(owner.uid() + 1, 0), owner.gid());
+        let need = |path: &Path, mode, access, unmapped| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+            need_of_volume(&bind(path, "/v", access), &stranger, unmapped)
+        };
+        assert_eq!(need(dir.path(), 0o770, Write, unmapped), Need::Groups);
+        assert_eq!(need(dir.path(), 0o750, Read, unmapped), Need::Groups);
+        assert_eq!(need(dir.path(), 0o775, Write, unmapped), Need::Groups);
+        assert_eq!(need(dir.path(), 0o775, Read, unmapped), Need::Nothing);
+        assert_eq!(need(dir.path(), 0o755, Write, unmapped), Need::Nothing);
+        assert_eq!(need(dir.path(), 0o770, Write, unmapped + 1), Need::Nothing);
+        let socket = dir.path().join("docker.sock");
+        let _listener = UnixListener::bind(&socket).unwrap();
+        assert_eq!(need(&socket, 0o660, Write, unmapped), Need::Nothing);
+        assert_eq!(need(dir.path(), 0o755, Write, unmapped), Need::Nothing);
+    }
+
+    #[test]
+    fn a_claim_or_another_containers_host_path_gives_no_groups() {
+        let mounts = json!([{"name": "claim", "mountPath": "/a"}, {"name": "host", "mountPath": "/b/"}]);
+        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {
+            "volumes": [{"name": "claim", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "host", "hostPath": {"path": "/x"}}],
+            "containers": [{"name": "both", "volumeMounts": mounts}, {"name": "other", "volumeMounts": [mounts[0]]}],
+        }}))
+        .unwrap();
+        let binds = ["/a", "/b"].map(|target| bind(Path::new("/x"), target, skiff_volume::Access::Write));
+        let containers = &pod.spec.as_ref().unwrap().containers;
+        let names = |index: usize| -> Vec<&str> {
+            let found = host_paths(&pod, &containers[index], &binds);
+            found.map(|(name, _)| name).collect()
+        };
+        assert_eq!((names(0), names(1)), (vec!["host"], vec![]));
+    }
+}
