@@ -199,7 +199,7 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
 }
 
 /// Converts a name to its dotted form. Where slashes are the separators, dots belong to a component (`net/ipv4/conf/eth0.1/forwarding`).
-fn dotted(name: &str) -> String {
+pub(crate) fn dotted(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(at) if name.as_bytes()[at] == b'/' => name
             .chars()

@@ -44,6 +44,7 @@ pub mod saved;
 mod shared;
 mod status;
 pub mod supervisors;
+mod sysctls;
 mod users;
 mod worker;
 

@@ -16,7 +16,7 @@ use crate::{
     cgroup, cleanup,
     context::Context,
     handle::{Handle, Notice},
-    redirect, runtime_class, supervisors, users,
+    redirect, runtime_class, supervisors, sysctls, users,
 };
 
 /// The reason that a sandbox could not be created or attached.
@@ -62,10 +62,6 @@ pub(crate) async fn create(
             .warn_pod(pod, cgroup::LIMITS_NOT_ENFORCED, message);
     }
     let host_network = pod::host_network(pod);
-    let sysctls = spec
-        .security_context
-        .iter()
-        .flat_map(|security| security.sysctls.iter().flatten());
     let (cgroups, run_dir) = (&context.config.cgroups, &context.config.dirs.run);
     let mut sandbox = supervisor::Sandbox {
         dir: dirs.run.clone(),
@@ -76,15 +72,16 @@ pub(crate) async fn create(
         shared_pid: spec.share_process_namespace.unwrap_or(false),
         host_pid: spec.host_pid.unwrap_or(false),
         users: None,
-        sysctls: sysctls
-            .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
-            .collect(),
+        sysctls: sysctls::of(pod, &context.config),
         cgroup: cgroups.any.then(|| cgroup::pod_path(run_dir, pod)),
         resources: cgroups.any.then(|| cgroup::pod_resources(cgroups, pod)),
     };
     let (owner, object) = (Arc::clone(context), Arc::clone(pod));
-    // On a rootless node no pod has the host's users anyway.
     let own_users = pod::own_users(pod) && !context.config.rootless;
+    if pod::own_users(pod) && !own_users {
+        let events = &context.node.events;
+        events.warn_pod(pod, "UserNamespaceShared", users::SHARED.into());
+    }
     let supervisor = blocking(move || {
         supervisors::clean_after_crash(&sandbox.dir)?;
         let redirect = redirect::settings(&owner, &object);

@@ -31,7 +31,9 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     ]);
     let spec = json!({
         "hostUsers": false, "terminationGracePeriodSeconds": 1, "shareProcessNamespace": true,
-        "securityContext": {"fsGroup": 2000, "sysctls": [{"name": "kernel.shm_rmid_forced", "value": "1"}]},
+        "securityContext": {"fsGroup": 2000, "sysctls": [
+            {"name": "kernel.shm_rmid_forced", "value": "1"}, {"name": "net.ipv4.ping_group_range", "value": "0 2147483647"},
+        ]},
         "volumes": [
             {"name": "v", "emptyDir": {}}, {"name": "memory", "emptyDir": {"medium": "Memory"}},
             {"name": "host", "hostPath": {"path": host}}, {"name": "map", "configMap": {"name": "m"}},
