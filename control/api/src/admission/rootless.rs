@@ -1,4 +1,5 @@
-//! Warnings about objects that need root, in a cluster whose nodes are all rootless.
+//! Warnings about objects that need root, in a cluster whose nodes are all rootless, and about `hostUsers: false`, which a rootless
+//! node ignores.
 //!
 //! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities do not count in the
 //! host's network namespace. Source: user_namespaces(7).
@@ -44,6 +45,56 @@ pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<Strin
     if resource.custom.is_some() || !list(object, "metadata.ownerReferences").is_empty() {
         return Vec::new();
     }
+    let mut found = root_warnings(attributes, object);
+    let path = pod_spec_path(&resource.plural);
+    let old = attributes.old.and_then(|old| get(old, path));
+    if let Some(spec) = get(object, path)
+        && asks_for_own_users(spec)
+        && !old.is_some_and(asks_for_own_users)
+        && may_run_rootless(attributes.storage, spec)
+    {
+        found.push(format!(
+            "{path}.hostUsers: has no effect on skiff's rootless nodes, where all pods share one user namespace whose root is the \
+             user who runs skiff"
+        ));
+    }
+    found
+}
+
+/// Returns whether a pod's spec has `hostUsers: false`.
+pub(super) fn asks_for_own_users(spec: &Value) -> bool {
+    spec["hostUsers"] == false
+}
+
+/// Returns whether a rootless node could run a pod with this spec. The answer is yes if the nodes cannot be read.
+pub(super) fn may_run_rootless(storage: &Storage, spec: &Value) -> bool {
+    let nodes = storage.resource("", "v1", "nodes");
+    let Some((_, nodes)) = nodes.and_then(|nodes| storage.all(nodes, "").ok()) else {
+        return true;
+    };
+    let name = text(spec, "nodeName");
+    match nodes.iter().find(|node| node["metadata"]["name"] == name) {
+        Some(named) => is_rootless(named),
+        None => nodes.iter().any(|node| is_rootless(node)),
+    }
+}
+
+fn is_rootless(node: &Value) -> bool {
+    node["metadata"]["annotations"][ROOTLESS] == "true"
+}
+
+/// Returns the path at which the objects of a resource have the spec of a pod, if they have one.
+fn pod_spec_path(plural: &str) -> &'static str {
+    match plural {
+        "pods" => "spec",
+        "podtemplates" => "template.spec",
+        "cronjobs" => "spec.jobTemplate.spec.template.spec",
+        _ => "spec.template.spec",
+    }
+}
+
+fn root_warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
+    let resource = attributes.resource;
     let mut needs = Needs::of(&resource.plural, object).0;
     if let Some(old) = attributes.old {
         let known = Needs::of(&resource.plural, old).0;
@@ -60,12 +111,7 @@ pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<Strin
 fn are_all_rootless(storage: &Storage) -> bool {
     let nodes = storage.resource("", "v1", "nodes");
     let nodes = nodes.and_then(|nodes| storage.all(nodes, "").ok());
-    nodes.is_some_and(|(_, nodes)| {
-        !nodes.is_empty()
-            && nodes
-                .iter()
-                .all(|node| node["metadata"]["annotations"][ROOTLESS] == "true")
-    })
+    nodes.is_some_and(|(_, nodes)| !nodes.is_empty() && nodes.iter().all(|node| is_rootless(node)))
 }
 
 /// The fields of an object that need root, each with its reason.
@@ -79,10 +125,7 @@ impl Needs {
             "csidrivers" => needs.driver("", object, "metadata.name"),
             "storageclasses" => needs.driver("", object, "provisioner"),
             "persistentvolumes" | "persistentvolumeclaims" => needs.volume("spec.", &object["spec"]),
-            "pods" => needs.pod(object, "spec"),
-            "podtemplates" => needs.pod(object, "template.spec"),
-            "cronjobs" => needs.pod(object, "spec.jobTemplate.spec.template.spec"),
-            _ => needs.pod(object, "spec.template.spec"),
+            _ => needs.pod(object, pod_spec_path(plural)),
         }
         needs
     }

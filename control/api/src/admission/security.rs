@@ -1,8 +1,12 @@
 //! Enforces the Pod Security labels of a namespace (Kubernetes, "Pod Security Admission").
 
 use serde_json::Value;
-use skiff_resources::{Resource, security::Policy};
+use skiff_resources::{
+    Resource,
+    security::{Policy, Standard},
+};
 
+use super::rootless;
 use crate::{
     status::Status,
     storage::{Storage, meta},
@@ -37,15 +41,30 @@ pub(super) fn check(
         return Ok(Vec::new());
     };
     let (policy, _) = Policy::of(&namespace);
-    if is_pod && let Some(broken) = policy.enforce.violations(pod) {
+    if is_pod && let Some(broken) = violations(storage, &policy.enforce, pod) {
         let why = format!("violates {broken}");
         return Err(Status::forbidden(resource, meta::name(new), &why));
     }
-    let broken = policy.warn.violations(pod);
+    let broken = violations(storage, &policy.warn, pod);
     Ok(broken
         .map(|broken| format!("would violate {broken}"))
         .into_iter()
         .collect())
+}
+
+/// Describes the violations of a pod or a template. The standards let a pod with `hostUsers: false` run as root and unmask `/proc`,
+/// which is safe only on a node that honours that field.
+fn violations(storage: &Storage, standard: &Standard, pod: &Value) -> Option<String> {
+    let found = standard.violations(pod);
+    if found.is_some() || !rootless::asks_for_own_users(&pod["spec"]) {
+        return found;
+    }
+    let mut sharing = pod.clone();
+    sharing["spec"]["hostUsers"] = true.into();
+    let broken = standard.violations(&sharing)?;
+    rootless::may_run_rootless(storage, &pod["spec"]).then(|| {
+        format!("{broken}; hostUsers: false does not allow this, because it has no effect on rootless nodes")
+    })
 }
 
 /// Returns the containers of a pod with their images.

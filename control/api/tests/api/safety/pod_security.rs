@@ -1,4 +1,5 @@
-//! Pod Security treats `image: bundle:///…` as a hostPath volume on every way into a pod.
+//! Pod Security treats `image: bundle:///…` as a hostPath volume on every way into a pod, and trusts `hostUsers: false` only where
+//! it has an effect.
 
 use serde_json::json;
 
@@ -84,6 +85,35 @@ async fn every_kind_with_a_pod_template_gets_a_warning_at_the_enforced_level() -
             .await?;
         assert_eq!(created.code, 201, "{:?}", created.body);
         assert!(created.warnings().contains("hostPID=true"), "{plural}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_users_false_warns_and_relaxes_nothing_where_a_node_is_rootless() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let enforce = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}});
+    assert_eq!(admin.patch(DEFAULT, MERGE, &enforce).await?.code, 200);
+    let write = async |node: &str, uid: u32| {
+        let security = json!({"runAsUser": uid, "runAsNonRoot": uid != 0, "allowPrivilegeEscalation": false,
+            "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"}});
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"hostUsers": false, "nodeName": node,
+            "containers": [{"name": "c", "image": "i", "securityContext": security}]}});
+        let answer = admin.post(&format!("{DEFAULT}/pods?dryRun=All"), &pod).await?;
+        anyhow::Ok((
+            answer.code,
+            answer.warnings().contains("spec.hostUsers: has no effect"),
+        ))
+    };
+    let node = |name: &str, rootless: &str| json!({"metadata": {"name": name, "annotations": {"skiff/rootless": rootless}}});
+    create(&admin, "/api/v1/nodes", node("root", "false")).await?;
+    assert_eq!(write("", 0).await?, (201, false));
+    create(&admin, "/api/v1/nodes", node("rootless", "true")).await?;
+    assert_eq!(write("root", 0).await?, (201, false));
+    for name in ["", "rootless", "absent"] {
+        assert_eq!(write(name, 0).await?.0, 403, "{name}");
+        assert_eq!(write(name, 1000).await?, (201, true), "{name}");
     }
     cluster.stop().await;
     Ok(())
