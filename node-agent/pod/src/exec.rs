@@ -3,9 +3,9 @@
 use std::{fs, io, path::PathBuf, sync::Arc};
 
 use skiff_pod_spec::PodDirs;
-use skiff_runtime::supervisor::Exec;
+use skiff_runtime::supervisor::{Exec, Exit, Streams};
 use skiff_tasks::offload::on_path;
-use tokio::io::AsyncReadExt as _;
+use tokio::{io::AsyncReadExt as _, sync::oneshot};
 
 use crate::{container::PROCESS, fd::Fd, handle::Handle};
 
@@ -70,7 +70,7 @@ pub async fn process(
 }
 
 /// Runs a command in a container until it exits, and returns the exit code and the first `limit` bytes of output. Dropping the future
-/// kills the command.
+/// kills the command and its children. Those of a command that exits are left running, because a hook may start a daemon.
 pub(crate) async fn run(
     dirs: &PodDirs,
     handle: &Arc<Handle>,
@@ -84,11 +84,7 @@ pub(crate) async fn run(
         container: id.to_owned(),
         process,
     };
-    let (exec, streams, exit) = handle.exec(exec).await.map_err(ExecError::Start)?;
-    let guard = KillOnDrop {
-        handle: Some(Arc::clone(handle)),
-        exec,
-    };
+    let (guard, streams, exit) = start(handle, exec).await?;
     drop(streams.stdin);
     let read = |fd: Option<std::os::fd::OwnedFd>| async move {
         let mut kept = Vec::new();
@@ -121,6 +117,24 @@ pub(crate) async fn run(
     guard.disarm();
     let exit = exit.map_err(|_| ExecError::ContainerExited)?;
     Ok((exit.code, text))
+}
+
+/// Starts a command. A task makes the call, so that the command is killed even if the caller gives up while the supervisor starts it.
+async fn start(
+    handle: &Arc<Handle>,
+    exec: Exec,
+) -> Result<(KillOnDrop, Streams, oneshot::Receiver<Exit>), ExecError> {
+    // A caller that gives up while the supervisor is busy leaves no task behind, so waiting commands cannot pile up.
+    let turn = handle.exec_turn().await;
+    let handle = Arc::clone(handle);
+    let started = tokio::spawn(async move {
+        let (exec, streams, exit) = handle.exec(exec).await?;
+        drop(turn);
+        let handle = Some(handle);
+        Ok((KillOnDrop { handle, exec }, streams, exit))
+    });
+    let started = started.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    started.map_err(ExecError::Start)
 }
 
 struct KillOnDrop {

@@ -19,6 +19,8 @@ pub struct Handle {
     calls: Lane,
     /// Locked by each call, and by a pause: an exec in a frozen cgroup would hang the supervisor.
     gate: Arc<tokio::sync::Mutex<()>>,
+    /// See [`Handle::exec_turn`].
+    starting_exec: Arc<tokio::sync::Mutex<()>>,
     execs: Mutex<HashMap<u64, ExecExit>>,
 }
 
@@ -48,6 +50,7 @@ impl Handle {
             pod,
             calls: Lane::default(),
             gate: Arc::default(),
+            starting_exec: Arc::default(),
             execs: Mutex::default(),
         });
         let weak = Arc::downgrade(&handle);
@@ -110,6 +113,11 @@ impl Handle {
         let this = Arc::clone(self);
         let guard = Arc::clone(&self.gate).lock_owned().await;
         Ok((guard, self.calls.run(move || this.pod.list()).await?))
+    }
+
+    /// Waits until no other probe or hook is being started.
+    pub(crate) async fn exec_turn(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.starting_exec).lock_owned().await
     }
 
     /// Returns the supervisor's PID.

@@ -242,7 +242,7 @@ impl Pod {
         }
     }
 
-    /// Sends a signal to a process started by exec.
+    /// Sends a signal to a process started by exec. SIGKILL ends its whole session, except under a supervisor of 0.3.0 or earlier.
     pub fn kill_exec(&self, exec: u64, signal: i32) -> io::Result<()> {
         self.done(&Request::KillExec { exec, signal })
     }

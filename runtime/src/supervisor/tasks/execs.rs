@@ -7,7 +7,7 @@ use std::{
 
 use skiff_sys::process::{Child, pidfd_signal};
 
-use super::Tasks;
+use super::{Tasks, session};
 use crate::{
     container::{self, exec},
     error::invalid,
@@ -78,12 +78,16 @@ impl Tasks<'_> {
         Ok((number, pid, kinds, fds))
     }
 
-    /// Sends a signal to a process started by [`Tasks::exec`].
+    /// Sends a signal to a process started by [`Tasks::exec`]. SIGKILL also ends its session, because the process cannot pass that
+    /// signal on.
     pub fn kill_exec(&mut self, exec: u64, number: i32) -> io::Result<()> {
         let exec = self
             .execs
             .get(&exec)
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such exec"))?;
+        if number == libc::SIGKILL {
+            session::kill(exec.child.pid);
+        }
         pidfd_signal(exec.child.pidfd.as_fd(), number)
     }
 

@@ -5,6 +5,7 @@ mod execs;
 mod exits;
 mod leftovers;
 mod pause;
+mod session;
 mod streams;
 
 use std::{
