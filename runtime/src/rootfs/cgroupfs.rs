@@ -72,7 +72,9 @@ impl Root<'_> {
         // Paths relative to this directory avoid sysfs lookups (see `cgroup::files`). The cached file descriptor belongs to the
         // creator's mount namespace, from which nothing can be bound.
         rustix::process::chdir(TOP)?;
-        for h in own {
+        // As in runc, the v2 hierarchy of a hybrid host is left out. The container has no cgroup of its own there, and a nested
+        // crun refuses to run if it finds a controller in it.
+        for h in own.into_iter().filter(|h| !h.is_v2()) {
             let Some(name) = h.mount.file_name() else { continue };
             if let Err(e) = show(&h, &tree, name) {
                 let _ = rustix::fs::unlinkat(&tree, name, AtFlags::REMOVEDIR);

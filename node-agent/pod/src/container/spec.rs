@@ -284,7 +284,7 @@ fn namespaces(input: &Input<'_>) -> Value {
         list.push("network");
         list.push("uts");
     }
-    if input.cgroups {
+    if cgroup_access(input).is_some() {
         list.push("cgroup");
     }
     let target = input
@@ -294,6 +294,24 @@ fn namespaces(input: &Input<'_>) -> Value {
         .map(|kind| json!({ "type": kind }))
         .chain(target)
         .collect()
+}
+
+/// Returns the access to `/sys/fs/cgroup`, if the container has that mount and a cgroup namespace.
+fn cgroup_access(input: &Input<'_>) -> Option<&'static str> {
+    let security = input.container.security_context.clone().unwrap_or_default();
+    if input.cgroups {
+        return Some(if security.privileged == Some(true) {
+            "rw"
+        } else {
+            "ro"
+        });
+    }
+    // Without a cgroup of its own, a container is in the agent's, whose usage its programs would take for theirs. A container engine
+    // refuses to run without the mount, though. It stays read-only, because the user's other processes may share that cgroup.
+    let may_mount = capabilities(&security).iter().any(|name| name == "CAP_SYS_ADMIN");
+    // The host's `/sys` includes its cgroups.
+    let has_host_sys = input.rootless && pod::host_network(input.pod);
+    (may_mount && !has_host_sys).then_some("ro")
 }
 
 fn mounts(input: &Input<'_>, privileged: bool) -> Value {
@@ -330,12 +348,12 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
         let access = if privileged { "rw" } else { "ro" };
         list.push(json!({"destination": "/sys", "type": "sysfs", "source": "sysfs",
                          "options": ["nosuid", "noexec", "nodev", access]}));
-        if input.cgroups {
-            list.push(
-                json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
-                             "options": ["nosuid", "noexec", "nodev", "relatime", access]}),
-            );
-        }
+    }
+    if let Some(access) = cgroup_access(input) {
+        list.push(
+            json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
+                         "options": ["nosuid", "noexec", "nodev", "relatime", access]}),
+        );
     }
     list.push(
         json!({"destination": "/dev/shm", "type": "bind", "source": input.shm,
@@ -470,6 +488,27 @@ mod tests {
             assert_eq!(*bounding, json!(["CAP_NET_BIND_SERVICE", "CAP_SYS_TIME"]));
             assert_eq!(spec["linux"]["resources"]["devices"][0]["allow"], false);
         });
+    }
+
+    #[test]
+    fn without_a_cgroup_only_a_possible_engine_sees_the_agents_and_cannot_write_it() {
+        for (security, expected) in [
+            (json!({}), None),
+            (json!({"privileged": true}), Some(json!("ro"))),
+            (json!({"capabilities": {"add": ["SYS_ADMIN"]}}), Some(json!("ro"))),
+        ] {
+            with(json!({"name": "c", "securityContext": security}), |spec| {
+                let mut mounts = spec["mounts"].as_array().expect("mounts").iter();
+                let mount = mounts.find(|mount| mount["destination"] == "/sys/fs/cgroup");
+                let access = mount.and_then(|mount| mount["options"].as_array()?.last());
+                assert_eq!(access, expected.as_ref());
+                let namespaces = spec["linux"]["namespaces"].as_array().expect("namespaces");
+                assert_eq!(
+                    namespaces.contains(&json!({"type": "cgroup"})),
+                    expected.is_some()
+                );
+            });
+        }
     }
 
     #[test]

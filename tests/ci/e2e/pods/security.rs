@@ -84,7 +84,10 @@ fn devices_of_the_host_are_for_the_privileged(cluster: &Cluster) -> Result<()> {
                   test -c /dev/kmsg && echo there || echo none";
     has(&run(cluster, json!({}), script)?, &["refused\nnone\n"])?;
     if cluster.user() == User::Ordinary {
-        return Ok(());
+        // A container engine needs this mount even on a node without cgroups, and refuses a hybrid one.
+        let mounts = run(cluster, json!({"privileged": true}), "cut -d' ' -f2 /proc/mounts")?;
+        has(&mounts, &["/sys/fs/cgroup\n"])?;
+        return same(mounts.matches("/sys/fs/cgroup/unified").count(), 0);
     }
     has(
         &run(cluster, json!({"privileged": true}), script)?,
@@ -146,14 +149,16 @@ fn a_profile_of_the_node_filters_calls(cluster: &Cluster) -> Result<()> {
 
 fn sysctls_are_set_in_the_namespaces_of_the_pod(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    let script = "cat /proc/sys/net/ipv4/ip_local_port_range /proc/sys/kernel/shm_rmid_forced";
+    let script = "cat /proc/sys/net/ipv4/ip_local_port_range /proc/sys/kernel/shm_rmid_forced /proc/sys/net/ipv4/ping_group_range";
     let mut object = shell_pod("p", &cluster.image("v1")?, script);
     object["spec"]["securityContext"] = json!({"sysctls": [
         {"name": "net.ipv4.ip_local_port_range", "value": "20000 30000"},
         {"name": "kernel.shm_rmid_forced", "value": "1"},
+        // A user namespace lacks most of these groups.
+        {"name": "net.ipv4.ping_group_range", "value": "0 2147483647"},
     ]});
     ns.apply(&[object])?;
-    has(&ns.wait_succeeded("p")?, &["20000\t30000\n1\n"])
+    has(&ns.wait_succeeded("p")?, &["20000\t30000\n1\n0\t"])
 }
 
 fn the_namespaces_of_the_host_are_there_for_who_asks(cluster: &Cluster) -> Result<()> {
