@@ -48,6 +48,9 @@ pub(super) struct Task {
     pub spec_hooks: Option<Box<oci_spec::runtime::Hooks>>,
     pub annotations: Option<std::collections::HashMap<String, String>>,
     pub terminal: bool,
+    /// The terminal's slave, which is held until the container exits. Otherwise the output would end when a program such as systemd
+    /// closes its streams, and `/dev/console` could never be opened again.
+    pub console: Option<OwnedFd>,
     pub streams: Vec<(u64, Stream)>,
     pub stdin: Option<OwnedFd>,
     pub stdin_once: bool,

@@ -1,12 +1,13 @@
 //! Creates a container in the pod's namespaces.
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{collections::BTreeMap, io, os::fd::AsFd, path::Path, sync::Arc};
 
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
 use rustix::{
     event::epoll::EventFlags,
     fs::{Mode, OFlags},
 };
+use skiff_sys::pty::open_peer;
 
 use super::{MOUNTPOINT, Tasks};
 use crate::{
@@ -144,6 +145,10 @@ impl Tasks<'_> {
             spec_hooks,
             annotations,
             terminal,
+            console: created
+                .console
+                .as_ref()
+                .and_then(|master| open_peer(master.as_fd()).ok()),
             streams: Vec::new(),
             stdin: ours.stdin,
             stdin_once,

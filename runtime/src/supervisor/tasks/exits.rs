@@ -46,6 +46,7 @@ impl Tasks<'_> {
         else {
             return;
         };
+        task.console = None;
         // Drain the container's last output before reporting the exit.
         self.buffer.resize(CHUNK, 0);
         let tokens: Vec<u64> = task.streams.iter().map(|(token, _)| *token).collect();

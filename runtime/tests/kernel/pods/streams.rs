@@ -11,7 +11,7 @@ use skiff_runtime::supervisor::Event;
 use super::{exec, read_until, start};
 use crate::{
     Outcome, Test,
-    world::{World, event, exited},
+    world::{World, event, eventually, exited},
 };
 
 pub const TESTS: &[Test] = &[
@@ -61,6 +61,20 @@ fn exec_pipes(world: &World) -> Outcome {
         _ => None,
     })?;
     ensure!(exit.signal == Some(15), "{exit:?}");
+    // Job control gives the second child a process group of its own. The third has left the session.
+    let script = "sleep 1001 & set -m; sleep 1002 & set +m; busybox setsid sleep 1003 & wait";
+    let (number, _, _streams) = pod.exec(&exec(&["sh", "-c", script], true))?;
+    let sleepers = |expected: &str| {
+        eventually(expected, || {
+            let script = "echo $(cat /proc/[0-9]*/cmdline | tr '\\0' '\\n' | grep -x '100[123]' | sort)";
+            let (_, _, streams) = pod.exec(&exec(&["sh", "-c", script], false)).ok()?;
+            let seen = std::io::read_to_string(fs::File::from(streams.stdout?)).ok()?;
+            (seen.trim() == expected).then_some(())
+        })
+    };
+    sleepers("1001 1002 1003")?;
+    pod.kill_exec(number, 9)?;
+    sleepers("1003")?;
     pod.stop()?;
     Ok(None)
 }
@@ -115,7 +129,9 @@ fn terminal(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     let mut container = world.shell(
         "a",
-        "stty -echo; echo ready; read x; stty size; echo typed $x; tty; ls -l /dev/console",
+        // As systemd does, the shell closes its terminal and opens it again.
+        "exec <&- >&- 2>&-; until [ -e /dev/go ]; do sleep 0.01; done; exec 0<>/dev/pts/0 1>&0 2>&0
+        stty -echo; echo ready; read x; stty size; echo typed $x; tty; ls -l /dev/console",
     );
     let mut process = container.spec.process().clone().context("a process")?;
     process.set_terminal(Some(true));
@@ -124,6 +140,12 @@ fn terminal(world: &World) -> Outcome {
     let first = pod.attach("a")?.stdout.context("a terminal")?;
     let second = pod.attach("a")?.stdout.context("a terminal")?;
     pod.start("a")?;
+    let script = "while [ -e /proc/1/fd/2 ]; do sleep 0.01; done";
+    let (number, ..) = pod.exec(&exec(&["sh", "-c", script], false))?;
+    event(&pod, |e| {
+        matches!(e, Event::ExecExited { exec, .. } if *exec == number).then_some(())
+    })?;
+    pod.exec(&exec(&["sh", "-c", ": >/dev/go"], false))?;
     read_until(&first, "ready")?;
     pod.resize("a", None, 99, 33)?;
     nix::unistd::write(&first, b"words\n")?;
