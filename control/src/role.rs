@@ -8,12 +8,10 @@ use skiff_api::{
     registry::{Patch, PatchFormat},
 };
 use skiff_auth::User;
+pub(crate) use skiff_protocol::names::node::{CONTROL_PLANE as LABEL, SERVER};
 use skiff_resources::Part;
 use skiff_store::{Store, key};
 
-pub(crate) const LABEL: &str = "node-role.kubernetes.io/control-plane";
-/// The annotation with the member ID of the server beside the node.
-pub(crate) const SERVER: &str = "skiff.dev/server";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node on the same machine as a server.

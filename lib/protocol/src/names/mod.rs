@@ -1,4 +1,4 @@
-//! The labels, annotations, finalizers and other names that the control plane and the agent must spell alike: constants only, one
+//! The labels, annotations, finalizers and other names that the control plane and the agent must spell alike: one
 //! module per subject. A name that only one side uses stays in that side's crate.
 
 pub mod custom_dns;
@@ -6,10 +6,12 @@ pub mod endpoint_slice;
 pub mod ingress;
 pub mod load_balancer;
 pub mod local_volume;
+pub mod node;
 pub mod node_feature;
 pub mod peer;
 pub mod pki;
 pub mod pod_ranges;
+pub mod service;
 pub mod topology;
 
 #[cfg(test)]
@@ -39,6 +41,7 @@ mod tests {
                 node_feature::POD_LEVEL_RESIZE,
                 "InPlacePodLevelResourcesVerticalScaling",
             ),
+            (node::SERVER, "skiff.dev/server"),
             (peer::TUNNEL_KEY, "skiff.dev/tunnel-key"),
             (peer::TUNNEL_ENDPOINT, "skiff.dev/tunnel-endpoint"),
             (peer::RELAY_ENDPOINT, "skiff.dev/relay-endpoint"),

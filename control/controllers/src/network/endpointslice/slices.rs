@@ -15,6 +15,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
+pub use skiff_protocol::names::service::HEADLESS;
 
 use super::backends::{self, Backend, Port};
 use crate::machinery::{Object, selector::Labels};
@@ -23,8 +24,6 @@ use crate::machinery::{Object, selector::Labels};
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// This controller's value of [`MANAGED_BY`].
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Label on the endpoints of headless services.
-pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Most endpoints in one slice.
 pub const MAX_ENDPOINTS: usize = 100;
 
