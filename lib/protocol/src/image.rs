@@ -88,6 +88,76 @@ pub enum Turn {
     },
 }
 
+/// The most fingerprints of credentials in one list.
+pub const MAX_FINGERPRINTS: usize = 64;
+
+/// The answers of a registry and its mirrors to one pull. Credentials are given by their fingerprints, which look like digests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Access {
+    /// The digests that lead to the image's manifest, outermost first; empty if the pull has failed.
+    pub digests: Vec<String>,
+    /// The credentials with which the image was served; `None` if it came from peers.
+    pub granted: Option<String>,
+    /// The credentials that got 401 or 403.
+    pub denied: Vec<String>,
+    /// The credentials that got 404.
+    pub not_found: Vec<String>,
+}
+
+/// Tells a server about a node's pull from a registry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PullReport {
+    /// The namespace of the pod.
+    pub namespace: String,
+    /// The name of the pod.
+    pub pod: String,
+    /// The image as the pod names it.
+    pub image: String,
+    /// The image's full name.
+    pub name: String,
+    /// The result.
+    pub access: Access,
+}
+
+/// Asks a server for the image that a name led to before its registry went down.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Recall {
+    /// The image's full name.
+    pub name: String,
+    /// The credentials of the pod and of its node; see [`Access`].
+    pub fingerprints: Vec<String>,
+}
+
+/// The answer to a [`Recall`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Recalled {
+    /// The digest of the image's manifest or index.
+    pub digest: String,
+    /// The nodes that have pulled the image, in the order to try them.
+    pub nodes: Vec<String>,
+}
+
+/// Asks a node to resolve a tag at its registry. The type has no `Debug`, because it holds passwords.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct TagQuery {
+    /// The namespace in whose share the work counts.
+    pub namespace: String,
+    /// The image as a pod names it.
+    pub image: String,
+    /// The Docker configs of the pod's pull secrets.
+    pub logins: Vec<String>,
+}
+
+/// The answer to a [`TagQuery`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ResolvedTag {
+    /// The image's full name.
+    pub name: String,
+    /// The digest of the image's manifest or index.
+    pub digest: String,
+}
+
 /// Asks a node to keep blobs until the pin is deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pin {

@@ -1,4 +1,5 @@
-//! Reads cluster images from the nodes that hold them: to run them, or to hold them too.
+//! Reads cluster images from the nodes that hold them: to run them, or to hold them too. While a registry is down, its images
+//! are read in the same way from the caches of the nodes that have pulled them.
 
 use std::{io, time::Duration};
 
@@ -8,7 +9,7 @@ use tracing::Instrument as _;
 
 use crate::{
     BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress,
-    fetch::LayerSource,
+    fetch::{CacheEntry, LayerSource},
     index::Names,
     manifest::{Descriptor, ImageConfig, Search, Step},
     parse, peers,
@@ -22,6 +23,8 @@ struct Holders<'a> {
     store: &'a ImageStore,
     /// The image's name, for errors.
     name: &'a str,
+    /// The repository of a registry's image; `None` for a cluster image.
+    repository: Option<String>,
     /// The nodes in the order in which they are tried. A node that fails moves to the end.
     nodes: parking_lot::Mutex<Vec<String>>,
     progress: Progress,
@@ -36,20 +39,34 @@ impl ImageStore {
         nodes: Vec<String>,
     ) -> Result<Image, Error> {
         let span = tracing::info_span!("pull", image = reference);
-        self.pull_from_holders(reference, digest, nodes)
+        self.pull_from_holders(Holders::new(self, reference, nodes), digest)
             .instrument(span)
             .await
     }
 
-    async fn pull_from_holders(
+    /// Pulls the image `digest` of a registry from the caches of `nodes`, and gives it the name `reference`. The registry is not asked, so
+    /// the caller must have checked that the pod may read this digest.
+    pub async fn pull_from_peers(
         &self,
         reference: &str,
         digest: &str,
         nodes: Vec<String>,
     ) -> Result<Image, Error> {
-        let (parsed, holders) = ([parse(reference)?], Holders::new(self, reference, nodes));
+        let holders = Holders {
+            repository: Some(crate::repository(&parse(reference)?)),
+            ..Holders::new(self, reference, nodes)
+        };
+        let span = tracing::info_span!("pull", image = reference);
+        self.pull_from_holders(holders, digest).instrument(span).await
+    }
+
+    async fn pull_from_holders(&self, holders: Holders<'_>, digest: &str) -> Result<Image, Error> {
+        let parsed = [parse(holders.name)?];
+        // The digest in a name counts, whatever a server says.
+        let digest = parsed[0].digest().unwrap_or(digest);
+        let origin = holders.repository.is_none().then_some(Origin::Cluster);
         let names = |digests: &[String]| Names {
-            origin: Some(Origin::Cluster),
+            origin,
             ..Names::new(&parsed, digests)
         };
         let (mut search, mut digests) = (Search::new(), vec![digest.to_owned()]);
@@ -72,8 +89,14 @@ impl ImageStore {
             manifest.layers.len(),
         );
         let config = config.map_err(|error| holders.failed("read the config", error))?;
-        self.assemble(&holders, &manifest, config, &names(&digests), &holders.progress)
-            .await
+        let (names, diff_ids) = (names(&digests), config.diff_ids.clone());
+        let image = self
+            .assemble(&holders, &manifest, config, &names, &holders.progress)
+            .await?;
+        if let Some(repository) = holders.repository.clone() {
+            self.adopt_blobs(repository, &manifest, diff_ids).await;
+        }
+        Ok(image)
     }
 
     /// Copies the blobs that this store lacks from `nodes`.
@@ -84,7 +107,7 @@ impl ImageStore {
             let _alone = self.lock(&format!("copy {}", blob.digest)).await;
             if self.on_disk(move |store| store.touch_blob(&key)).await.ok() != Some(blob.size) {
                 holders
-                    .read(&blob.digest, |chunks| self.save_blob(chunks, blob))
+                    .read(&blob.digest, None, |chunks| self.save_blob(chunks, blob))
                     .await?;
             }
         }
@@ -108,25 +131,45 @@ impl<'a> Holders<'a> {
         Self {
             store,
             name,
+            repository: None,
             nodes: nodes.into(),
             progress: Progress::default(),
         }
     }
 
-    /// Gives each copy of a blob to `consume`, until that succeeds.
+    fn key(&self, digest: &str, diff_id: Option<&str>) -> io::Result<BlobKey> {
+        match &self.repository {
+            Some(repository) => Ok(BlobKey::pulled(repository, digest, diff_id)),
+            None => BlobKey::pushed(digest),
+        }
+    }
+
+    /// Starts the copy of a registry's blob, with which this node can stand in for the registry too.
+    async fn cache_entry(&self, digest: &str, diff_id: Option<&str>, size: u64) -> Option<CacheEntry> {
+        let key = BlobKey::pulled(self.repository.as_ref()?, digest, diff_id);
+        let digest = digest.to_owned();
+        self.store
+            .on_disk(move |store| CacheEntry::create(store, key, digest, size))
+            .await
+    }
+
+    /// Gives each copy of a blob to `consume`, until that succeeds. `diff_id` is set for a layer.
     async fn read<T, F: Future<Output = io::Result<T>>>(
         &self,
         digest: &str,
+        diff_id: Option<&str>,
         consume: impl Fn(Chunks) -> F,
     ) -> io::Result<T> {
-        let key = BlobKey::pushed(digest)?;
+        let key = self.key(digest, diff_id)?;
         let (local, mut text) = (key.clone(), format!("no node delivered {digest}"));
         if let Ok(blob) = self.store.on_disk(move |store| store.open_blob(&local)).await {
             match consume(blob.chunks(0)).await {
                 Ok(done) => return Ok(done),
                 Err(error) => text += &format!("; this node: {:#}", anyhow::Error::new(error)),
             }
-            let _ = self.store.scrub_blob(digest).await;
+            if self.repository.is_none() {
+                let _ = self.store.scrub_blob(digest).await;
+            }
         }
         let nodes = self.nodes.lock().clone();
         for node in nodes {
@@ -135,15 +178,24 @@ impl<'a> Holders<'a> {
                 Ok(done) => return Ok(done),
                 Err(error) => text += &format!("; {node}: {:#}", anyhow::Error::new(error)),
             }
-            peers.request_scrub(&node, digest);
+            if self.repository.is_none() {
+                peers.request_scrub(&node, digest);
+            }
             self.nodes.lock().sort_by_key(|other| *other == node);
         }
         Err(io::Error::new(io::ErrorKind::NotFound, text))
     }
 
     async fn document(&self, digest: &str) -> Result<Vec<u8>, Error> {
-        let read = self.read(digest, |chunks| peers::document(chunks, digest)).await;
-        read.map_err(|error| self.failed("fetch the cluster's image", error))
+        let read = self
+            .read(digest, None, |chunks| peers::document(chunks, digest))
+            .await;
+        let bytes = read.map_err(|error| self.failed("fetch the cluster's image", error))?;
+        if let Some(entry) = self.cache_entry(digest, None, 0).await {
+            let copy = bytes.clone();
+            self.store.on_disk(move |_| entry.fill(&copy)).await;
+        }
+        Ok(bytes)
     }
 
     fn failed(&self, operation: &str, source: impl Into<anyhow::Error>) -> Error {
@@ -157,17 +209,21 @@ impl<'a> Holders<'a> {
 
 impl LayerSource for Holders<'_> {
     fn name(&self) -> String {
-        "the cluster".into()
+        match &self.repository {
+            Some(repository) => format!("the peers with {repository}"),
+            None => "the cluster".into(),
+        }
     }
 
     async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
         let unpack = |chunks| async move {
-            let (to, unpacked) = self.store.unpacker(diff_id, None);
+            let cache = self.cache_entry(&blob.digest, Some(diff_id), blob.size).await;
+            let (to, unpacked) = self.store.unpacker(diff_id, cache);
             let received = peers::forward(chunks, &to, &mut 0, blob.size, &self.progress).await;
             drop(to);
             received.and(unpacked.await.map_err(io::Error::other))
         };
-        self.read(&blob.digest, unpack)
+        self.read(&blob.digest, Some(diff_id), unpack)
             .await
             .map_err(|error| self.failed("fetch a layer", error))
     }

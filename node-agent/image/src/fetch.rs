@@ -46,6 +46,22 @@ pub struct CacheEntry {
 }
 
 impl CacheEntry {
+    /// Starts the copy of a blob of `size` bytes; blocks. It needs room for four times the blob, because the unpacked layer needs the disk
+    /// more.
+    pub fn create(store: &ImageStore, key: BlobKey, digest: String, size: u64) -> Option<Self> {
+        let writer = store.create_blob().ok()?;
+        writer
+            .has_room(size.saturating_mul(4))
+            .then_some(Self { writer, key, digest })
+    }
+
+    /// Stores a whole blob in the cache; blocks.
+    pub fn fill(mut self, bytes: &[u8]) {
+        if self.writer.append(bytes).is_ok() {
+            self.commit();
+        }
+    }
+
     /// Stores the blob in the cache; blocks. A failure only costs peers a download.
     pub fn commit(self) {
         if let Err(error) = self.writer.commit(&self.key, &self.digest) {

@@ -58,7 +58,7 @@ use layer::Options;
 use locks::{Hold, Locks};
 pub use peers::Peers;
 pub use progress::Progress;
-pub use registry::{check_mirror, check_registry};
+pub use registry::{Answers, check_mirror, check_registry};
 use scratch::Scratch;
 use tracing::Instrument as _;
 pub use user_files::UserFiles;
@@ -320,10 +320,27 @@ impl ImageStore {
         keyring: &Keyring,
         progress: &Progress,
     ) -> Result<Image, Error> {
+        self.pull_noting(reference, keyring, progress, &mut Answers::default())
+            .await
+    }
+
+    /// Pulls like [`Self::pull_with`], and notes in `answers` how the registry and its mirrors have answered.
+    pub async fn pull_noting(
+        &self,
+        reference: &str,
+        keyring: &Keyring,
+        progress: &Progress,
+        answers: &mut Answers,
+    ) -> Result<Image, Error> {
         let span = tracing::info_span!("pull", image = reference);
-        registry::pull(self, &parse(reference)?, keyring, progress)
+        registry::pull(self, &parse(reference)?, keyring, progress, answers)
             .instrument(span)
             .await
+    }
+
+    /// Asks the registry or its mirrors for the digest of a name, with the credentials of [`Self::pull_with`]. Stores nothing.
+    pub async fn resolve(&self, reference: &str, keyring: &Keyring) -> Result<String, Error> {
+        registry::resolve(self, &parse(reference)?, keyring).await
     }
 
     /// All images.

@@ -109,19 +109,11 @@ impl<'a> Share<'a> {
     pub async fn join(store: &'a ImageStore, key: BlobKey, digest: &str, size: u64) -> Option<Self> {
         let peers = store.peers.as_deref().filter(|_| is_digest(digest))?;
         let (offered, digest) = (key.clone(), digest.to_owned());
-        // The blob is offered before enlisting, because peers then begin to ask for it. The offer needs room for four times the blob,
-        // because the unpacked layer needs the disk more.
+        // The blob is offered before enlisting, because peers then begin to ask for it.
         let offer = store.on_disk(move |store| {
-            let mut writer = store
-                .create_blob()
-                .ok()
-                .filter(|writer| writer.has_room(size.saturating_mul(4)))?;
-            writer.offer(&offered).ok()?;
-            Some(CacheEntry {
-                writer,
-                key: offered,
-                digest,
-            })
+            let mut entry = CacheEntry::create(store, offered, digest, size)?;
+            entry.writer.offer(&entry.key).ok()?;
+            Some(entry)
         });
         let (cache, turn) = (offer.await, peers.enlist(&key, None).await);
         if turn == Turn::Alone {
@@ -175,13 +167,8 @@ impl<'a> Share<'a> {
 
     /// Caches a manifest or config.
     pub async fn keep(self, bytes: Vec<u8>) {
-        if let Some(mut entry) = self.cache {
-            let write = move |_: &ImageStore| {
-                if entry.writer.append(&bytes).is_ok() {
-                    entry.commit();
-                }
-            };
-            self.store.on_disk(write).await;
+        if let Some(entry) = self.cache {
+            self.store.on_disk(move |_| entry.fill(&bytes)).await;
         }
     }
 

@@ -3,6 +3,7 @@
 //! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other nodes.
 
 mod plan;
+mod registry;
 pub mod share;
 
 use std::{
@@ -14,14 +15,17 @@ use std::{
 use crate::share::Cluster;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use kube::Api;
-use skiff_image::{Image, ImageStore, Keyring, Origin, Progress};
+use skiff_image::{Image, ImageStore, Keyring, Origin};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
 use skiff_protocol::{events::Severity, image::Resolution};
 use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
 
-use self::plan::{Local, Plan, plan};
+use self::{
+    plan::{Local, Plan, plan},
+    registry::{Failed, Pulled, RegistryPull},
+};
 
 /// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
 /// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
@@ -191,15 +195,33 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             .map_err(|error| fail(&error, ""))?
     } else {
         let keyring = pull_secrets(puller, pod).await;
-        match images.pull_with(&name, &keyring, &Progress::default()).await {
-            Ok(image) => image,
-            Err(error) if matches!(local, Local::Pulled | Local::Imported(_)) => {
+        let pull = RegistryPull {
+            cluster: Cluster(puller.node.clone()),
+            images: &images,
+            pod,
+            image: &name,
+            full_name: &full_name,
+            policy,
+        };
+        match pull.run(&keyring).await {
+            Ok(Pulled { image, outage }) => {
+                if let Some(outage) = outage {
+                    let text = format!(
+                        "Using the copy of image \"{name}\" that a node pulled earlier: {}",
+                        chain(&outage)
+                    );
+                    event(Severity::Warning, "RegistryUnavailable", text);
+                }
+                image
+            }
+            Err(Failed { error, hint }) if !hint.is_empty() => return Err(fail(&error, &hint)),
+            Err(Failed { error, .. }) if matches!(local, Local::Pulled | Local::Imported(_)) => {
                 return Err(fail(
                     &error,
                     "; this node has the image, but imagePullPolicy is Always",
                 ));
             }
-            Err(error) => return Err(fail(&error, &hint(puller, &name).await)),
+            Err(Failed { error, .. }) => return Err(fail(&error, &hint(puller, &name).await)),
         }
     };
     let (took, size) = (format_duration(begin.elapsed()), image.size);

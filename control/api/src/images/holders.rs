@@ -79,7 +79,7 @@ pub(super) fn node_count(service: &ImageService) -> usize {
     service.storage.store().count(&key::prefix("", "nodes", None))
 }
 
-fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
+pub(super) fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
     let entries = catalog::entries(service.storage.store(), key::prefix("", "nodes", None))?;
     Ok(entries
         .into_iter()

@@ -7,10 +7,12 @@ mod catalog;
 mod copies;
 mod distribution;
 mod holders;
+mod pulls;
 mod push;
 mod remove;
 mod route;
 mod sources;
+mod witnesses;
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ pub(crate) use self::{
 use self::{holders::Unreachable, route::Route};
 use crate::{
     dialer::Dialer,
-    request::Call,
+    request::{Call, body},
     response::{Body, json},
     status::Status,
     storage::Storage,
@@ -70,7 +72,20 @@ pub(crate) async fn answer(service: &ImageService, call: Call) -> Result<Respons
             let node = call.user.node().ok_or_else(Status::no_such_path)?;
             json(&sources::enlist(service, &blob, node, call.query.get("failed")).await?)
         }
+        Route::Report => {
+            let node = call.user.node().ok_or_else(Status::no_such_path)?;
+            let report = parse(&body::read(call.request.into_body()).await?)?;
+            json(&pulls::report(service, node, &report).await?)
+        }
+        Route::Recall => {
+            let recall = parse(&body::read(call.request.into_body()).await?)?;
+            json(&pulls::recall(service, &recall).await?)
+        }
     }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body).map_err(|error| Status::bad_request(format!("invalid request: {error}")))
 }
 
 async fn resolve(service: &ImageService, name: &str) -> Result<Resolution, Status> {

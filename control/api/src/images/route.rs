@@ -25,6 +25,8 @@ pub(super) enum Route {
     Resolve(String),
     Similar(String),
     Enlist(String),
+    Report,
+    Recall,
 }
 
 /// A request of the distribution API. Manifests are given by their full names.
@@ -69,6 +71,8 @@ impl Route {
             ("GET", ("names", name)) => Ok(Self::Resolve(name.into())),
             ("GET", ("similar", name)) => Ok(Self::Similar(name.into())),
             ("POST", ("sources", blob)) if is_id(blob) => Ok(Self::Enlist(blob.into())),
+            ("POST", ("pulls", "")) => Ok(Self::Report),
+            ("POST", ("recall", "")) => Ok(Self::Recall),
             _ => Err(Status::no_such_path()),
         }
     }
@@ -178,10 +182,13 @@ pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Reques
     let (route, is_node) = (Route::parse(request)?, user.is_in("system:nodes"));
     let (verb, name) = match &route {
         Route::Resolve(_) | Route::Similar(_) | Route::Enlist(_) | Route::List if is_node => return Ok(()),
+        Route::Report | Route::Recall if is_node => return Ok(()),
         _ if is_node => {
             return Err(Status::denied("a node's credentials cannot use the registry"));
         }
-        Route::Enlist(_) => return Err(Status::denied("only nodes share layers")),
+        Route::Enlist(_) | Route::Report | Route::Recall => {
+            return Err(Status::denied("only nodes share layers"));
+        }
         Route::Ping => return Ok(()),
         Route::Resolve(_) | Route::Similar(_) | Route::List => ("list", ""),
         Route::Prune => ("deletecollection", ""),

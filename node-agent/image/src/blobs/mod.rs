@@ -7,6 +7,7 @@ mod pins;
 mod tests;
 
 use std::{
+    collections::{BTreeSet, HashSet},
     fs::File,
     io::{self, Write as _},
     os::unix::fs::{FileExt as _, MetadataExt as _},
@@ -21,11 +22,16 @@ use futures::{
     stream::{self, BoxStream},
 };
 use sha2::{Digest as _, Sha256};
-use skiff_protocol::image::{is_digest, is_id};
+use skiff_protocol::image::{is_digest, is_id, repository};
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 
-use crate::{ImageStore, layer::Hashing, manifest::sha256};
+use crate::{
+    ImageStore,
+    index::Index,
+    layer::Hashing,
+    manifest::{Manifest, sha256},
+};
 
 pub(crate) const DIRECTORIES: [&str; 3] = [PULLED, PUSHED, pins::PINS];
 const PULLED: &str = "blobs/pulled";
@@ -38,7 +44,7 @@ const RESERVE_BYTES: u64 = 2 << 30;
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Cached {
     All,
-    /// The blobs whose layers are gone.
+    /// The blobs whose layers or images are gone.
     Stale,
 }
 
@@ -262,9 +268,40 @@ impl ImageStore {
 
     /// Removes the selected blobs from the cache. Returns their bytes.
     pub(crate) fn evict_blobs(&self, which: Cached) -> io::Result<u64> {
+        // An unreadable index names no document, and the cache may always be dropped.
+        let documents = documents(&Index::read(&self.inner.config.dir).unwrap_or_default());
         self.remove_files(PULLED, |name, _| {
-            which == Cached::All || !self.has_layer(name.split('-').next().unwrap_or(name))
+            let is_used =
+                || documents.contains(name) || self.has_layer(name.split('-').next().unwrap_or(name));
+            which == Cached::All || !is_used()
         })
+    }
+
+    /// Caches for `own`, the repository of a pulled image, those of its layers that the store had from other repositories. Without that, a
+    /// peer would miss the image's base layers during an outage. The files are linked, and a failure is ignored.
+    pub(crate) async fn adopt_blobs(&self, own: String, manifest: &Manifest, diff_ids: Vec<String>) {
+        let digests = Vec::from_iter(manifest.layers.iter().map(|layer| layer.digest.clone()));
+        let adopt = move |store: &Self| {
+            let index = Index::read(&store.inner.config.dir).unwrap_or_default();
+            for (digest, diff_id) in digests.iter().zip(&diff_ids) {
+                let path =
+                    |repository: &str| store.blob_path(&BlobKey::pulled(repository, digest, Some(diff_id)));
+                let users = index
+                    .images
+                    .values()
+                    .filter(|record| record.layers.contains(diff_id));
+                let others: BTreeSet<&str> = users
+                    .flat_map(|record| &record.digests)
+                    .map(|name| repository(name))
+                    .collect();
+                if let Some(cached) = others.into_iter().map(path).find(|cached| cached.exists()) {
+                    let _ = std::fs::hard_link(cached, path(&own));
+                }
+            }
+        };
+        if self.peers.is_some() {
+            self.on_disk(adopt).await;
+        }
     }
 
     /// Removes the files that `is_due` selects by name and mtime. Returns their bytes.
@@ -275,6 +312,7 @@ impl ImageStore {
             if let Ok(metadata) = entry.metadata()
                 && is_due(&entry.file_name().to_string_lossy(), metadata.modified()?)
                 && std::fs::remove_file(entry.path()).is_ok()
+                && metadata.nlink() == 1
             {
                 bytes += metadata.len();
             }
@@ -285,4 +323,16 @@ impl ImageStore {
     fn entries(&self, dir: &str) -> io::Result<Vec<std::fs::DirEntry>> {
         std::fs::read_dir(self.inner.config.dir.join(dir))?.collect()
     }
+}
+
+/// Returns the names under which the cache has the indexes, manifests and configs of the store's images.
+fn documents(index: &Index) -> HashSet<String> {
+    let mut names = HashSet::new();
+    for (id, record) in &index.images {
+        let all = record.digests.iter().chain(&record.inner_digests);
+        for (repository, digest) in all.filter_map(|name| name.split_once('@')) {
+            names.extend([digest, id.as_str()].map(|digest| BlobKey::pulled(repository, digest, None).id));
+        }
+    }
+    names
 }

@@ -3,11 +3,14 @@
 //! A pull tries each mirror and then the registry; for each of them its endpoints (`endpoint.rs`); for each endpoint the
 //! matching credentials and then none. One such try is a `Puller`.
 
+mod access;
 mod auth;
 mod endpoint;
 mod http;
 #[cfg(test)]
 mod mock;
+#[cfg(test)]
+mod outage_tests;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -15,10 +18,17 @@ mod tls;
 #[cfg(test)]
 mod turn_tests;
 
-use reqwest::StatusCode;
+use std::path::PathBuf;
 
-pub use self::endpoint::{check_mirror, check_registry};
+use reqwest::StatusCode;
+use skiff_protocol::image::Access;
+
+pub use self::{
+    access::Answers,
+    endpoint::{check_mirror, check_registry},
+};
 use self::{
+    access::Source,
     endpoint::{Endpoint, Location},
     http::{Http, RequestError},
     session::Session,
@@ -33,12 +43,13 @@ use crate::{
     reference::canonical_host,
 };
 
-/// Tries the mirrors of the registry, then the registry itself.
+/// Pulls an image from the mirrors of its registry, or from the registry itself.
 pub async fn pull(
     store: &ImageStore,
     reference: &Reference,
     keyring: &Keyring,
     progress: &Progress,
+    answers: &mut Answers,
 ) -> Result<Image, Error> {
     let _turn = store.pull_turn(&reference.whole()).await;
     let pull = Pull {
@@ -47,29 +58,55 @@ pub async fn pull(
         keyring,
         progress,
     };
-    let mut failures = Vec::new();
-    for (registry, mirror) in &store.inner.config.mirrors {
-        if !endpoint::is_mirrored(registry, reference) {
-            continue;
-        }
-        match pull.try_source(Some(mirror)).await {
-            Ok(image) => return Ok(image),
-            Err(error) => {
-                let reason = format!("{:#}", anyhow::Error::new(error));
-                tracing::warn!(%reference, mirror, error = reason, "mirror failed");
-                failures.push((mirror.clone(), reason));
-            }
-        }
+    pull.try_sources::<WholeImage>(answers).await
+}
+
+/// Asks the sources of [`pull`] for the digest of a name.
+pub async fn resolve(store: &ImageStore, reference: &Reference, keyring: &Keyring) -> Result<String, Error> {
+    let pull = Pull {
+        store,
+        reference,
+        keyring,
+        progress: &Progress::default(),
+    };
+    pull.try_sources::<DigestOnly>(&mut Answers::default()).await
+}
+
+/// The work of a try.
+#[async_trait::async_trait]
+trait Goal {
+    type Output: Send;
+
+    /// Does the work. Also returns the digests that the name leads to, outermost first.
+    async fn reach(puller: &Puller<'_>) -> Result<(Self::Output, Vec<String>), Error>;
+}
+
+struct WholeImage;
+
+#[async_trait::async_trait]
+impl Goal for WholeImage {
+    type Output = Image;
+
+    async fn reach(puller: &Puller<'_>) -> Result<(Image, Vec<String>), Error> {
+        puller.pull().await
     }
-    pull.try_source(None).await.map_err(|error| {
-        failures
-            .into_iter()
-            .rfold(error, |source, (mirror, reason)| Error::Mirror {
-                mirror,
-                reason,
-                source: source.into(),
-            })
-    })
+}
+
+struct DigestOnly;
+
+#[async_trait::async_trait]
+impl Goal for DigestOnly {
+    type Output = String;
+
+    async fn reach(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
+        let (session, name) = (&puller.session, puller.tag_or_digest());
+        let failed = |error| puller.failed(FETCH_MANIFEST, error);
+        let digest = match session.manifest_digest(name).await.map_err(failed)? {
+            Some(digest) => digest,
+            None => manifest::sha256(&session.document("manifests", name).await.map_err(failed)?),
+        };
+        Ok((digest.clone(), vec![digest]))
+    }
 }
 
 struct Pull<'a> {
@@ -79,33 +116,100 @@ struct Pull<'a> {
     progress: &'a Progress,
 }
 
+/// The tries at one mirror, or at the registry itself.
+struct Tries<'a> {
+    location: &'a Location,
+    source: Source,
+    /// For a mirror, the registry that it stands in for.
+    upstream: Option<&'a str>,
+    credentials: Vec<Credentials>,
+    access: Access,
+}
+
 impl Pull<'_> {
+    /// Tries the mirrors of the registry, then the registry itself.
+    async fn try_sources<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
+        let (reference, mut failures) = (self.reference, Vec::new());
+        for (registry, mirror) in &self.store.inner.config.mirrors {
+            if !endpoint::is_mirrored(registry, reference) {
+                continue;
+            }
+            match self.try_source::<G>(Some(mirror), answers).await {
+                Ok(output) => return Ok(output),
+                Err(error) => {
+                    let reason = format!("{:#}", anyhow::Error::new(error));
+                    tracing::warn!(%reference, mirror, error = reason, "mirror failed");
+                    failures.push((mirror.clone(), reason));
+                }
+            }
+        }
+        answers.is_outage = false;
+        self.try_source::<G>(None, answers).await.map_err(|error| {
+            failures
+                .into_iter()
+                .rfold(error, |source, (mirror, reason)| Error::Mirror {
+                    mirror,
+                    reason,
+                    source: source.into(),
+                })
+        })
+    }
+
     /// Pulls from a mirror, or from the registry itself.
-    async fn try_source(&self, mirror: Option<&str>) -> Result<Image, Error> {
-        let config = &self.store.inner.config;
-        let bad_address = |error| self.broken("read the registry's address", error);
-        let location =
-            Location::parse(mirror.unwrap_or(self.reference.resolve_registry())).map_err(bad_address)?;
+    async fn try_source<G: Goal>(
+        &self,
+        mirror: Option<&str>,
+        answers: &mut Answers,
+    ) -> Result<G::Output, Error> {
+        let location = Location::parse(mirror.unwrap_or(self.reference.resolve_registry()));
+        let location = location.map_err(|error| self.bad_address(error))?;
         let host = canonical_host(&location.host);
         let repository = location.repository(self.reference.repository());
-        let logins = node_logins(&config.user_files.logins, &host, &repository).await;
+        let logins = node_logins(&self.store.inner.config.user_files.logins, &host, &repository).await;
         let mut credentials = self.keyring.lookup(&host, &repository);
         for login in logins.credentials.into_iter().chain([Credentials::Anonymous]) {
             if !credentials.contains(&login) {
                 credentials.push(login);
             }
         }
+        let dirs = self.certificate_dirs(&location);
+        let read =
+            move |_: &ImageStore| tls::client_certificate(&dirs).and_then(|file| std::fs::read(file).ok());
+        let source = Source {
+            host,
+            repository: crate::repository(self.reference),
+            certificate: self.store.on_disk(read).await.unwrap_or_default(),
+        };
+        let offered = Vec::from_iter(credentials.iter().map(|one| source.fingerprint(one)));
+        let mut tries = Tries {
+            location: &location,
+            source,
+            upstream: mirror.map(|_| self.reference.registry()),
+            credentials,
+            access: Access::default(),
+        };
+        let mut result = self.try_endpoints::<G>(&mut tries).await;
+        answers.add(offered, tries.access, result.as_ref().err());
+        if let Err(Error::Denied { reason, .. }) = &mut result {
+            reason.extend(
+                logins
+                    .problems
+                    .iter()
+                    .map(|problem| format!("; cannot use the login in {problem}")),
+            );
+        }
+        result
+    }
+
+    /// Tries each endpoint of a source. If all fail, the error is the most relevant one.
+    async fn try_endpoints<G: Goal>(&self, tries: &mut Tries<'_>) -> Result<G::Output, Error> {
+        let endpoints = tries
+            .location
+            .endpoints(&self.store.inner.config.insecure_registries);
         let mut failure: Option<Error> = None;
-        for endpoint in location
-            .endpoints(&config.insecure_registries)
-            .map_err(bad_address)?
-        {
-            let upstream = mirror.map(|_| self.reference.registry());
-            match self
-                .try_endpoint(&location, &endpoint, upstream, &credentials)
-                .await
-            {
-                Ok(image) => return Ok(image),
+        for endpoint in endpoints.map_err(|error| self.bad_address(error))? {
+            match self.try_endpoint::<G>(&endpoint, tries).await {
+                Ok(output) => return Ok(output),
                 Err(error @ Error::Store { .. }) => return Err(error),
                 Err(error)
                     if failure
@@ -117,51 +221,64 @@ impl Pull<'_> {
                 Err(_) => {}
             }
         }
-        let mut failure = failure.unwrap_or_else(|| bad_address(anyhow::anyhow!("it has no endpoint")));
-        if let Error::Denied { reason, .. } = &mut failure {
-            reason.extend(
-                logins
-                    .problems
-                    .iter()
-                    .map(|problem| format!("; cannot use the login in {problem}")),
-            );
-        }
-        Err(failure)
+        Err(failure.unwrap_or_else(|| self.bad_address(anyhow::anyhow!("it has no endpoint"))))
     }
 
     /// Tries each set of credentials until one is accepted. If none is, the error is that of the first.
-    async fn try_endpoint(
+    async fn try_endpoint<G: Goal>(
         &self,
-        location: &Location,
         endpoint: &Endpoint,
-        upstream: Option<&str>,
-        credentials: &[Credentials],
-    ) -> Result<Image, Error> {
-        let dirs = self.store.inner.config.user_files.certificate_dirs.iter();
-        let dirs = dirs.map(|dir| dir.join(canonical_host(&location.host))).collect();
-        let http = Http::new(endpoint, dirs, !location.is_loopback()).await;
+        tries: &mut Tries<'_>,
+    ) -> Result<G::Output, Error> {
+        let (location, access) = (tries.location, &mut tries.access);
+        let http = Http::new(endpoint, self.certificate_dirs(location), !location.is_loopback()).await;
         let http = http.map_err(|error| self.broken("set up TLS", error))?;
         let mut first = None;
-        for credentials in credentials {
+        for credentials in &tries.credentials {
             let session = Session {
                 http: &http,
                 root: &endpoint.root,
                 repository: self.reference.repository(),
-                upstream,
+                upstream: tries.upstream,
                 credentials,
                 authorizations: Default::default(),
             };
-            match (Puller { pull: self, session }).pull().await {
-                // Some registries hide a private repository behind 404.
-                Err(error @ (Error::Denied { .. } | Error::NotFound { .. })) => first = first.or(Some(error)),
-                // Token services also refuse a login with 400.
-                Err(error) if status(&error) == Some(StatusCode::BAD_REQUEST) => {
-                    first = first.or(Some(error))
+            let puller = Puller { pull: self, session };
+            let error = match G::reach(&puller).await {
+                Ok((output, digests)) => {
+                    // A registry that has not asked for the credentials serves everybody.
+                    let is_open = puller.session.authorizations.lock().await.is_empty();
+                    let needed = if is_open {
+                        &Credentials::Anonymous
+                    } else {
+                        credentials
+                    };
+                    (access.granted, access.digests) = (Some(tries.source.fingerprint(needed)), digests);
+                    return Ok(output);
                 }
-                result => return result,
+                Err(error) => error,
+            };
+            let fingerprint = tries.source.fingerprint(credentials);
+            match &error {
+                Error::Denied { .. } => access.denied.push(fingerprint),
+                // Some registries hide a private repository behind 404.
+                Error::NotFound { .. } => access.not_found.push(fingerprint),
+                // Token services also refuse a login with 400.
+                _ if status(&error) == Some(StatusCode::BAD_REQUEST) => {}
+                _ => return Err(error),
             }
+            first = first.or(Some(error));
         }
         Err(first.unwrap_or_else(|| self.broken("log in", anyhow::anyhow!("no credentials to try"))))
+    }
+
+    fn certificate_dirs(&self, location: &Location) -> Vec<PathBuf> {
+        let dirs = self.store.inner.config.user_files.certificate_dirs.iter();
+        dirs.map(|dir| dir.join(canonical_host(&location.host))).collect()
+    }
+
+    fn bad_address(&self, error: impl Into<anyhow::Error>) -> Error {
+        self.broken("read the registry's address", error)
     }
 
     fn broken(&self, operation: &str, source: impl Into<anyhow::Error>) -> Error {
@@ -245,7 +362,7 @@ impl LayerSource for Puller<'_> {
 impl Puller<'_> {
     /// Pulls the image. The registry itself always resolves the name, with the pod's credentials. Peers deliver only the blobs that this
     /// digest leads to.
-    async fn pull(&self) -> Result<Image, Error> {
+    async fn pull(&self) -> Result<(Image, Vec<String>), Error> {
         let Pull {
             store,
             reference,
@@ -253,7 +370,7 @@ impl Puller<'_> {
             ..
         } = *self.pull;
         let names = |digests: &[String]| Names::new(std::slice::from_ref(reference), digests);
-        let name = reference.digest().or(reference.tag()).unwrap_or("latest");
+        let name = self.tag_or_digest();
         let digest = self
             .session
             .manifest_digest(name)
@@ -263,13 +380,22 @@ impl Puller<'_> {
         if digest.is_some()
             && let Some(image) = store.reuse(names(digest.as_slice())).await?
         {
-            return Ok(image);
+            return Ok((image, Vec::from_iter(digest)));
         }
         let (manifest, digests) = self.manifest(name, digest).await?;
         let config = self.config(&manifest).await?;
+        let names = names(&digests);
+        let diff_ids = config.diff_ids.clone();
+        let image = store.assemble(self, &manifest, config, &names, progress).await?;
         store
-            .assemble(self, &manifest, config, &names(&digests), progress)
-            .await
+            .adopt_blobs(crate::repository(reference), &manifest, diff_ids)
+            .await;
+        Ok((image, digests))
+    }
+
+    fn tag_or_digest(&self) -> &str {
+        let reference = self.pull.reference;
+        reference.digest().or(reference.tag()).unwrap_or("latest")
     }
 
     async fn share(&self, digest: &str, size: u64, diff_id: Option<&str>) -> Option<Share<'_>> {
@@ -281,7 +407,12 @@ impl Puller<'_> {
     async fn document(&self, kind: &str, name: &str, granted: Option<&str>) -> Result<Vec<u8>, RequestError> {
         let from_registry = self.session.document(kind, name);
         let Some(digest) = granted else {
-            return from_registry.await;
+            let bytes = from_registry.await?;
+            // Peers need the manifest while the registry is down.
+            if let Some(share) = self.share(&manifest::sha256(&bytes), 0, None).await {
+                share.keep(bytes.clone()).await;
+            }
+            return Ok(bytes);
         };
         let Some(mut share) = self.share(digest, 0, None).await else {
             return from_registry.await;

@@ -19,18 +19,9 @@ use super::endpoint::Endpoint;
 
 /// Builds the TLS configuration for an endpoint from the files in the registry's certificate directories. Blocks.
 pub fn config(endpoint: &Endpoint, dirs: &[PathBuf]) -> Result<ClientConfig> {
-    let (mut authorities, mut identity) = (Vec::new(), None);
-    for dir in dirs {
-        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
-        files.sort();
-        for file in files {
-            match file.extension().and_then(|extension| extension.to_str()) {
-                Some("crt") => authorities.extend(certificates(&file)?),
-                Some("cert") if identity.is_none() => identity = Some(file),
-                _ => {}
-            }
-        }
+    let mut authorities = Vec::new();
+    for file in files(dirs, "crt") {
+        authorities.extend(certificates(&file)?);
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Verifier {
@@ -51,13 +42,30 @@ pub fn config(endpoint: &Endpoint, dirs: &[PathBuf]) -> Result<ClientConfig> {
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let Some(certificate) = identity else {
+    let Some(certificate) = client_certificate(dirs) else {
         return Ok(builder.with_no_client_auth());
     };
     let key = certificate.with_extension("key");
     let key = PrivateKeyDer::from_pem_file(&key).with_context(|| format!("read the private key {key:?}"))?;
     let config = builder.with_client_auth_cert(certificates(&certificate)?, key);
     config.with_context(|| format!("use the client certificate {certificate:?}"))
+}
+
+/// Returns the file of the client certificate that [`config`] uses. Blocks.
+pub fn client_certificate(dirs: &[PathBuf]) -> Option<PathBuf> {
+    files(dirs, "cert").into_iter().next()
+}
+
+/// Lists the files with an extension, directory by directory and by name within each.
+fn files(dirs: &[PathBuf], extension: &str) -> Vec<PathBuf> {
+    let of_dir = |dir: &PathBuf| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
+        files.retain(|file| file.extension().is_some_and(|found| found == extension));
+        files.sort();
+        files
+    };
+    dirs.iter().flat_map(of_dir).collect()
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {

@@ -5,14 +5,16 @@ use std::{io, sync::Arc, time::Duration};
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use skiff_image::{BlobKey, Chunks, Peers};
 use skiff_node_client::NodeContext;
-use skiff_protocol::image::{IMAGES, Resolution, Turn};
+use skiff_protocol::image::{IMAGES, PullReport, Recall, Recalled, Resolution, Turn};
 use skiff_streaming::transfer;
 
 /// The timeout of requests that a pull can do without.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of the report of a pull, for which the server may ask other nodes.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to a server has failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,14 +53,46 @@ impl Cluster {
         self.ask(Method::GET, &path, OPTIONAL_TIMEOUT).await.ok()?
     }
 
+    /// Tells the servers about a pull, and does not wait. A lost report only leaves the image unavailable during an outage, and servers up to
+    /// 0.3.0 refuse all reports.
+    pub(crate) fn report(&self, report: PullReport) {
+        let cluster = self.clone();
+        tokio::spawn(async move { cluster.post::<()>("pulls", &report, REPORT_TIMEOUT).await });
+    }
+
+    /// Returns the image that a name led to before its registry went down, if a server knows one for these credentials.
+    pub(crate) async fn recall(&self, recall: &Recall) -> Option<Recalled> {
+        self.post("recall", recall, OPTIONAL_TIMEOUT).await.ok()?
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        limit: Duration,
+    ) -> Result<T, RequestError> {
+        let body = serde_json::to_vec(body).map_err(kube::Error::SerdeError)?;
+        self.send(Method::POST, path, body, limit).await
+    }
+
     async fn ask<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         limit: Duration,
     ) -> Result<T, RequestError> {
+        self.send(method, path, Vec::new(), limit).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Result<T, RequestError> {
         let request = Request::builder().method(method).uri(format!("{IMAGES}/{path}"));
-        let request = request.body(Vec::new()).map_err(kube::Error::HttpError)?;
+        let request = request.body(body).map_err(kube::Error::HttpError)?;
         match tokio::time::timeout(limit, self.0.client.request(request)).await? {
             Err(kube::Error::Api(status)) => Err(RequestError::Refused(status)),
             result => Ok(result?),

@@ -11,8 +11,8 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_image::{BlobKey, Chunks, ImageStore, Origin};
-use skiff_protocol::image::{Pin, Prune, Pruned, Resolution, TENANT_HEADER};
+use skiff_image::{BlobKey, Chunks, ImageStore, Keyring, Origin};
+use skiff_protocol::image::{Pin, Prune, Pruned, Resolution, ResolvedTag, TENANT_HEADER, TagQuery};
 use skiff_streaming::transfer::{self, Body, Caller, Handler, json_response};
 use skiff_tasks::shares::{Limiter, Limits};
 
@@ -27,12 +27,21 @@ const GROWING_READS: Limits = Limits {
     per_tenant: 12,
 };
 
+/// The limits on the tags that this node resolves for servers at once, by namespace.
+const TAG_QUERIES: Limits = Limits {
+    total: 8,
+    per_tenant: 4,
+};
+/// How long a tag may take, including the wait for a slot.
+const TAG_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Serves this node's copies of cluster images, and its cache for peers, until it is dropped.
 pub struct Holder {
     cluster: Cluster,
     store: ImageStore,
     uploads: Uploads,
     growing_reads: Limiter,
+    tag_queries: Limiter,
     in_use: Box<dyn Fn() -> Option<Vec<String>> + Send + Sync>,
 }
 
@@ -47,6 +56,7 @@ impl Holder {
         let holder = Arc::new(Self {
             uploads: Uploads::new(store.clone()),
             growing_reads: Limiter::new(GROWING_READS),
+            tag_queries: Limiter::new(TAG_QUERIES),
             in_use: Box::new(in_use),
             cluster,
             store,
@@ -116,9 +126,29 @@ impl Holder {
                 let ids: Vec<_> = parse(body).await?;
                 json(store.on_disk(move |store| store.unpin(&ids)).await?)
             }
+            ("POST", ["resolve"]) => {
+                json(tokio::time::timeout(TAG_TIMEOUT, self.resolve_tag(parse(body).await?)).await??)
+            }
             ("PUT", ["prune"]) => json(self.prune(parse(body).await?).await?),
             _ => Err(ErrorKind::InvalidInput.into()),
         }
+    }
+
+    /// Resolves a tag at its registry, for a server that checks another node's report.
+    async fn resolve_tag(&self, query: TagQuery) -> io::Result<ResolvedTag> {
+        let _slot = self.tag_queries.acquire(&query.namespace).await;
+        let mut keyring = Keyring::default();
+        for login in &query.logins {
+            // The pod's own node warns of a malformed Secret.
+            let _ = keyring.add_docker_config(login.as_bytes());
+        }
+        let name = skiff_image::name(&query.image).map_err(io::Error::other)?;
+        let digest = self
+            .store
+            .resolve(&query.image, &keyring)
+            .await
+            .map_err(io::Error::other)?;
+        Ok(ResolvedTag { name, digest })
     }
 
     async fn prune(&self, Prune { all, pins }: Prune) -> io::Result<Pruned> {

@@ -30,10 +30,12 @@ pub struct CountingRegistry {
 #[derive(Default)]
 pub struct State {
     layout: PathBuf,
-    digest: String,
+    pub digest: String,
     /// The bytes of the image.
     pub size: usize,
     pub sent: AtomicUsize,
+    /// The number of HEAD requests that were granted.
+    pub heads: AtomicUsize,
     stalls: bool,
     /// The client whose download has stopped halfway.
     pub stalled: OnceLock<IpAddr>,
@@ -134,6 +136,8 @@ impl State {
             let body = &body[..if stalls { blob.len() / 2 } else { body.len() }];
             self.sent.fetch_add(body.len(), SeqCst);
             stream.write_all(body)?;
+        } else if status.starts_with("200") {
+            self.heads.fetch_add(1, SeqCst);
         }
         stream.read_to_end(&mut Vec::new())?;
         Ok(())

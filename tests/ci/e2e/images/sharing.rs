@@ -4,7 +4,8 @@ use std::{fs, sync::atomic::Ordering::SeqCst};
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use skiff_tests::{Host, Lan, User, eventually};
+use serde_json::json;
+use skiff_tests::{Host, Lan, Namespace, User, eventually, shell_pod};
 
 use super::{
     build, corrupt, counting::CountingRegistry, create_pod, fails_to_pull, join, runs, start, stored,
@@ -14,7 +15,8 @@ use crate::same;
 skiff_tests::cases! {
     ordinary:
         five_nodes_download_once_although_the_first_is_killed_halfway,
-        a_peer_delivers_neither_a_private_nor_a_corrupt_layer;
+        a_peer_delivers_neither_a_private_nor_a_corrupt_layer,
+        a_peer_stands_in_for_a_registry_that_is_down;
 }
 
 const INSECURE: &[&str] = &["--insecure-registry=0.0.0.0/0"];
@@ -91,4 +93,51 @@ fn a_peer_delivers_neither_a_private_nor_a_corrupt_layer(user: User) -> Result<(
     same(stored(&second, "layers")?.len(), 0)?;
     corrupt(&first, "blobs/pulled")?;
     runs(&owner, &second, &private, "one")
+}
+
+/// The worker pulls, and the node beside the server confirms the tag with the pod's Secret.
+fn a_peer_stands_in_for_a_registry_that_is_down(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let server = lan.host(user)?;
+    let mut options = server.node_options();
+    options.push(INSECURE[0].to_owned());
+    server.up(options).ok()?;
+    let worker = join(&lan, &server, INSECURE)?;
+    server.wait_nodes_ready(&[&server])?;
+    let (owner, stranger) = (server.namespace()?, server.namespace()?);
+    let registry = CountingRegistry::start(&server, &build(&server, "one")?, false)?;
+    let config = json!({"auths": {registry.address.to_string(): {"username": "a", "password": "b"}}});
+    owner.apply(&[json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"},
+        "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": config.to_string()},
+    })])?;
+    let tag = format!("{}/private:v1", registry.address);
+    let digest = tag.replace(":v1", &format!("@{}", registry.state.digest));
+    owner.wait_succeeded(&create_pod(&owner, &worker, &tag)?)?;
+    eventually("the witness", || same(registry.state.heads.load(SeqCst), 2))?;
+    drop(registry);
+
+    let create = |ns: &Namespace, name: &str, image: &str, policy: &str| {
+        let mut pod = shell_pod(name, image, "head -n 1 /version");
+        pod["spec"]["nodeName"] = server.name().into();
+        pod["spec"]["imagePullSecrets"] = json!([{"name": "login"}]);
+        pod["spec"]["containers"][0]["imagePullPolicy"] = policy.into();
+        ns.apply(&[pod]).map(drop)
+    };
+    let fails = |ns: &Namespace, name: &str, image: &str, policy: &str| {
+        create(ns, name, image, policy)?;
+        eventually("the failure", || {
+            let pod = ns.kubectl(["describe", "pod", name]).ok()?;
+            crate::has(&pod, &["ErrImagePull", "refused"])
+        })?;
+        ns.kubectl(["delete", "pod", name]).ok().map(drop)
+    };
+    fails(&stranger, "tag", &tag, "IfNotPresent")?;
+    fails(&stranger, "digest", &digest, "IfNotPresent")?;
+    fails(&owner, "always", &tag, "Always")?;
+    for (name, image, policy) in [("digest", &digest, "Always"), ("tag", &tag, "IfNotPresent")] {
+        create(&owner, name, image, policy)?;
+        same(owner.wait_succeeded(name)?.trim(), "one")?;
+    }
+    Ok(())
 }

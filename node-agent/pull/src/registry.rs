@@ -1,0 +1,96 @@
+//! Pulls an image from its registry or, while that is down, from the nodes that have pulled it before.
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_image::{Answers, Image, ImageStore, Keyring, Progress};
+use skiff_pod_spec::pod;
+use skiff_protocol::image::{Access, PullReport, Recall};
+use skiff_support::chain;
+
+use crate::share::Cluster;
+
+/// One pull for a pod.
+pub(crate) struct RegistryPull<'a> {
+    pub cluster: Cluster,
+    pub images: &'a ImageStore,
+    pub pod: &'a Pod,
+    /// The image as the pod names it.
+    pub image: &'a str,
+    pub full_name: &'a str,
+    pub policy: &'a str,
+}
+
+/// A successful pull.
+pub(crate) struct Pulled {
+    pub image: Image,
+    /// The registry's failure, if the image came from peers instead.
+    pub outage: Option<skiff_image::Error>,
+}
+
+/// A failed pull.
+pub(crate) struct Failed {
+    /// The registry's failure.
+    pub error: Box<skiff_image::Error>,
+    /// Why no peer stood in for the registry. It is empty, or starts with a separator.
+    pub hint: String,
+}
+
+impl RegistryPull<'_> {
+    pub async fn run(&self, keyring: &Keyring) -> Result<Pulled, Failed> {
+        let mut answers = Answers::default();
+        let progress = Progress::default();
+        let result = self
+            .images
+            .pull_noting(self.image, keyring, &progress, &mut answers)
+            .await;
+        self.report(answers.access);
+        let error = match result {
+            Ok(image) => return Ok(Pulled { image, outage: None }),
+            Err(error) => Box::new(error),
+        };
+        let mut recalled = None;
+        if answers.is_outage && may_skip_registry(self.full_name, self.policy) {
+            let (name, fingerprints) = (self.full_name.to_owned(), answers.unrefused);
+            recalled = self.cluster.recall(&Recall { name, fingerprints }).await;
+        }
+        let Some(recalled) = recalled else {
+            let hint = String::new();
+            return Err(Failed { error, hint });
+        };
+        match self
+            .images
+            .pull_from_peers(self.image, &recalled.digest, recalled.nodes)
+            .await
+        {
+            Ok(image) => {
+                self.report(Access {
+                    digests: vec![recalled.digest],
+                    ..Access::default()
+                });
+                let outage = Some(*error);
+                Ok(Pulled { image, outage })
+            }
+            Err(cause) => {
+                let hint = format!("; other nodes could not stand in: {}", chain(&cause));
+                Err(Failed { error, hint })
+            }
+        }
+    }
+
+    fn report(&self, access: Access) {
+        if access == Access::default() {
+            return;
+        }
+        self.cluster.report(PullReport {
+            namespace: pod::namespace(self.pod).to_owned(),
+            pod: pod::name(self.pod).to_owned(),
+            image: self.image.to_owned(),
+            name: self.full_name.to_owned(),
+            access,
+        });
+    }
+}
+
+/// Whether an earlier answer of the registry may serve a pull. The policy `Always` asks for a tag's current image.
+fn may_skip_registry(full_name: &str, policy: &str) -> bool {
+    full_name.contains('@') || policy == "IfNotPresent"
+}
