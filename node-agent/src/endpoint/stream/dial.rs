@@ -1,6 +1,6 @@
 //! Connects to a port of a pod for the API server.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use skiff_node_client::NodeContext;
 use skiff_pod::{PodState, model::Sandbox, refused};
@@ -10,6 +10,9 @@ use skiff_traffic::Traffic;
 use tokio::net::TcpStream;
 
 use super::failed;
+
+/// The addresses that a port-forward tries, in containerd's order. A server that binds `localhost` may have only one of them.
+const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// Connects to `port`. Addresses come from the agent's own view of the pod, never from the Pod's status.
 pub(super) async fn dial(
@@ -27,23 +30,29 @@ pub(super) async fn dial(
         return Err(failed(400, format!("pod \"{name}\" is not running")));
     };
     let Destination::PodIp { prefers_ipv6 } = to else {
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let connected = match ip {
-            None => TcpStream::connect(loopback).await,
+        let namespace = match ip {
+            None => None,
             Some(ip) => {
                 let namespace = traffic.network().await.pod(ip.v4.into());
-                let namespace =
-                    namespace.ok_or_else(|| failed(500, format!("pod \"{name}\" has no network")))?;
-                namespace.tcp_connect(loopback, None).await
+                Some(namespace.ok_or_else(|| failed(500, format!("pod \"{name}\" has no network")))?)
             }
         };
-        return connected.map_err(|error| {
-            let why = refused(loopback, &error);
-            failed(
-                500,
-                format!("failed to connect to localhost:{port} inside namespace: {why}"),
-            )
-        });
+        let mut failures = Vec::new();
+        for loopback in LOOPBACKS.map(|ip| SocketAddr::new(ip, port)) {
+            let connected = match &namespace {
+                None => TcpStream::connect(loopback).await,
+                Some(namespace) => namespace.tcp_connect(loopback, None).await,
+            };
+            match connected {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failures.push(refused(loopback, &error)),
+            }
+        }
+        let why = failures.join("; ");
+        return Err(failed(
+            500,
+            format!("failed to connect to localhost:{port} inside namespace: {why}"),
+        ));
     };
     let addresses = ip.map_or_else(|| node.host_ips(), |ip| ip.all().collect());
     let address = choose(&addresses, prefers_ipv6).ok_or_else(|| {

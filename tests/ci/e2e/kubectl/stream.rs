@@ -261,6 +261,26 @@ fn port_forward_reaches_the_pod(cluster: &Cluster) -> Result<()> {
         has(&answer, &["Hello from web"])?;
     }
     drop(forward);
+    // This server has only the IPv6 loopback address.
+    ns.kubectl([
+        "exec",
+        "web",
+        "--",
+        "sh",
+        "-c",
+        "httpd -p [::1]:8081 -h /etc >/dev/null 2>&1",
+    ])
+    .ok()?;
+    let answer = cluster.block_on(async {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let pods = ns.api::<k8s_openapi::api::core::v1::Pod>();
+        let mut forward = pods.portforward("web", &[8081]).await?;
+        let (mut stream, mut answer) = (forward.take_stream(8081).context("a stream")?, [0; 15]);
+        stream.write_all(b"GET /hosts HTTP/1.0\r\n\r\n").await?;
+        tokio::time::timeout(skiff_tests::deadline(), stream.read_exact(&mut answer)).await??;
+        anyhow::Ok(answer)
+    })?;
+    has(&String::from_utf8_lossy(&answer), &["200 OK"])?;
     // This port has no listener.
     let mut forward = ns.kubectl_in_background("port-forward pod/web :81")?;
     let line = forward.line(|line| line.starts_with("Forwarding from 127.0.0.1:"))?;
