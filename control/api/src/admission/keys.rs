@@ -61,7 +61,8 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/backup-keep",
             "skiff.dev/backup-verify-schedule",
             "skiff.dev/creation-id",
-            // These keys are settings of Ingresses and Gateways. They count only for the hosts that the namespace owns.
+            // These keys are settings of Ingresses and Gateways, and the first also of Services. They count only for the hosts and
+            // addresses that the namespace owns.
             "skiff.dev/shared-with",
             "skiff.dev/acme",
             "skiff.dev/acme-retry",

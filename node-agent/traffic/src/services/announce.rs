@@ -57,12 +57,14 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long this node leaves an address to others after failing to announce it.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The addresses that this node is eligible to announce, each with its Service.
+/// The addresses that this node is eligible to announce, each with the Service that gets its events.
 type Wanted = BTreeMap<Ipv4Addr, Arc<Service>>;
 
 /// The handle that sets the wanted addresses.
 pub(super) struct Announcer {
     by_service: BTreeMap<String, Ipv4Addr>,
+    /// The Services that want each address, by name. Several may share one.
+    by_address: BTreeMap<Ipv4Addr, BTreeMap<String, Arc<Service>>>,
     wanted: watch::Sender<Wanted>,
 }
 
@@ -78,23 +80,42 @@ impl Announcer {
                 drop(released);
             });
         }
-        let by_service = BTreeMap::new();
-        (Self { by_service, wanted }, is_released)
+        (Self::new(wanted), is_released)
     }
 
-    /// Sets or clears the wanted address of a Service.
+    fn new(wanted: watch::Sender<Wanted>) -> Self {
+        Self {
+            by_service: BTreeMap::new(),
+            by_address: BTreeMap::new(),
+            wanted,
+        }
+    }
+
+    /// Sets or clears the wanted address of a Service. An address is wanted while any of its Services wants it.
     pub fn set(&mut self, name: &str, address: Option<(Ipv4Addr, Arc<Service>)>) {
         let before = self.by_service.remove(name);
         if before.is_none() && address.is_none() {
             return;
         }
+        let changed = [before, address.as_ref().map(|(address, _)| *address)];
+        if let Some(services) = before.and_then(|before| self.by_address.get_mut(&before)) {
+            services.remove(name);
+        }
+        if let Some((address, service)) = address {
+            self.by_service.insert(name.to_owned(), address);
+            self.by_address
+                .entry(address)
+                .or_default()
+                .insert(name.to_owned(), service);
+        }
         self.wanted.send_modify(|wanted| {
-            if let Some(before) = before {
-                wanted.remove(&before);
-            }
-            if let Some((address, service)) = address {
-                self.by_service.insert(name.to_owned(), address);
-                wanted.insert(address, service);
+            for address in changed.into_iter().flatten() {
+                if let Some(service) = self.by_address.get(&address).and_then(|all| all.values().next()) {
+                    wanted.insert(address, Arc::clone(service));
+                } else {
+                    wanted.remove(&address);
+                    self.by_address.remove(&address);
+                }
             }
         });
     }
@@ -468,6 +489,24 @@ mod tests {
         assert_eq!(steps(&own, Duration::ZERO), hold);
         assert_eq!(steps(&answering(own.clone()), Duration::ZERO), []);
         assert_eq!(steps(&answering(own), RENEW_INTERVAL), hold);
+    }
+
+    #[test]
+    fn a_shared_address_is_wanted_until_its_last_service_leaves() {
+        let (sender, wanted) = watch::channel(Wanted::new());
+        let (mut announcer, other) = (Announcer::new(sender), Ipv4Addr::new(192, 0, 2, 2));
+        for (name, address, expected) in [
+            ("n/a", Some(ADDRESS), &[ADDRESS][..]),
+            ("n/b", Some(ADDRESS), &[ADDRESS]),
+            ("n/a", Some(other), &[ADDRESS, other]),
+            ("n/a", Some(ADDRESS), &[ADDRESS]),
+            ("n/b", None, &[ADDRESS]),
+            ("n/a", None, &[]),
+        ] {
+            announcer.set(name, address.map(|address| (address, Arc::default())));
+            assert_eq!(Vec::from_iter(wanted.borrow().keys().copied()), expected);
+        }
+        assert!(announcer.by_address.is_empty());
     }
 
     #[test]

@@ -150,12 +150,23 @@ fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> 
         .netns()
         .inside(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "80"))?;
     let ns = server.namespace()?;
-    ns.apply(&[pair.web("web", server)?, balancer("routed", "")])?;
+    let sharing = |name: &str, port: u16| {
+        let mut service = balancer(name, "");
+        service["metadata"]["annotations"] = json!({"metallb.io/allow-shared-ip": "web"});
+        service["spec"]["ports"][0]["port"] = port.into();
+        service
+    };
+    ns.apply(&[
+        pair.web("web", server)?,
+        sharing("routed", 80),
+        sharing("beside", 81),
+    ])?;
     same(given(&ns, "routed")?, "203.0.113.7".to_owned())?;
     let switch = pair.lan.switch();
     switch.ip(&format!("route add 203.0.113.7/32 via {}", far.address()))?;
     far.link().netns().ip("address add 203.0.113.7/32 dev lo")?;
     eventually("an answer", || {
-        has(&get(switch, "203.0.113.7:80")?, &["Hello from web"])
+        has(&get(switch, "203.0.113.7:80")?, &["Hello from web"])?;
+        has(&get(switch, "203.0.113.7:81")?, &["Hello from web"])
     })
 }

@@ -161,7 +161,7 @@ fn request(
             .flat_map(|other| &other.spec);
         let problem = match pool.choose(&asking, all) {
             Ok(_) if others.all(|other| other.load_balancer_ip != address) => None,
-            Ok(_) | Err(Refusal::Taken(..)) => Some(format!("{ip} is in use")),
+            Ok(_) | Err(Refusal::Taken(..) | Refusal::NotShared(..)) => Some(format!("{ip} is in use")),
             Err(_) => Some(format!("{ip} is not in the pool {pool}")),
         };
         if let Some(message) = problem {

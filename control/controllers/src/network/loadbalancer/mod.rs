@@ -1,4 +1,4 @@
-//! Load balancers without a cloud provider. A Service of type LoadBalancer gets its own address from the [`Pool`], which the agents announce,
+//! Load balancers without a cloud provider. A Service of type LoadBalancer gets an address from the [`Pool`], which the agents announce,
 //! or without a pool the addresses of the nodes. The nodes' proxies listen there on the Service's own ports.
 //!
 //! A Service with a `loadBalancerClass` belongs to another controller. Without a pool, only nodes with an endpoint are listed when other
@@ -6,12 +6,12 @@
 //! annotate their Nodes with what they can listen on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
 
 mod pool;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
     sync::Arc,
 };
 
@@ -30,6 +30,7 @@ use skiff_protocol::names::{
 
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker};
 pub use pool::{Pool, PoolError, Refusal};
+use sharing::Tenure;
 
 pub struct Controller {
     client: Client,
@@ -41,7 +42,7 @@ pub struct Controller {
 /// The allocations that running reconciles have made, and which the cache may not show yet.
 #[derive(Default)]
 struct Choices {
-    addresses: BTreeMap<Key, Ipv4Addr>,
+    addresses: BTreeMap<Key, Tenure>,
     /// The Services that were refused while `addresses` had entries. They try again if one of those addresses is not written.
     refused: BTreeSet<Key>,
 }
@@ -86,8 +87,18 @@ impl Controller {
             let address =
                 |service: Option<&Arc<Service>>| service.filter(ours).and_then(|s| pool::address(s));
             let is_freed = address(old).is_some() && address(old) != address(new);
-            if has_pool && is_freed {
+            let shares = [old, new]
+                .into_iter()
+                .flatten()
+                .any(|s| sharing::key(s).is_some());
+            let has_new_terms = shares && old.map(|s| terms(s)) != new.map(|s| terms(s));
+            if has_pool && (is_freed || has_new_terms) {
                 keys.lock().iter().for_each(|key| q.add(key.clone()));
+            }
+            if let Some(shared) = address(old).filter(|_| has_pool && has_new_terms) {
+                let all = caches.services.all();
+                let sharers = all.iter().filter(|other| address(Some(other)) == Some(shared));
+                sharers.for_each(|other| q.add(other.key()));
             }
         });
         let q = queue.clone();
@@ -135,7 +146,7 @@ impl Controller {
                 };
                 let condition = from_pool(&service, &choice, self.client.time());
                 self.record_event(&service, &status, &condition);
-                set_ingress(&mut status, choice.ok().map(|ip| ip.to_string()).iter());
+                set_ingress(&mut status, choice.ok().map(|tenure| tenure.address).iter());
                 set_condition(&mut status, Some(condition));
             }
             None => {
@@ -161,13 +172,14 @@ impl Controller {
         Ok(None)
     }
 
-    /// Chooses an address that no other Service has or is being given.
-    fn choose(&self, pool: &Pool, service: &Service) -> Result<Ipv4Addr, Refusal> {
+    /// Chooses an address that fits with those that other Services have or are being given.
+    fn choose(&self, pool: &Pool, service: &Arc<Service>) -> Result<Tenure, Refusal> {
         // A write enters the cache before its choice ends, so under this lock each address is in the cache or in `choices`.
         let mut choices = self.choices.lock();
-        let choice = pool.choose_beside(service, &self.client.caches.services.all(), &choices.addresses);
-        if let Ok(address) = choice {
-            choices.addresses.insert(service.key(), address);
+        let (all, now) = (self.client.caches.services.all(), self.client.time().0);
+        let choice = pool.choose_beside(service, &all, &choices.addresses, now);
+        if let Ok(tenure) = &choice {
+            choices.addresses.insert(service.key(), tenure.clone());
         } else if !choices.addresses.is_empty() {
             choices.refused.insert(service.key());
         }
@@ -177,7 +189,7 @@ impl Controller {
     /// Forgets the address that a reconcile has chosen, once its write has succeeded or failed.
     fn end_choice(&self, key: &Key) {
         let mut choices = self.choices.lock();
-        let Some(address) = choices.addresses.remove(key) else {
+        let Some(Tenure { address, .. }) = choices.addresses.remove(key) else {
             return;
         };
         let service = self.client.caches.services.get_key(key);
@@ -206,10 +218,10 @@ impl Controller {
     }
 }
 
-/// Builds the condition for an allocation result. Its transition time is `now` if the status changes.
-fn from_pool(service: &Service, choice: &Result<Ipv4Addr, Refusal>, now: Time) -> Condition {
+/// Builds the condition for an allocation result. Its transition time is the start of the tenure, or `now` for a new refusal.
+fn from_pool(service: &Service, choice: &Result<Tenure, Refusal>, now: Time) -> Condition {
     let (status, reason, message) = match choice {
-        Ok(address) => ("True", "Allocated", format!("Assigned address {address}")),
+        Ok(Tenure { address, .. }) => ("True", "Allocated", format!("Assigned address {address}")),
         Err(refusal) => ("False", refusal.reason(), refusal.to_string()),
     };
     let conditions = service.status.iter().flat_map(|s| s.conditions.iter().flatten());
@@ -222,9 +234,16 @@ fn from_pool(service: &Service, choice: &Result<Ipv4Addr, Refusal>, now: Time) -
         status: status.to_owned(),
         reason: reason.to_owned(),
         message,
-        last_transition_time: before.unwrap_or(now),
+        last_transition_time: choice
+            .as_ref()
+            .map_or(before.unwrap_or(now), |tenure| Time(tenure.since)),
         observed_generation: None,
     }
+}
+
+/// Everything about a Service that decides who may share its address.
+fn terms(service: &Service) -> impl PartialEq + '_ {
+    (&service.spec, service.annotations(), pool::address(service))
 }
 
 fn has_condition(service: &Service) -> bool {

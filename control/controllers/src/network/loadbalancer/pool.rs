@@ -2,9 +2,13 @@
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::RangeInclusive, str::FromStr, sync::Arc};
 
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Service;
 
-use super::is_ours;
+use super::{
+    is_ours,
+    sharing::{self, Conflict, Tenure},
+};
 use crate::machinery::{Key, Object};
 
 /// A CIDR of at least this length has no network and broadcast address of its own (RFC 3021).
@@ -119,39 +123,72 @@ impl Pool {
             .flat_map(|(first, last)| (u32::from(first)..=u32::from(last)).map(Ipv4Addr::from))
     }
 
-    /// Chooses the address of a Service: the one it requests, else the one it has, else the lowest free one. `services` lists all Services.
+    /// Chooses the address of a Service: the one it requests, else the one it has, else one that it can share within its namespace, else
+    /// the lowest free one. `services` lists all Services.
     pub fn choose(&self, service: &Service, services: &[Arc<Service>]) -> Result<Ipv4Addr, Refusal> {
-        self.choose_beside(service, services, &BTreeMap::new())
+        let service = Arc::new(service.clone());
+        let tenure = self.choose_beside(&service, services, &BTreeMap::new(), Timestamp::now());
+        tenure.map(|tenure| tenure.address)
     }
 
-    /// Like [`Self::choose`], but also avoids the addresses that are about to be written for other Services.
+    /// Like [`Self::choose`], but also respects the addresses that are about to be written for other Services.
     pub(super) fn choose_beside(
         &self,
-        service: &Service,
+        service: &Arc<Service>,
         services: &[Arc<Service>],
-        chosen: &BTreeMap<Key, Ipv4Addr>,
-    ) -> Result<Ipv4Addr, Refusal> {
+        chosen: &BTreeMap<Key, Tenure>,
+        now: Timestamp,
+    ) -> Result<Tenure, Refusal> {
         let written = services.iter().filter(|other| is_ours(other));
-        let written = written.filter_map(|other| Some((address(other)?, other.key())));
-        let chosen = chosen.iter().map(|(key, address)| (*address, key.clone()));
-        let own = service.key();
-        let mut taken: BTreeMap<Ipv4Addr, Key> =
-            written.chain(chosen).filter(|(_, key)| *key != own).collect();
+        let written = Vec::from_iter(written.filter_map(|other| Tenure::of(other, now)));
+        let mut taken: BTreeMap<Ipv4Addr, Vec<&Tenure>> = BTreeMap::new();
+        for other in written.iter().chain(chosen.values()) {
+            if (other.service.namespace(), other.service.name()) != (service.namespace(), service.name()) {
+                taken.entry(other.address).or_default().push(other);
+            }
+        }
+        for holders in taken.values_mut() {
+            holders.sort_by_key(|holder| holder.seniority());
+        }
+        let current = Tenure::of(service, now);
+        let take = |address: Ipv4Addr| {
+            let holders = taken.get(&address).map_or(&[][..], Vec::as_slice);
+            let kept = current.clone().filter(|current| current.address == address);
+            // Times are stored in whole seconds, and a newcomer must rank after all holders.
+            let after = |last: &&Tenure| last.since.checked_add(SignedDuration::from_secs(1)).ok();
+            let tenure = kept.unwrap_or_else(|| Tenure {
+                service: Arc::clone(service),
+                address,
+                since: holders.last().and_then(after).map_or(now, |after| after.max(now)),
+            });
+            let seniors =
+                &holders[..holders.partition_point(|holder| holder.seniority() < tenure.seniority())];
+            match sharing::check(service, seniors) {
+                Ok(()) => Ok(tenure),
+                Err(_) if sharing::key(service).is_none() => {
+                    Err(Refusal::Taken(address, seniors[0].service.key()))
+                }
+                Err(conflict) => Err(Refusal::NotShared(address, seniors[0].service.key(), conflict)),
+            }
+        };
         if let Some(text) = asked_for(service) {
             let wanted: Ipv4Addr = text.parse().map_err(|_| Refusal::NoAddress(text.to_owned()))?;
             if !self.contains(wanted) {
                 return Err(Refusal::NotInPool(wanted, self.clone()));
             }
-            return match taken.remove(&wanted) {
-                Some(other) => Err(Refusal::Taken(wanted, other)),
-                None => Ok(wanted),
-            };
+            return take(wanted);
         }
-        let is_free = |address: &Ipv4Addr| !taken.contains_key(address);
+        // Only a request leads to another namespace's address, whose owner could later take the Service's ports.
+        let of_own_namespace = taken
+            .iter()
+            .filter(|(_, holders)| holders[0].service.namespace() == service.namespace());
+        let free = self.addresses().filter(|address| !taken.contains_key(address));
         address(service)
+            .into_iter()
+            .chain(of_own_namespace.map(|(address, _)| *address))
             .filter(|address| self.contains(*address))
-            .filter(is_free)
-            .or_else(|| self.addresses().find(is_free))
+            .chain(free)
+            .find_map(|address| take(address).ok())
             .ok_or_else(|| Refusal::Exhausted(self.clone()))
     }
 }
@@ -177,6 +214,9 @@ pub enum Refusal {
     /// The requested address belongs to another Service.
     #[error("address {0}, which spec.loadBalancerIP asks for, is already assigned to service {1}")]
     Taken(Ipv4Addr, Key),
+    /// The requested address belongs to a Service with which it cannot be shared.
+    #[error("address {0}, which spec.loadBalancerIP asks for, cannot be shared with service {1}: {2}")]
+    NotShared(Ipv4Addr, Key, Conflict),
     /// The requested address is not in the pool.
     #[error("address {0}, which spec.loadBalancerIP asks for, is not in the pool {1}")]
     NotInPool(Ipv4Addr, Pool),
@@ -195,7 +235,7 @@ impl Refusal {
     pub(super) fn reason(&self) -> &'static str {
         match self {
             Self::Exhausted(_) => "PoolExhausted",
-            Self::Taken(..) => "AddressTaken",
+            Self::Taken(..) | Self::NotShared(..) => "AddressTaken",
             Self::NotInPool(..) => "AddressNotInPool",
             Self::NoAddress(_) => "AddressInvalid",
             Self::PrivilegedPort(_) => "PortNotPermitted",
@@ -263,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_its_address_and_two_never_share_one() {
+    fn a_service_keeps_its_address_and_two_without_a_key_never_share_one() {
         let pool = pool("192.0.2.1-192.0.2.2");
         let (a, b, c) = (
             service("a", "", "192.0.2.2"),

@@ -231,3 +231,52 @@ async fn slow_and_failing_writes_neither_share_an_address_nor_leave_one_unused()
         cluster.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_service_that_came_later_leaves_a_shared_address() {
+    let (mut cluster, limit) = (Cluster::new(), std::time::Duration::from_secs(30));
+    cluster.pool = Some("192.0.2.1-192.0.2.9".parse().unwrap());
+    let api = cluster.api.clone();
+    let create = |namespace: &str, name: &str, port: u16, asks: &str| {
+        api.put::<Service>(json!({
+            "metadata": {"namespace": namespace, "name": name, "annotations": {"metallb.io/allow-shared-ip": "k"}},
+            "spec": {"type": "LoadBalancer", "loadBalancerIP": asks, "ports": [{"port": port}]},
+        }));
+    };
+    // The guest is the oldest Service, and sorts first.
+    create("a", "guest", 22, "192.0.2.9");
+    create("b", "web", 80, "192.0.2.5");
+    cluster.start();
+    cluster.settle(limit).await;
+    create("b", "tls", 443, "");
+    create("c", "stranger", 25, "");
+    let addresses = || {
+        [("b", "web"), ("b", "tls"), ("a", "guest"), ("c", "stranger")].map(|(namespace, name)| {
+            let service: Service = api.one(namespace, name).unwrap();
+            pool::address(&service).map_or(0, |address| address.octets()[3])
+        })
+    };
+    let (port, consent) = ("/spec/ports/0/port", "/metadata/annotations");
+    let to = |names: &str| json!({"metallb.io/allow-shared-ip": "k", "skiff.dev/shared-with": names});
+    for ((namespace, name), pointer, value, expected) in [
+        (
+            ("a", "guest"),
+            "/spec/loadBalancerIP",
+            json!("192.0.2.5"),
+            [5, 5, 0, 1],
+        ),
+        (("b", "web"), consent, to("a,c"), [5, 5, 5, 1]),
+        (("a", "guest"), port, json!(80), [5, 5, 0, 1]),
+        (("a", "guest"), port, json!(22), [5, 5, 5, 1]),
+        (("a", "guest"), consent, json!({}), [5, 5, 0, 1]),
+        (("a", "guest"), consent, to(""), [5, 5, 5, 1]),
+        (("b", "web"), consent, to("c"), [5, 5, 0, 1]),
+        (("b", "web"), consent, json!({}), [5, 2, 0, 1]),
+    ] {
+        api.change::<Service>(namespace, name, |service| {
+            *service.pointer_mut(pointer).unwrap() = value.clone()
+        });
+        cluster.settle(limit).await;
+        assert_eq!(addresses(), expected, "{name} {pointer} {value}");
+    }
+}
