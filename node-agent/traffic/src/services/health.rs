@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -34,11 +34,23 @@ struct HealthPort {
     _permit: Permit,
 }
 
-/// The health-check ports that are listened on, by service.
+/// The health-check ports that are listened on.
 #[derive(Default)]
-pub(super) struct HealthPorts(HashMap<String, HealthPort>);
+pub(super) struct HealthPorts {
+    by_service: HashMap<String, HealthPort>,
+    /// The addresses at which the ports answer; empty for all.
+    addresses: Vec<IpAddr>,
+}
 
 impl HealthPorts {
+    /// Creates ports that answer only where node ports do: at `addresses`, or everywhere if that is empty.
+    pub fn new(addresses: Vec<IpAddr>) -> Self {
+        Self {
+            by_service: HashMap::new(),
+            addresses,
+        }
+    }
+
     /// Makes `name` answer on this port with this many endpoints, or not at all.
     ///
     /// # Errors
@@ -49,22 +61,24 @@ impl HealthPorts {
         wanted: Option<(u16, usize)>,
     ) -> Result<(), (SocketAddr, io::Error)> {
         let Some((port, endpoints)) = wanted else {
-            self.0.remove(name);
+            self.by_service.remove(name);
             return Ok(());
         };
-        if let Some(health) = self.0.get(name).filter(|health| health.port == port) {
+        if let Some(health) = self.by_service.get(name).filter(|health| health.port == port) {
             health.endpoints.store(endpoints, Relaxed);
             return Ok(());
         }
-        self.0.remove(name);
+        self.by_service.remove(name);
         let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(name), 1);
         let permit = permit.map_err(|error| (everywhere(port), io::Error::from(error)))?;
         let listener = listen(port).await?;
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
         let (service, count) = (name.to_owned(), Arc::clone(&endpoints));
+        let addresses = self.addresses.clone();
         let task = Task::serve(async move {
             loop {
                 match listener.accept().await {
+                    Ok((stream, _)) if !is_at(&stream, &addresses) => {}
                     Ok((stream, from)) => {
                         let Ok(permit) = DESCRIPTORS.take(Pool::Monitoring, Holder::outside(from.ip()), 1)
                         else {
@@ -86,9 +100,19 @@ impl HealthPorts {
             _task: task,
             _permit: permit,
         };
-        self.0.insert(name.to_owned(), health);
+        self.by_service.insert(name.to_owned(), health);
         Ok(())
     }
+}
+
+/// Whether a client has connected to one of `addresses`, which stand for all if there are none.
+fn is_at(stream: &TcpStream, addresses: &[IpAddr]) -> bool {
+    let is_listed = |own: SocketAddr| {
+        addresses
+            .iter()
+            .any(|ip| ip.is_unspecified() || *ip == own.ip().to_canonical())
+    };
+    addresses.is_empty() || stream.local_addr().is_ok_and(is_listed)
 }
 
 /// Returns the address of a health-check port.
@@ -191,6 +215,18 @@ mod tests {
         health_ports.set("default/web", None).await.unwrap();
         tokio::task::yield_now().await;
         assert!(get(port).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_health_check_is_answered_only_at_the_addresses_of_node_ports() {
+        for last in [1, 2] {
+            let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let port = free.local_addr().unwrap().port();
+            drop(free);
+            let mut health_ports = HealthPorts::new(vec![[127, 0, 0, last].into()]);
+            health_ports.set("default/web", Some((port, 1))).await.unwrap();
+            assert_eq!(get(port).await.is_ok_and(|answer| !answer.is_empty()), last == 1);
+        }
     }
 
     #[tokio::test]

@@ -211,7 +211,7 @@ async fn run(
     };
     let applied = AppliedState {
         proxied: BTreeSet::new(),
-        health_ports: HealthPorts::default(),
+        health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
         warned: BTreeSet::new(),
         announcer,
         balancers: Balancers::start(Arc::clone(&context)),

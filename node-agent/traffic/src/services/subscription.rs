@@ -129,7 +129,7 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Re
     let monitors = crate::sleep::settings(&cache.services[name]).map(|settings| Arc::new(settings.monitors));
     let group = |port: &ServicePort| BackendGroup {
         protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
-        backends: convert::backends(port, &slices, convert::Reach::Cluster(&cache.location)),
+        backends: convert::backends(port, &slices, convert::Reach::Routes(&cache.location)),
         service: u16::try_from(port.port).ok().map(|port| GroupService {
             gate: proxy.gate(name),
             port,

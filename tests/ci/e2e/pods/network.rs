@@ -129,6 +129,19 @@ fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         has(&answer, &["Hello from web-"])
+    })?;
+    ns.kubectl("label service web service.kubernetes.io/service-proxy-name=other")
+        .ok()?;
+    eventually("the Service to be left alone", || {
+        ensure!(
+            std::net::TcpStream::connect(address).is_err(),
+            "the node port answers"
+        );
+        // The name still resolves.
+        has(
+            &ns.kubectl("exec client -- wget -q -O - http://web/").fails(1)?,
+            &["refused"],
+        )
     })
 }
 

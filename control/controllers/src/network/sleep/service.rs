@@ -6,6 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Pod, Service},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
+use skiff_protocol::names::service::is_unproxied;
 use skiff_protocol::sleep::{CONDITION, Reason, SLEEP_AFTER, Settings};
 use skiff_sleep_plan::{RECORD, Record, unsupported};
 
@@ -52,6 +53,9 @@ pub fn why_unsupported(service: &Service) -> Option<String> {
         .first()
         .map(ToString::to_string)
         .or_else(|| unsupported(&serde_json::json!(service.spec)).map(Into::into))
+        .or_else(|| {
+            is_unproxied(service.labels()).then(|| "the Service is labelled for another proxy".into())
+        })
 }
 
 /// Returns the idle time of a Service that can sleep.

@@ -1,7 +1,7 @@
 //! Selects the endpoints that a node's clients may use, by family, conditions, traffic policy and hints.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
@@ -9,7 +9,9 @@ use k8s_openapi::api::{
     core::v1::ServicePort,
     discovery::v1::{Endpoint, EndpointSlice},
 };
+use kube::ResourceExt as _;
 use skiff_netns_proxy::{Backend, Protocol};
+use skiff_protocol::names::service::is_unproxied;
 
 use super::spec::protocol;
 
@@ -32,15 +34,24 @@ pub(crate) struct NodeLocation {
     pub server: Option<SocketAddr>,
 }
 
-/// Returns the slices of the family of `address`, or all if there is none: the proxy handles both families, and the cluster's servers
-/// may have addresses of the other one only.
+fn is_of_family(slice: &EndpointSlice, address: IpAddr) -> bool {
+    slice.address_type == if address.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+/// Returns the slices that serve a cluster IP of the family of `address`.
+pub(super) fn proxied_slices<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
+    let is_used = |slice: &&EndpointSlice| is_of_family(slice, address) && !is_unproxied(slice.labels());
+    slices.iter().copied().filter(is_used).collect()
+}
+
+/// Returns the slices of the family of `address`, or all if there is none, whatever their labels.
 pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
-    let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
-    let own: Vec<_> = slices
-        .iter()
-        .copied()
-        .filter(|slice| slice.address_type == family)
-        .collect();
+    let own = Vec::from_iter(
+        slices
+            .iter()
+            .copied()
+            .filter(|slice| is_of_family(slice, address)),
+    );
     if own.is_empty() { slices.to_vec() } else { own }
 }
 
@@ -49,6 +60,8 @@ pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Ve
 pub(crate) enum Reach<'a> {
     /// All endpoints, preferring those hinted for this node or its zone.
     Cluster(&'a NodeLocation),
+    /// Like [`Self::Cluster`], but with all addresses of each endpoint, as in ingress-nginx. kube-proxy uses only the first.
+    Routes(&'a NodeLocation),
     /// Those on this node: traffic policy `Local`.
     Node(&'a NodeLocation),
     /// The endpoints on this node, or all for a TCP port that has no ready one here.
@@ -64,7 +77,12 @@ struct Candidate<'a> {
 /// Returns the backends of a Service port. A slice has the target port under the port's name.
 pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
     let wanted = port.name.as_deref().unwrap_or_default();
-    let mut found: Vec<Candidate<'_>> = Vec::new();
+    let addresses_each = if matches!(reach, Reach::Routes(_)) {
+        usize::MAX
+    } else {
+        1
+    };
+    let mut by_address: BTreeMap<SocketAddr, &Endpoint> = BTreeMap::new();
     for slice in slices {
         let number = slice.ports.iter().flatten().find(|candidate| {
             candidate.name.as_deref().unwrap_or_default() == wanted
@@ -73,27 +91,27 @@ pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Rea
         let Some(number) = number
             .and_then(|port| port.port)
             .and_then(|port| u16::try_from(port).ok())
+            .filter(|port| *port != 0)
         else {
             continue;
         };
         for endpoint in slice.endpoints.iter().flatten() {
-            let Some(terminating) = usable(endpoint) else {
-                continue;
-            };
-            let addresses = endpoint
-                .addresses
-                .iter()
-                .filter_map(|address| address.parse::<IpAddr>().ok())
-                .filter(|ip| !is_own_host(*ip));
-            found.extend(addresses.map(|ip| Candidate {
-                backend: Backend {
-                    address: SocketAddr::new(ip, number),
-                    terminating,
-                },
-                endpoint,
-            }));
+            let addresses = endpoint.addresses.iter().take(addresses_each);
+            let addresses = addresses.filter_map(|address| address.parse::<IpAddr>().ok());
+            for ip in addresses.filter(|ip| !is_own_host(*ip)) {
+                let known = by_address.entry(SocketAddr::new(ip, number)).or_insert(endpoint);
+                if precedence(endpoint) > precedence(known) {
+                    *known = endpoint;
+                }
+            }
         }
     }
+    let candidates = by_address.into_iter().filter_map(|(address, endpoint)| {
+        let terminating = usable(endpoint)?;
+        let backend = Backend { address, terminating };
+        Some(Candidate { backend, endpoint })
+    });
+    let mut found: Vec<Candidate<'_>> = candidates.collect();
     match reach {
         Reach::NodeFirst(location)
             if protocol(port.protocol.as_deref()) == Some(Protocol::Tcp)
@@ -103,10 +121,18 @@ pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Rea
         Reach::Node(location) | Reach::NodeFirst(location) => {
             found.retain(|candidate| is_on(candidate.endpoint, location))
         }
-        Reach::Cluster(location) => prefer_hinted(&mut found, location),
+        Reach::Cluster(location) | Reach::Routes(location) => prefer_hinted(&mut found, location),
     }
-    let backends: BTreeSet<Backend> = found.into_iter().map(|candidate| candidate.backend).collect();
-    backends.into_iter().collect()
+    found.into_iter().map(|candidate| candidate.backend).collect()
+}
+
+/// Ranks the endpoints that have the same address and port. A pod that is not terminating has taken the address over from one that is.
+fn precedence(endpoint: &Endpoint) -> (bool, bool) {
+    let terminating = endpoint
+        .conditions
+        .as_ref()
+        .and_then(|conditions| conditions.terminating);
+    (terminating != Some(true), usable(endpoint).is_some())
 }
 
 /// Whether an endpoint is hinted for this node; `None` if it has no such hint.
@@ -173,12 +199,12 @@ pub(super) fn local_endpoints(slices: &[&EndpointSlice], location: &NodeLocation
     local.len()
 }
 
-/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready; an endpoint published while not
+/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready and serving; an endpoint published while not
 /// ready counts as ready, whatever its other conditions. Source: Kubernetes, "EndpointSlices", conditions.
 pub(super) fn usable(endpoint: &Endpoint) -> Option<bool> {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
-    let serving = conditions.serving.unwrap_or(ready);
+    let serving = conditions.serving.unwrap_or(true);
     let terminating = conditions.terminating.unwrap_or(false);
     match (ready, serving && terminating) {
         (true, _) => Some(false),

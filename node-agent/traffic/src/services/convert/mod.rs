@@ -8,6 +8,8 @@
 
 mod endpoints;
 mod record;
+#[cfg(test)]
+mod rule_tests;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -17,21 +19,24 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
 
-use self::{
-    endpoints::local_endpoints,
-    spec::{cluster_ips, source_ranges},
-};
 pub(super) use self::{
     endpoints::{NodeLocation, Reach, backends, of_family},
     record::record,
-    spec::{balancer_addresses, external_addresses, has_unserved_ports, is_from_pool, is_headless, protocol},
+    spec::{
+        balancer_addresses, external_addresses, has_unserved_ports, in_pool_since, is_for_another_proxy,
+        is_from_pool, is_headless, protocol,
+    },
+};
+use self::{
+    endpoints::{local_endpoints, proxied_slices},
+    spec::{cluster_ips, source_ranges},
 };
 use crate::sleep;
 
 /// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proxied {
-    /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS.
+    /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS, and for those of another proxy.
     pub services: Vec<proxy::Service>,
     /// The health-check node port, and the number of local endpoints.
     pub health: Option<(u16, usize)>,
@@ -70,7 +75,7 @@ pub(super) fn service(
     slices: &[&EndpointSlice],
     location: &NodeLocation,
 ) -> Proxied {
-    let Some(spec) = &service.spec else {
+    let Some(spec) = service.spec.as_ref().filter(|_| !is_for_another_proxy(service)) else {
         return Proxied::default();
     };
     let addresses = cluster_ips(service);
@@ -93,8 +98,16 @@ pub(super) fn service(
         }
     };
     let own_server = own_server(name, slices, location);
+    let slices_for = |family: IpAddr| {
+        // The cluster's servers may have addresses of the other family only.
+        if name == super::API_SERVICE {
+            of_family(slices, family)
+        } else {
+            proxied_slices(slices, family)
+        }
+    };
     let ports = |family: IpAddr, reach: Reach<'_>, node_ports: NodePorts| -> Vec<Port> {
-        let slices = of_family(slices, family);
+        let slices = slices_for(family);
         let ports = spec.ports.iter().flatten();
         ports
             .filter_map(|port| {
@@ -120,7 +133,7 @@ pub(super) fn service(
     let inside_local = local(&spec.internal_traffic_policy);
     let outside_local = local(&spec.external_traffic_policy);
     let mut external = external_addresses(service);
-    let clients = source_ranges(service);
+    let clients = source_ranges(service, location);
     let balanced = match clients {
         Some(_) => balancer_addresses(service).collect(),
         None => Vec::new(),
@@ -206,7 +219,15 @@ pub(super) fn service(
         .and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port != 0 && outside_local)
         .map(|port| {
-            let count = local_endpoints(&of_family(slices, *first), location);
+            let mut slices = slices_for(*first);
+            slices.retain(|slice| {
+                slice
+                    .ports
+                    .iter()
+                    .flatten()
+                    .any(|port| port.port.is_some_and(|port| port != 0))
+            });
+            let count = local_endpoints(&slices, location);
             (port, count.max(prefers_local.into()))
         });
     Proxied { services, health }

@@ -3,17 +3,34 @@
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, time::Duration};
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Service, ServiceSpec};
+use k8s_openapi::{
+    api::core::v1::{Service, ServiceSpec},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use kube::ResourceExt as _;
 use skiff_netns_proxy::Protocol;
-use skiff_protocol::names::load_balancer::FROM_POOL;
+use skiff_protocol::names::{load_balancer::FROM_POOL, service::is_unproxied};
+
+use super::NodeLocation;
 
 /// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
 /// no node port.
-pub(super) fn source_ranges(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
+pub(super) fn source_ranges(
+    service: &Service,
+    location: &NodeLocation,
+) -> Option<Vec<RangeInclusive<IpAddr>>> {
     let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref()?;
     let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
-    let clients = parsed.map(|range: IpNet| range.network()..=range.broadcast());
-    (!ranges.is_empty()).then(|| clients.collect())
+    let mut clients = Vec::from_iter(parsed.map(|range: IpNet| range.network()..=range.broadcast()));
+    // The node's own connections to a balancer's address on one of its interfaces come from that address.
+    if location
+        .address
+        .is_some_and(|node| clients.iter().any(|range| range.contains(&node)))
+    {
+        let may_be_here = |ip: &IpAddr| is_from_pool(service) || location.addresses.contains(ip);
+        clients.extend(balancer_addresses(service).filter(may_be_here).map(|ip| ip..=ip));
+    }
+    (!ranges.is_empty()).then_some(clients)
 }
 
 /// Returns the external IPs and the load balancer addresses.
@@ -42,18 +59,29 @@ pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAd
 
 /// Whether a Service's address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
 pub(crate) fn is_from_pool(service: &Service) -> bool {
+    in_pool_since(service).is_some()
+}
+
+/// Returns the time at which a Service got its address from the pool.
+pub(crate) fn in_pool_since(service: &Service) -> Option<Time> {
     let mut conditions = service
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|known| known.type_ == FROM_POOL && known.status == "True")
+    let condition = conditions.find(|known| known.type_ == FROM_POOL && known.status == "True")?;
+    Some(condition.last_transition_time.clone())
+}
+
+/// Whether a Service's labels keep the proxy from it. DNS and routes still serve it, as CoreDNS and ingress controllers do.
+pub(crate) fn is_for_another_proxy(service: &Service) -> bool {
+    is_unproxied(service.labels())
 }
 
 /// Whether a Service has ports of an unsupported protocol (SCTP).
 pub(crate) fn has_unserved_ports(service: &Service) -> bool {
     let spec = service.spec.iter();
     let mut ports = spec.flat_map(|spec| spec.ports.iter().flatten());
-    ports.any(|port| protocol(port.protocol.as_deref()).is_none())
+    !is_for_another_proxy(service) && ports.any(|port| protocol(port.protocol.as_deref()).is_none())
 }
 
 /// Returns the timeout of a Service's `ClientIP` session affinity, if it has that.

@@ -84,9 +84,10 @@ impl Claims {
             let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
             matches!(kind, Some("NodePort" | "LoadBalancer"))
         };
-        // Of two load balancers that show one address and port, the older has it.
+        // Of two load balancers that show one address and port, the older has it. For an address of the pool, the time since the
+        // Service got that counts, as it does for the controller.
         let mut exposed: Vec<_> = services.values().filter(is_exposed).collect();
-        exposed.sort_by_key(|service| service.creation_timestamp());
+        exposed.sort_by_key(|service| convert::in_pool_since(service).or(service.creation_timestamp()));
         for service in exposed {
             let Some(spec) = &service.spec else { continue };
             let namespace = || service.namespace().unwrap_or_default();

@@ -127,8 +127,11 @@ impl Selection {
                 }
             }
             // A UDP route has no gate, and a draining agent passes requests on by the cluster address.
-            let cannot_wait =
-                |name: &&String| subscription.has_udp && is(name, has_udp) || is(name, convert::is_headless);
+            let cannot_wait = |name: &&String| {
+                subscription.has_udp && is(name, has_udp)
+                    || is(name, convert::is_headless)
+                    || is(name, convert::is_for_another_proxy)
+            };
             needed.extend(routed.iter().filter(cannot_wait).cloned());
         }
         for name in needed {
