@@ -29,6 +29,7 @@ mod lifecycle;
 mod manager;
 mod message;
 pub mod model;
+pub mod offline;
 mod plan;
 pub mod pressure;
 mod probe;
@@ -43,6 +44,7 @@ pub mod saved;
 mod shared;
 mod status;
 pub mod supervisors;
+mod sysctls;
 mod users;
 mod worker;
 

@@ -35,6 +35,8 @@ pub(super) struct Task {
     /// Whether the container was told to start at once, and so does not wait at the gate.
     pub started_at_once: bool,
     pub cgroup: Option<Cgroup>,
+    /// Set until the exit, if only this namespace identifies the container's processes.
+    pub mount_namespace: Option<OwnedFd>,
     pub seccomp: Option<Filter>,
     /// The seccomp agent of its first process, notified at the start.
     pub agent: Option<Agent>,
@@ -46,6 +48,9 @@ pub(super) struct Task {
     pub spec_hooks: Option<Box<oci_spec::runtime::Hooks>>,
     pub annotations: Option<std::collections::HashMap<String, String>>,
     pub terminal: bool,
+    /// The terminal's slave, which is held until the container exits. Otherwise the output would end when a program such as systemd
+    /// closes its streams, and `/dev/console` could never be opened again.
+    pub console: Option<OwnedFd>,
     pub streams: Vec<(u64, Stream)>,
     pub stdin: Option<OwnedFd>,
     pub stdin_once: bool,

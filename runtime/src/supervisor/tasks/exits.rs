@@ -4,7 +4,7 @@ use std::os::fd::AsFd;
 
 use rustix::process::{WaitOptions, WaitStatus};
 
-use super::{CHUNK, Tasks, now};
+use super::{CHUNK, Tasks, leftovers, now};
 use crate::supervisor::{Event, Exit, server::Poll};
 
 impl Tasks<'_> {
@@ -46,6 +46,7 @@ impl Tasks<'_> {
         else {
             return;
         };
+        task.console = None;
         // Drain the container's last output before reporting the exit.
         self.buffer.resize(CHUNK, 0);
         let tokens: Vec<u64> = task.streams.iter().map(|(token, _)| *token).collect();
@@ -72,6 +73,9 @@ impl Tasks<'_> {
         // With a PID namespace of its own the kernel has killed the rest already.
         if let Some(cgroup) = &task.cgroup {
             cgroup.kill();
+        }
+        if let Some(namespace) = task.mount_namespace.take() {
+            leftovers::kill_in(&namespace);
         }
         self.events.push(Event::Exited(task.state.clone()));
         let _ = self.save();

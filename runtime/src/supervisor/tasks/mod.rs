@@ -3,7 +3,9 @@
 mod creation;
 mod execs;
 mod exits;
+mod leftovers;
 mod pause;
+mod session;
 mod streams;
 
 use std::{
@@ -292,6 +294,10 @@ impl<'a> Tasks<'a> {
             if let Err(e) = self.remove(poll, &id) {
                 first_error.get_or_insert(e);
             }
+        }
+        if self.sandbox.host_pid && self.cgroup.is_none() {
+            // A daemon may have left its container's mount namespace.
+            leftovers::kill_all();
         }
         if let Some(pause) = &self.pause {
             let _ = pidfd_signal(pause.child.pidfd.as_fd(), libc::SIGKILL);
