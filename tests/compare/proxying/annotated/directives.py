@@ -154,6 +154,8 @@ class Location:
         text += f"proxy_request_buffering {self.values.get('proxy-request-buffering', 'on')};"
         for stage, default in (("connect", 5), ("send", 60), ("read", 60)):
             text += f"{self.module}_{stage}_timeout {self.values.get(f'proxy-{stage}-timeout', default)}s;"
+        if "proxy-redirect-from" in self.values:
+            text += f"proxy_redirect {self.values['proxy-redirect-from']} {self.values['proxy-redirect-to']};"
         if self.is_rewritten:
             text += f'rewrite "(?i){self.ingress.path}" {self.values["rewrite-target"]} break;'
             if prefix := self.values.get("x-forwarded-prefix"):

@@ -95,6 +95,8 @@ REWRITES = [
     one("query-target", {"rewrite-target": "/index?page=$1"}, ask(200, "GET /a?b=c"), ask(200, "GET /a%20b"), path="/(.*)"),
     one("url-target", {"rewrite-target": "https://new.test/$1"}, ask(302, "GET /a?b"), path="/(.*)"),
     one("prefix-alone", {"x-forwarded-prefix": "/app"}, ask(200)),
+    one("corrected", {"proxy-redirect-from": "http://$host:8000/", "proxy-redirect-to": "https://$host/old/"},
+        ask(302, "GET /?status=302&location=http://corrected.test:8000/a"), ask(302, "GET /?status=302&location=http://other.test/a")),
     one("vhost", {"upstream-vhost": "inner.test:81"}, ask(200)),
 ]
 
