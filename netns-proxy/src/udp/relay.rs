@@ -8,6 +8,7 @@
 //! Each datagram back begins with one byte, which says whether it is a reply or a refusal. A flow is one socket of the sending proxy.
 
 use std::{
+    collections::HashMap,
     io::{self, IoSlice},
     net::{IpAddr, Ipv6Addr, SocketAddr},
     pin::pin,
@@ -103,7 +104,7 @@ pub async fn start(
     let socket = Arc::new(listen(node, address, Locality::Assigned).await?);
     let relay = Relay {
         socket,
-        flows: Arc::new(Flows::new(false)),
+        flows: HashMap::new(),
         dialer,
     };
     Ok(Task::spawn(relay.serve(admits)))
@@ -111,7 +112,8 @@ pub async fn start(
 
 struct Relay {
     socket: Arc<ServiceSocket>,
-    flows: Arc<Flows>,
+    /// The flows to each pod. Each pod has its own limit, so that a flood of one leaves room for the others.
+    flows: HashMap<IpAddr, Arc<Flows>>,
     dialer: Arc<dyn Dialer>,
 }
 
@@ -125,7 +127,7 @@ fn key(proxy: SocketAddr, ends: Ends) -> Key {
 
 impl Relay {
     /// Serves the socket while it is this process's turn. A datagram that was read is still forwarded.
-    async fn serve(self, admits: impl Fn(SocketAddr, Ends) -> bool) {
+    async fn serve(mut self, admits: impl Fn(SocketAddr, Ends) -> bool) {
         succession::reached(Phase::Serving).await;
         let mut draining = pin!(succession::reached(Phase::Draining));
         loop {
@@ -150,12 +152,10 @@ impl Relay {
         let (length, proxy) = self.socket.socket.try_recv_from(buffer).ok()?;
         let ends = Ends::parse(&buffer[..length])?;
         let payload = &buffer[HEADER_BYTES..length];
-        let table = self.flows.table.lock();
+        let table = self.flows.get(&ends.backend.ip()).map(|flows| flows.table.lock());
         // The proxy may have given the port of an ended flow to one with another backend.
-        let Some(flow) = table
-            .get(&key(proxy, ends))
-            .filter(|flow| flow.backend == ends.backend)
-        else {
+        let flow = table.as_ref().and_then(|table| table.get(&key(proxy, ends)));
+        let Some(flow) = flow.filter(|flow| flow.backend == ends.backend) else {
             return Some((proxy, ends, payload.into()));
         };
         *flow.used.lock() = Instant::now();
@@ -168,9 +168,16 @@ impl Relay {
         None
     }
 
-    async fn begin(&self, proxy: SocketAddr, ends: Ends, payload: &[u8]) -> io::Result<()> {
+    async fn begin(&mut self, proxy: SocketAddr, ends: Ends, payload: &[u8]) -> io::Result<()> {
         let Ends { client, backend } = ends;
-        let share = self.flows.place(&mut self.flows.table.lock(), client);
+        if !self.flows.contains_key(&backend.ip()) {
+            self.flows.retain(|_, flows| !flows.table.lock().is_empty());
+        }
+        let flows = self
+            .flows
+            .entry(backend.ip())
+            .or_insert_with(|| Arc::new(Flows::new(false)));
+        let share = flows.place(&mut flows.table.lock(), client);
         let share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
         let source = self.dialer.source(client, backend.ip());
         let namespace = self.dialer.namespace(backend.ip());
@@ -183,14 +190,14 @@ impl Relay {
             used: Arc::clone(&used),
             proxy,
         };
-        let (flows, key) = (Arc::downgrade(&self.flows), key(proxy, ends));
-        let mut table = self.flows.table.lock();
+        let key = key(proxy, ends);
+        let mut table = flows.table.lock();
         let flow = Flow {
             backend,
             header: Box::default(),
             to_backend,
             used,
-            answers: AbortOnDropHandle::new(tokio::spawn(replies.forward(flows, key))),
+            answers: AbortOnDropHandle::new(tokio::spawn(replies.forward(Arc::downgrade(flows), key))),
             _share: share,
         };
         flow.send(payload)?;

@@ -7,7 +7,10 @@
 //!
 //! All of this is in the node namespace. The pod sees an ordinary connection on its interface, and may filter or redirect it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use netlink_packet_route::route::RouteType;
 use parking_lot::Mutex;
@@ -31,6 +34,17 @@ const RULE_PRIORITY: u32 = 100;
 
 /// Installs the rules in the calling thread's namespace, the node's. Idempotent.
 pub(crate) fn set_up(families: &[Family]) -> Result<(), Refused> {
+    // With this setting, which a host with a VPN passes on, the reverse path filter would follow the mark too, and drop every reply.
+    let unset = || -> io::Result<()> {
+        for interface in fs::read_dir("/proc/sys/net/ipv4/conf")? {
+            match fs::write(interface?.path().join("src_valid_mark"), "0") {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    };
+    unset().map_err(Refused::of("turn src_valid_mark off"))?;
     let tables: Vec<_> = families.iter().copied().map(table).collect();
     nftables::replace(&tables)?;
     let requests = families.iter().flat_map(|&family| {

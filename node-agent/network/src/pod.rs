@@ -257,6 +257,14 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
         // Only groups mapped into the user namespace may be named.
         default("ipv4/ping_group_range", "0 65535").or_else(|_| default("ipv4/ping_group_range", "0 0"))
     });
+    // Only the proxy of release 0.3.0 needs these three, for the pods that it finds after a rollback. It sets them only in new pods.
+    for name in [
+        "ipv4/tcp_fwmark_accept",
+        "ipv4/fwmark_reflect",
+        "ipv6/fwmark_reflect",
+    ] {
+        let _ = default(name, "1");
+    }
     let _ = default("ipv4/conf/all/route_localnet", "0");
     let _ = default("ipv4/conf/default/route_localnet", "0");
     if !is_own("ipv4/tcp_congestion_control") {

@@ -96,7 +96,15 @@ pub async fn a_sidecars_redirect_gets_every_client_with_its_address() -> Result<
 }
 
 pub async fn a_pod_with_a_vpn_as_its_default_route_answers_node_ports() -> Result<()> {
-    let (_dir, network) = start().await?;
+    let (dir, network) = start().await?;
+    // The node namespace inherits this setting from a host that has a VPN of its own.
+    let inherit = || {
+        let set = |name| std::fs::write(format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark"), "1");
+        set("all").and(set("default"))
+    };
+    network.node().run(inherit).await??;
+    drop(network);
+    let network = PodNetwork::start(config(dir.path())).await?;
     give_host_an_address(&network).await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
     server.serve_tcp(80, "server").await?;

@@ -47,7 +47,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time after which an agent of an earlier release is asked for its version again.
+/// The time after which an agent is asked for its version again, because it may have been upgraded or rolled back.
 const VERSION_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The agent of another node.
@@ -251,8 +251,7 @@ impl NodeDialer {
     /// Whether the agent relays datagrams. Connects to it if that is not known.
     pub async fn relays_datagrams(&self) -> bool {
         let known = *self.agent.version.lock();
-        let is_current = known
-            .is_some_and(|(version, since)| version >= Version::V3 || since.elapsed() < VERSION_LIFETIME);
+        let is_current = known.is_some_and(|(_, since)| since.elapsed() < VERSION_LIFETIME);
         if !is_current && !self.is_reconnecting() {
             match self.agent.connect(CONNECT_TIMEOUT).await {
                 Ok(connection) => self.idle.lock().keep(connection),
