@@ -44,7 +44,7 @@ ENTRIES = [
     Entry(BOTH, r"\w+ process death signal", "0", "9", "A process dies with its supervisor, so that a crash leaves none unsupervised."),
     Entry(BOTH, "main mount-flags /dev/shm", "rw,nosuid,nodev,relatime", "rw,nosuid,nodev,noexec,relatime",
           "The node's /dev/shm is as little executable as a pod's own.", "namespaces=ipc"),
-    Entry(ROOT, r"\w+ namespace cgroup", "the node's", r"\w+'s", "Containers have a cgroup namespace on cgroup v1 too."),
+    Entry(BOTH, r"\w+ namespace cgroup", "the node's", r"\w+'s", "Containers have a cgroup namespace on cgroup v1 too."),
     Entry(ROOT, r"\w+ self cgroup", "nested", "root", "A cgroup namespace hides the path."),
     Entry(ROOT, "main mount-flags /sys/fs/cgroup", "rw,.*", "ro,.*", "The directory of the hierarchies is read-only like them."),
     Entry(ROOT, f"{MOUNT} /sys/fs/cgroup/unified", ABSENT, ANY, "A hybrid host's unified hierarchy is shown too."),
