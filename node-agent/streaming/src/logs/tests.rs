@@ -244,6 +244,7 @@ async fn a_log_that_cannot_be_watched_is_polled_and_a_failure_is_its_last_line()
     let running = || Some(std::future::pending().boxed());
     let reader = open(&path, &options, running()).await.unwrap();
     let (sender, mut receiver) = mpsc::channel(1);
+    let output = Output::new(sender, &options);
     let client = async {
         std::fs::create_dir(&logs).unwrap();
         std::fs::write(&path, log(0..1)).unwrap();
@@ -255,6 +256,6 @@ async fn a_log_that_cannot_be_watched_is_polled_and_a_failure_is_its_last_line()
         assert!(last.starts_with(b"failed to read the log file: "), "{last:?}");
         assert!(receiver.recv().await.is_none());
     };
-    tokio::join!(reader.send(&options, Output::new(sender, &options)), client);
+    tokio::join!(reader.send(&options, output), client);
     assert!(open(&path, &options, running()).await.is_err());
 }
