@@ -1,3 +1,5 @@
+use std::net::Ipv4Addr;
+
 use serde_json::json;
 
 use super::*;
@@ -108,7 +110,7 @@ fn a_service_of_another_class_is_left_alone() {
 }
 
 /// The first address of a service, and what its condition says.
-fn seen(cluster: &Cluster, name: &str) -> (Option<std::net::Ipv4Addr>, String) {
+fn seen(cluster: &Cluster, name: &str) -> (Option<Ipv4Addr>, String) {
     let service: Service = cluster.api.one("default", name).unwrap();
     let conditions = service.status.iter().flat_map(|s| s.conditions.iter().flatten());
     let said = conditions.map(|c| format!("{} {}", c.status, c.reason)).collect();
