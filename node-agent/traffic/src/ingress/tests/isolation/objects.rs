@@ -25,6 +25,7 @@ const ANNOTATIONS: [&str; 24] = [
     "permanent-redirect=https://moved.test$request_uri permanent-redirect-code=308",
     "temporal-redirect=/soon temporal-redirect-code=307",
     "x-forwarded-prefix=/p upstream-vhost=inner.test",
+    "proxy-redirect-from=http://$host/ proxy-redirect-to=/",
     "backend-protocol=HTTP|HTTPS|GRPC proxy-ssl-secret=users proxy-ssl-verify=off proxy-ssl-name=a proxy-ssl-server-name=on",
     "ssl-passthrough=true",
     "proxy-body-size=1k proxy-connect-timeout=30 proxy-read-timeout=30 proxy-send-timeout=30 proxy-request-buffering=on",
