@@ -15,7 +15,7 @@ const PATHS: &str =
     /(app|x)/admin /admin/.* /x|/app /( /(.*)(.?){200}z";
 
 /// Annotations that belong together, with the values to choose from. Every request has one outcome, so no weight is a fraction.
-const ANNOTATIONS: [&str; 24] = [
+const ANNOTATIONS: [&str; 25] = [
     "use-regex=true",
     "use-regex=true",
     "rewrite-target=/$2|/new",
