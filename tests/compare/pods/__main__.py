@@ -12,8 +12,10 @@ from . import facts, intended, observe, specs
 from .specs import Choices, Json
 from .stops import STOPS
 
-# Times that differ by less are the same. The kubelet's delays add up over a stop, whose steps are therefore two seconds apart.
+# Times that differ by less are the same. The steps of a stop are two seconds apart.
 TOLERANCE_SECONDS = {"stop": 1.5, "end": 0.6}
+# The kubelet's delays add up over the steps, so it may be late by this share of the time in addition.
+KUBELET_DRIFT = 0.1
 ABSENT = "absent"
 
 
@@ -27,7 +29,8 @@ def fingerprint(pods: dict[str, Json]) -> str:
 def is_same(key: str, kubelet: str, skiff: str) -> bool:
     tolerance = TOLERANCE_SECONDS.get(key.split()[0])
     if tolerance and ABSENT not in (kubelet, skiff):
-        return abs(float(kubelet) - float(skiff)) < tolerance
+        drift = KUBELET_DRIFT * float(kubelet) if key.startswith("stop ") else 0
+        return -tolerance < float(kubelet) - float(skiff) < tolerance + drift
     return kubelet == skiff
 
 

@@ -47,7 +47,6 @@ ENTRIES = [
     Entry(BOTH, r"\w+ namespace cgroup", "the node's", r"\w+'s", "Containers have a cgroup namespace on cgroup v1 too."),
     Entry(ROOT, r"\w+ self cgroup", "nested", "root", "A cgroup namespace hides the path."),
     Entry(ROOT, "main mount-flags /sys/fs/cgroup", "rw,.*", "ro,.*", "The directory of the hierarchies is read-only like them."),
-    Entry(ROOT, f"{MOUNT} /sys/fs/cgroup/unified", ABSENT, ANY, "A hybrid host's unified hierarchy is shown too."),
     Entry(BOTH, "main writable /sys(/kernel)?", "EROFS", "EACCES|ok",
           "containerd's pause container makes the pod's sysfs read-only for good. In skiff that depends on each container's mount."),
     # Users and environment
@@ -76,6 +75,7 @@ ENTRIES = [
     Entry(BOTH, "main link eth0 tx_queue_len", "0", "1000", "The link keeps the kernel's default. It has no queue either way."),
     Entry(BOTH, "main sysctl net/ipv4/tcp_congestion_control", ANY, "reno", "Reno is the fastest on links without loss."),
     Entry(BOTH, "main sysctl net/ipv6/conf/(default|eth0)/disable_ipv6", "0", "1", "A pod without an IPv6 address has no link-local one either."),
+    Entry(BOTH, "main sysctl net/ipv[46]/(tcp_fwmark_accept|fwmark_reflect)", "0", "1", "The proxy of release 0.3.0 needs these after a rollback."),
     # Signals
     Entry(BOTH, "end main is killed", r"2\.\d", r"1\.\d|0\.9", ONE_SECOND, "grace-[01]|forced"),
     Entry(BOTH, "(stop|end) pre-stop (starts|is killed)", ABSENT, NUMBER, "A hook gets its second after a failed probe too, not only at a deletion.",
@@ -104,6 +104,7 @@ ENTRIES = [
     Entry(ROOTLESS, "main mount-(flags|propagation) /sys", "rw,.*|private", "ro,.*|master", "Only root may mount the host's /sys, so it is bound.",
           HOST_NETWORK),
     Entry(ROOTLESS, rf"(main cgroup |({MOUNT}|main writable) /sys/fs/cgroup|\w+ self cgroup).*", ANY, ANY, NO_CGROUP),
+    Entry(ROOTLESS, r"\w+ status Seccomp", "0", "2", "A filter redirects the pod's connections to cluster addresses.", HOST_NETWORK),
     Entry(ROOTLESS, r"\w+ env KUBERNETES_\w+|main argument 5", ANY, ANY, FORWARDER, HOST_NETWORK),
 ]
 
