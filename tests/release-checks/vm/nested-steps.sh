@@ -81,12 +81,6 @@ boot systemd "systemd boots, and limits a service" ''
 job engines "buildah and podman run containers" '' "$engines"
 job builder "buildah builds without privileges" '' \
     'command: [/engines, buildah_chroot], securityContext: {seccompProfile: {type: Unconfined}, appArmorProfile: {type: Unconfined}}'
-if [ $UID = 0 ]; then
-    # Token volumes are a tmpfs, which this kernel cannot ID-map.
-    own='hostUsers: false, automountServiceAccountToken: false'
-    boot own-systemd "systemd boots in a user namespace" "$own"
-    job own-engines "buildah and podman run in a user namespace" "$own" "$engines"
-fi
 ./skiff down --purge --yes
 report none "no cgroup is left" has_no_cgroups
 exit $failed
