@@ -133,7 +133,8 @@ pub async fn a_pod_with_a_vpn_as_its_default_route_answers_node_ports() -> Resul
 }
 
 pub async fn a_pods_own_changes_outlast_a_restart_and_a_new_mtu() -> Result<()> {
-    const STATE: &str = "ip -4 route; ip -4 rule; ip -4 -brief address; ip -oneline link | cut -d ' ' -f 2,5
+    const STATE: &str =
+        "ip -4 route; ip -4 rule; ip -4 -oneline address; ip -oneline link | cut -d ' ' -f 2,5
         cat /proc/sys/net/ipv4/ip_unprivileged_port_start";
     let (dir, network) = start().await?;
     let all = pods(&network, ["new", "earlier", "plain"]).await?;
@@ -153,6 +154,15 @@ pub async fn a_pods_own_changes_outlast_a_restart_and_a_new_mtu() -> Result<()> 
         address: network.node_address().v4,
     };
     shell(&node, &format!("ip link set {veth} alias ''")).await?;
+    // The kernel notes in the background that the pod's end has come up again.
+    let is_up = async {
+        while !shell(&node, &format!("ip link show {veth}"))
+            .await?
+            .contains("state UP")
+        {}
+        anyhow::Ok(())
+    };
+    timeout(SOON, is_up).await??;
     drop(network);
 
     let network = PodNetwork::start(config(dir.path())).await?;
