@@ -1,7 +1,7 @@
 //! Accepts any certificate of a peer, and checks only that the peer holds its key.
 //!
-//! Whoever can intercept such a connection can present a key of their own, so the age of a certificate and the size of its key protect
-//! nothing. This module therefore takes more than webpki and ring do: any X.509 version, RSA from 1024 bits, and P-521.
+//! Without certificate verification, a man-in-the-middle attacker can present any key, so refusing old certificates or small keys adds no
+//! security. This module therefore accepts more than webpki and ring do: any X.509 version, RSA from 1024 bits, and P-521.
 
 use p256::ecdsa::signature::hazmat::PrehashVerifier as _;
 use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
