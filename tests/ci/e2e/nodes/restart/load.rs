@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use rustix::{
+    io::Errno,
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
 use skiff_tests::{Netns, eventually};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -21,6 +24,8 @@ use tokio::{
 /// The TCP and UDP port of every server.
 pub const PORT: u16 = 7000;
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The time after which an exchange through the tunnel counts as lost.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits a client's rate.
 const PAUSE: Duration = Duration::from_millis(5);
 const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\n";
@@ -110,6 +115,11 @@ pub fn echo(mut stream: &TcpStream) -> Result<()> {
 pub enum Kind {
     Http,
     Udp,
+    /// UDP through the tunnel, whose agents restart this often. A new agent drops the packets of its predecessor's session until its
+    /// handshake is complete, so each restart may cost the one exchange that is under way.
+    TunnelledUdp {
+        restarts: usize,
+    },
     Dns,
 }
 
@@ -191,9 +201,19 @@ pub fn during(paths: &[Path<'_>], work: impl FnOnce() -> Result<()>) -> Result<(
     let is_over = AtomicBool::new(false);
     let client = &|path: &Path<'_>, upgraded: Option<TcpStream>| {
         let (mut kept, mut is_last) = (Kept::default(), false);
+        let mut allowed_losses = match path.kind {
+            Kind::TunnelledUdp { restarts } => restarts,
+            _ => 0,
+        };
         while !is_last {
             is_last = is_over.load(Relaxed);
-            path.ask(&mut kept, TIMEOUT)?;
+            let may_be_lost = allowed_losses > 0 && !is_last;
+            match path.ask(&mut kept, if may_be_lost { LOSS_TIMEOUT } else { TIMEOUT }) {
+                Err(error) if may_be_lost && error.downcast_ref() == Some(&Errno::AGAIN) => {
+                    allowed_losses -= 1
+                }
+                outcome => outcome?,
+            }
             upgraded
                 .iter()
                 .try_for_each(echo)

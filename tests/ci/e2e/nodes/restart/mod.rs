@@ -164,18 +164,22 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
             (server.address(), here.node_port),
         ),
         path(
-            "a UDP NodePort of a pod on another node",
-            Kind::Udp,
-            &outside,
-            (server.address(), there.node_port),
-        ),
-        path(
             "another node's NodePort",
             Kind::Http,
             &there.place,
             (server.address(), there.node_port),
         ),
     ]);
+    let relayed = |restarts| {
+        let to = (server.address(), there.node_port);
+        path(
+            "a UDP NodePort of a pod on another node",
+            Kind::TunnelledUdp { restarts },
+            &outside,
+            to,
+        )
+    };
+    paths.push(relayed(2));
     datagrams_keep_their_address_across_nodes(&ns, &server, &outside, &there)?;
     let ready_since = || {
         server
@@ -188,6 +192,8 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
         server.upgrade()
     })?;
     same(ready_since()?, before)?;
+    paths.pop();
+    paths.push(relayed(0));
     // The retired agents exit with their last connections, long before the timeout.
     during(&paths, || {
         [&server, &far]
