@@ -196,6 +196,18 @@ pub async fn readable(socket: &UdpSocket) -> io::Result<()> {
     }
 }
 
+/// Waits like [`readable`] on a flow's socket. Returns `None` once the flow was last `used` [`IDLE`] ago.
+async fn readable_until_idle(socket: &UdpSocket, used: &Mutex<Instant>) -> Option<io::Result<()>> {
+    loop {
+        let deadline = *used.lock() + IDLE;
+        match timeout_at(deadline, readable(socket)).await {
+            Ok(ready) => return Some(ready),
+            Err(_) if *used.lock() + IDLE > Instant::now() => {}
+            Err(_) => return None,
+        }
+    }
+}
+
 struct Flow {
     backend: SocketAddr,
     /// The header of each datagram to a [`relay`]; empty if the socket is connected to the backend itself.
@@ -394,7 +406,7 @@ async fn begin(
     add(&port.metrics.connections, 1);
     let client = key.client.ip().to_canonical();
     let relay = port.dialer.datagram_relay(client, backend.ip()).await;
-    let to_backend = match connect(port, client, relay.unwrap_or(backend)).await {
+    let to_backend = match connect(port, client, backend, relay).await {
         Ok(socket) => Arc::new(socket),
         Err(error) => {
             debug!(service = %port.service, %backend, %error, "no UDP socket for a backend");
@@ -431,10 +443,20 @@ async fn begin(
     }
 }
 
-async fn connect(port: &Shared, client: IpAddr, backend: SocketAddr) -> io::Result<UdpSocket> {
+/// Opens the socket of a flow: to `relay` if there is one, and otherwise to the backend.
+async fn connect(
+    port: &Shared,
+    client: IpAddr,
+    backend: SocketAddr,
+    relay: Option<SocketAddr>,
+) -> io::Result<UdpSocket> {
+    let backend = relay.unwrap_or(backend);
     let source = port.dialer.source(client, backend.ip());
     let namespace = port.dialer.namespace(backend.ip());
     let socket = namespace.udp_connect_as(backend, source).await?;
+    if relay.is_some() {
+        socket.set_ttl(relay::TTL.into())?;
+    }
     let is_own = || socket.local_addr().is_ok_and(|from| from.ip() == backend.ip());
     if port.listened.leads_back(port.protocol, backend, is_own) {
         return Err(rustix::io::Errno::LOOP.into());
@@ -456,13 +478,7 @@ struct Answers {
 impl Answers {
     /// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the table.
     async fn forward(self, flows: Arc<Flows>) {
-        loop {
-            let deadline = *self.used.lock() + IDLE;
-            let ready = match timeout_at(deadline, readable(&self.from_backend)).await {
-                Ok(ready) => ready,
-                Err(_) if *self.used.lock() + IDLE > Instant::now() => continue,
-                Err(_) => break,
-            };
+        while let Some(ready) = readable_until_idle(&self.from_backend, &self.used).await {
             if let Err(error) = ready.and_then(|()| with_scratch(|scratch| self.forward_one(scratch))) {
                 // An ICMP error, or the relay, says that nothing listens at the backend's address.
                 let backend = self.held.load.address;

@@ -6,26 +6,33 @@
 //!
 //! The tunnel carries only addresses of the cluster, so each datagram to the backend has a header that names the client and the backend.
 //! Each datagram back begins with one byte, which says whether it is a reply or a refusal. A flow is one socket of the sending proxy.
+//!
+//! A tenant must not be able to write a header. Yet its endpoints can make a proxy of any release send its payload here, from the node's
+//! address. So a relayed datagram must also arrive with the highest TTL, which no other socket of a node sets and every forwarding lowers,
+//! as in RFC 5082.
 
 use std::{
     collections::HashMap,
-    io::{self, IoSlice},
+    io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv6Addr, SocketAddr},
+    os::fd::AsRawFd as _,
     pin::pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::{
+    io::Interest,
     net::UdpSocket,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep},
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::{Flow, Flows, IDLE, Key, ServiceSocket, listen, readable};
+use super::{Flow, Flows, Key, ServiceSocket, listen, readable_until_idle};
 use crate::{
     Dialer,
     netns::{Locality, Namespace},
@@ -35,6 +42,9 @@ use crate::{
 
 /// The port at which a node receives relayed datagrams, at its address in the pod network.
 pub const PORT: u16 = 790;
+
+/// The TTL that marks a datagram as relayed.
+pub(super) const TTL: u8 = 255;
 
 /// The first byte of a datagram from the backend's node: the backend's reply follows, or the backend's port is closed.
 const REPLY: u8 = 0;
@@ -101,13 +111,37 @@ pub async fn start(
     dialer: Arc<dyn Dialer>,
     admits: impl Fn(SocketAddr, Ends) -> bool + Send + Sync + 'static,
 ) -> io::Result<Task> {
-    let socket = Arc::new(listen(node, address, Locality::Assigned).await?);
     let relay = Relay {
-        socket,
+        socket: Arc::new(open(node, address).await?),
         flows: HashMap::new(),
         dialer,
     };
     Ok(Task::spawn(relay.serve(admits)))
+}
+
+async fn open(node: &Namespace, address: SocketAddr) -> io::Result<ServiceSocket> {
+    let socket = listen(node, address, Locality::Assigned).await?;
+    setsockopt(&socket.socket, sockopt::Ipv4RecvTtl, &true)?;
+    Ok(socket)
+}
+
+/// Reads one datagram, and returns its length and sender. Fails with `PermissionDenied` if the datagram lacks the [`TTL`].
+fn try_recv_relayed(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+    socket.try_io(Interest::READABLE, || {
+        let mut slices = [IoSliceMut::new(buffer)];
+        let mut control = nix::cmsg_space!(libc::c_int);
+        let flags = MsgFlags::MSG_DONTWAIT;
+        let received =
+            recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut slices, Some(&mut control), flags)?;
+        let is_relayed = received
+            .cmsgs()?
+            .any(|message| message == ControlMessageOwned::Ipv4Ttl(TTL.into()));
+        let sender = received.address.as_ref().and_then(skiff_socket::ip_address);
+        let sender = sender
+            .filter(|_| is_relayed)
+            .ok_or(io::ErrorKind::PermissionDenied)?;
+        Ok((received.bytes, sender))
+    })
 }
 
 struct Relay {
@@ -149,7 +183,7 @@ impl Relay {
 
     /// Reads one datagram, and forwards it on its flow. Returns it with its sender if it has no flow yet.
     fn receive(&self, buffer: &mut [u8]) -> Option<(SocketAddr, Ends, Box<[u8]>)> {
-        let (length, proxy) = self.socket.socket.try_recv_from(buffer).ok()?;
+        let (length, proxy) = try_recv_relayed(&self.socket.socket, buffer).ok()?;
         let ends = Ends::parse(&buffer[..length])?;
         let payload = &buffer[HEADER_BYTES..length];
         let table = self.flows.get(&ends.backend.ip()).map(|flows| flows.table.lock());
@@ -224,22 +258,17 @@ struct Replies {
 impl Replies {
     /// Forwards replies until the flow is idle or refused, and then removes it.
     async fn forward(self, flows: Weak<Flows>, key: Key) {
-        loop {
-            let deadline = *self.used.lock() + IDLE;
-            match timeout_at(deadline, readable(&self.from_backend)).await {
-                Ok(Ok(())) => with_scratch(|scratch| {
-                    if let Ok(length) = self.from_backend.try_recv(scratch) {
-                        *self.used.lock() = Instant::now();
-                        send_back(&self.socket, self.proxy, REPLY, &scratch[..length]);
-                    }
-                }),
-                Ok(Err(_)) => {
-                    send_back(&self.socket, self.proxy, REFUSED, &[]);
-                    break;
-                }
-                Err(_) if *self.used.lock() + IDLE > Instant::now() => {}
-                Err(_) => break,
+        while let Some(ready) = readable_until_idle(&self.from_backend, &self.used).await {
+            if ready.is_err() {
+                send_back(&self.socket, self.proxy, REFUSED, &[]);
+                break;
             }
+            with_scratch(|scratch| {
+                if let Ok(length) = self.from_backend.try_recv(scratch) {
+                    *self.used.lock() = Instant::now();
+                    send_back(&self.socket, self.proxy, REPLY, &scratch[..length]);
+                }
+            });
             tokio::task::consume_budget().await;
         }
         if let Some(flows) = flows.upgrade() {
@@ -263,6 +292,21 @@ mod tests {
             assert_eq!(header.len(), HEADER_BYTES);
             assert_eq!(Ends::parse(&header), Some(ends));
             assert!((0..HEADER_BYTES).all(|length| Ends::parse(&header[..length]).is_none()));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_datagram_with_the_highest_ttl_is_relayed() {
+        let here = Namespace::current("test").unwrap();
+        let relay = open(&here, ([127, 0, 0, 1], 0).into()).await.unwrap().socket;
+        let proxy = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        for (ttl, is_relayed) in [(64, false), (254, false), (255, true)] {
+            proxy.set_ttl(ttl).unwrap();
+            proxy.send_to(b"ping", relay.local_addr().unwrap()).unwrap();
+            relay.peek_sender().await.unwrap();
+            let received = try_recv_relayed(&relay, &mut [0; 8]).map_err(|error| error.kind());
+            let expected = is_relayed.then(|| (4, proxy.local_addr().unwrap()));
+            assert_eq!(received, expected.ok_or(io::ErrorKind::PermissionDenied), "{ttl}");
         }
     }
 

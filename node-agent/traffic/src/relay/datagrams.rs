@@ -11,7 +11,7 @@ use skiff_netns_proxy::{
     succession::Task,
     udp::relay::{self, Ends},
 };
-use skiff_pod_network::{POD_PORTS, policy::Flow};
+use skiff_pod_network::policy::Flow;
 
 use super::{ClusterDialer, RelayPeer};
 
@@ -19,12 +19,6 @@ impl RelayPeer {
     /// Returns the address at which the node receives relayed datagrams.
     fn datagram_address(&self) -> SocketAddr {
         SocketAddr::from((self.range.node(), relay::PORT))
-    }
-
-    /// Whether `sender` is a socket of this node's proxy that relays a flow.
-    fn relays_from(&self, sender: SocketAddr) -> bool {
-        // The proxies of releases up to 0.3.0 send from these ports. They relay nothing, but a tenant's endpoints can make them send here.
-        sender.ip() == self.range.node() && !POD_PORTS.contains(&sender.port())
     }
 }
 
@@ -48,48 +42,16 @@ impl ClusterDialer {
         dialer.relays_datagrams().await.then_some(address)
     }
 
-    /// Whether `backend` is a node's datagram relay. As an endpoint, it would let a tenant write the headers that the relay trusts.
-    pub(super) fn is_datagram_relay(&self, backend: SocketAddr) -> bool {
-        let peers = self.peers.read();
-        let peer = peers.at(backend.ip().to_canonical());
-        peer.is_some_and(|(peer, _)| peer.datagram_address().ip() == backend.ip().to_canonical())
-            && backend.port() == relay::PORT
-    }
-
     /// Whether a relayed flow may begin. The tunnel has authenticated the sender's address, and a node may name only outside clients.
     fn admits_datagrams(&self, sender: SocketAddr, Ends { client, backend }: Ends) -> bool {
         let peers = self.peers.read();
         let is_from_node = peers
             .at(sender.ip())
-            .is_some_and(|(peer, _)| peer.relays_from(sender));
+            .is_some_and(|(peer, _)| sender.ip() == peer.range.node());
         let flow = Flow::between(Protocol::Udp, SocketAddr::new(client, 0), backend);
         is_from_node
             && !self.network.is_inside(client)
             && self.network.pod(backend.ip()).is_some()
             && self.network.allows(flow)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_proxy_of_a_current_node_may_relay_datagrams() {
-        let peer = RelayPeer {
-            name: "other".into(),
-            range: "10.42.4.0/24".parse().unwrap(),
-            address: "192.0.2.4:51820".parse().unwrap(),
-            key: None,
-        };
-        assert_eq!(peer.datagram_address().to_string(), "10.42.4.1:790");
-        for (sender, relays) in [
-            ("10.42.4.1:20000", true),
-            ("10.42.4.1:40000", false),
-            ("10.42.4.2:20000", false),
-            ("10.42.4.0:20000", false),
-        ] {
-            assert_eq!(peer.relays_from(sender.parse().unwrap()), relays, "{sender}");
-        }
     }
 }

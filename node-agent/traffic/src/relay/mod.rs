@@ -375,9 +375,6 @@ impl Dialer for ClusterDialer {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
-        if protocol == Protocol::Udp && self.is_datagram_relay(backend) {
-            return false;
-        }
         // This client marks a request that a predecessor has handed over.
         if client == FOREIGN_CLIENT {
             return self.admits(client, backend);
