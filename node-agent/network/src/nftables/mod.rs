@@ -15,7 +15,9 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 pub(crate) use ageing::ages;
 pub(crate) use chains::{BaseChain, base_chains};
 pub(crate) use holding::{replace_owned, try_out};
-pub(crate) use translation::{Changes, Counter, Direction, Key, counters, take_spans};
+pub(crate) use translation::{
+    ASSURED, CONFIRMED, Changes, Counter, Direction, Key, SEEN_REPLY, counters, take_spans,
+};
 
 use crate::{
     address::after,

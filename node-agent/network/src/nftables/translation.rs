@@ -24,6 +24,11 @@ const DELSET: u16 = 11;
 pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
+/// Bits of a connection's status: `IPS_SEEN_REPLY`, `IPS_ASSURED` and `IPS_CONFIRMED` (linux/netfilter/nf_conntrack_common.h).
+pub(crate) const SEEN_REPLY: u32 = 1 << 1;
+pub(crate) const ASSURED: u32 = 1 << 2;
+pub(crate) const CONFIRMED: u32 = 1 << 3;
+
 /// `NFT_GOTO`, which is a negative number in the kernel's headers.
 const GOTO: u32 = -4_i32 as u32;
 
@@ -213,8 +218,7 @@ impl Rule {
 
     /// Matches the packet with which connection tracking begins a connection.
     pub fn first_tracked(self) -> Self {
-        const IPS_CONFIRMED: u32 = 1 << 3;
-        self.connection_status(IPS_CONFIRMED, 0)
+        self.connection_status(CONFIRMED, 0)
     }
 
     /// Gives the packet the mark of its connection.

@@ -17,9 +17,9 @@ use skiff_netns_proxy::Front;
 use super::{
     Translation, conntrack,
     packet::{FIN, RST},
-    table::{ASSURED, number},
+    table::number,
 };
-use crate::nftables::{self, Chain, Changes, Direction, Family, Hook, Key, Rule};
+use crate::nftables::{self, ASSURED, Chain, Changes, Direction, Family, Hook, Key, Rule};
 
 pub(super) const TABLE: &str = "skiff-activity";
 const WATCHED: &str = "watched";

@@ -8,10 +8,11 @@ use std::{
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST};
 use skiff_netns_proxy::Front;
 
-use super::table::{SEEN_REPLY, protocol_number};
+use super::table::protocol_number;
 use crate::{
     kept_clients,
     netlink::{Attributes, Netlink, Reply, Request, attribute, number},
+    nftables::SEEN_REPLY,
 };
 
 const SUBSYSTEM: u16 = 1;

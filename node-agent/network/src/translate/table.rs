@@ -14,7 +14,7 @@ use super::packet::{ACK, FIN, RST, SYN};
 use crate::{
     kept_clients, link,
     netlink::Refused,
-    nftables::{self, Chain, Changes, Direction, Family, Hook, Key, Rule},
+    nftables::{self, ASSURED, CONFIRMED, Chain, Changes, Direction, Family, Hook, Key, Rule, SEEN_REPLY},
 };
 
 /// Name of the nftables table in the node namespace.
@@ -46,11 +46,6 @@ pub(super) mod group {
 
 /// A placeholder address, for key types and the trial front.
 const NOWHERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
-
-/// `IPS_ASSURED`, `IPS_CONFIRMED` and `IPS_SEEN_REPLY` (linux/netfilter/nf_conntrack_common.h).
-pub(super) const SEEN_REPLY: u32 = 1 << 1;
-pub(super) const ASSURED: u32 = 1 << 2;
-const CONFIRMED: u32 = 1 << 3;
 
 /// Average bytes of answers without any data: a handshake's 60, a reset's 40 or 52, acknowledgements of 52 between.
 const NO_DATA: u64 = 56;
