@@ -118,9 +118,9 @@ fn serves(secrets: &Secrets, leaf: &[u8]) -> bool {
     named.is_some_and(|named| named.certificate.leaf() == leaf)
 }
 
-/// Returns `blue/site` and, sorted before it, enough names to take five seconds at two reads each.
+/// Returns `blue/site` and, sorted before it, enough names to take five seconds for each of the two types.
 fn many_names() -> BTreeSet<String> {
-    let names = (0..1000).map(|number| format!("a/{number}"));
+    let names = (0..2000).map(|number| format!("a/{number}"));
     names.chain(["blue/site".to_owned()]).collect()
 }
 
@@ -131,7 +131,7 @@ async fn many_names_take_few_requests_at_once_and_do_not_delay_another_namespace
     secrets.request(many_names());
     wait_until(&mut secrets, 1, |secrets| serves(secrets, &leaf)).await;
     assert!(!secrets.is_complete());
-    wait_until(&mut secrets, 10, Secrets::is_complete).await;
+    wait_until(&mut secrets, 15, Secrets::is_complete).await;
     sleep(Duration::from_secs(1)).await;
     let reads = server.lock().reads;
     sleep(Duration::from_secs(100)).await;
