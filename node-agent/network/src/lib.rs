@@ -71,6 +71,7 @@ pub use features::NftablesFeature;
 pub use hold::HostAddresses;
 pub use node::mount_point;
 pub use peer_network::public_key;
+pub use pod::OwnSysctls;
 pub use routes::{HostNetwork, HostRoutes};
 pub use stand_in::stand_in_files;
 pub use translate::Translation;
@@ -79,7 +80,7 @@ pub use tunnel::{CarryUntil, Kind as TunnelKind, Peer};
 /// Every pod's gateway.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The kernel's default range of source ports, which pods use and the node namespace does not.
-pub const POD_PORTS: RangeInclusive<u16> = 32768..=60999;
+const POD_PORTS: RangeInclusive<u16> = 32768..=60999;
 /// Every pod's IPv6 gateway, which each link has separately.
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Link-local addresses, which are never routed.
@@ -386,10 +387,10 @@ impl PodNetwork {
     /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved then, for the next try or
     /// [`PodNetwork::detach`].
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
-        self.attach_with(pod_uid, netns, Vec::new()).await
+        self.attach_with(pod_uid, netns, OwnSysctls::default()).await
     }
 
-    /// Connects a pod like [`PodNetwork::attach`], and leaves the sysctls alone that its spec has set. They are named as in the spec.
+    /// Connects a pod like [`PodNetwork::attach`], and honours the sysctls of its spec.
     ///
     /// # Errors
     /// As [`PodNetwork::attach`].
@@ -397,7 +398,7 @@ impl PodNetwork {
         &self,
         pod_uid: &str,
         netns: OwnedFd,
-        own_sysctls: Vec<String>,
+        own_sysctls: OwnSysctls,
     ) -> Result<PodAddress, Error> {
         let is_new = self.addresses.lock().await.get(pod_uid).is_none();
         if is_new {

@@ -472,8 +472,13 @@ pub(crate) fn add_mark_rule(family: Family, mark: u32, table: u8, priority: u32)
 
 /// Writes a sysctl of the calling thread's network namespace; `name` with slashes, below `net/`.
 pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
-    fs::write(format!("/proc/sys/net/{name}"), value)
-        .map_err(|error| io::Error::new(error.kind(), format!("net/{name}={value}: {error}")))
+    // The name may come from a pod's spec, and must not lead to the host's settings.
+    let written = if name.split('/').any(|part| part == "..") {
+        Err(io::ErrorKind::InvalidInput.into())
+    } else {
+        fs::write(format!("/proc/sys/net/{name}"), value)
+    };
+    written.map_err(|error| io::Error::new(error.kind(), format!("net/{name}={value}: {error}")))
 }
 
 /// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign: none from router

@@ -26,6 +26,15 @@ const INTERFACE: &str = "eth0";
 /// The alias of the node's end until the pod's end is set up.
 const CONNECTING: &str = "connecting";
 
+/// The network's sysctls in a pod's spec, each named by its file below `/proc/sys/net`.
+#[derive(Debug, Default)]
+pub struct OwnSysctls {
+    /// The sysctls that were set with the namespace. No default replaces them.
+    pub already_set: Vec<String>,
+    /// The sysctls to set once the pod's interface exists, with their values.
+    pub of_interfaces: Vec<(String, String)>,
+}
+
 /// The settings of pods' interfaces. They change when other nodes come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LinkSettings {
@@ -48,7 +57,7 @@ pub(crate) async fn connect(
     pod: &Arc<Namespace>,
     address: PodAddress,
     wire: LinkSettings,
-    own_sysctls: Vec<String>,
+    own_sysctls: OwnSysctls,
 ) -> Result<(), Refused> {
     let name = veth_name(address.v4);
     let run = Refused::of("enter a namespace");
@@ -69,10 +78,16 @@ pub(crate) async fn connect(
     if is_connected {
         set_wire(node, pod, address.v4, wire).await?;
     } else {
-        pod.run(move || prepare(address, &own_sysctls))
+        pod.run(move || prepare(address, &own_sysctls.already_set))
             .await
             .map_err(&run)??;
         create(node, node_address, pod, address, wire).await?;
+        for (name, value) in own_sysctls.of_interfaces {
+            let written = pod.run(move || link::sysctl(&name, &value)).await;
+            written
+                .flatten()
+                .map_err(Refused::of("set a sysctl of the pod"))?;
+        }
     }
     node.run(move || link::ensure(&[link::set_alias(link::index_of(&name)?, &connected)]))
         .await
@@ -231,14 +246,8 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
 
 /// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set itself stay.
 fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
-    let earlier = link::find(INTERFACE).map_err(Refused::of("inspect the pod's namespace"))?;
-    if earlier.is_some() {
-        link::delete(INTERFACE)?;
-    }
-    let is_own = |name: &str| {
-        let name = format!("net/{name}");
-        own_sysctls.iter().any(|own| own.replace('.', "/") == name)
-    };
+    link::delete(INTERFACE)?;
+    let is_own = |name: &str| own_sysctls.iter().any(|own| own == name);
     let default = |name: &str, value: &str| {
         if is_own(name) {
             return Ok(());

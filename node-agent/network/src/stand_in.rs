@@ -58,7 +58,7 @@ impl PodNetwork {
                 &namespace,
                 own,
                 self.peer_network.wire(),
-                Vec::new(),
+                pod::OwnSysctls::default(),
             )
             .await?;
             // The link settings may have changed while the stand-in was being connected.

@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, ResourceExt as _};
-use skiff_pod_spec::{placement, pod, quantity};
+use skiff_pod_spec::{placement, pod, quantity, sysctls};
 
 use crate::{
     allocation::Conflict,
@@ -140,7 +140,7 @@ fn refusal_on(
         let text = "Failed to admit pod as the OS field doesn't match node OS";
         return Some((OS, text.into()));
     }
-    if let Some(why) = forbidden_sysctl(spec, unsafe_sysctls) {
+    if let Some(why) = forbidden_sysctl(pod, unsafe_sysctls) {
         return Some((SYSCTL, format!("forbidden sysctl: {why}")));
     }
     if wants_apparmor_profile(pod) && !has_apparmor() {
@@ -158,10 +158,10 @@ pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
     message.is_some_and(|message| message.starts_with(REJECTED))
 }
 
-fn forbidden_sysctl(spec: &PodSpec, allowed: &[String]) -> Option<String> {
-    let context = spec.security_context.as_ref()?;
-    context.sysctls.iter().flatten().find_map(|sysctl| {
-        let name = dotted(&sysctl.name);
+fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {
+    let spec = pod.spec.as_ref()?;
+    sysctls::of(pod).find_map(|sysctl| {
+        let name = sysctl.name;
         let is_allowed = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == *pattern,
@@ -195,21 +195,6 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
         _ if is_ipc => Some("ipc"),
         _ if sysctl.starts_with("net.") => Some("net"),
         _ => None,
-    }
-}
-
-/// Converts a name to its dotted form. Where slashes are the separators, dots belong to a component (`net/ipv4/conf/eth0.1/forwarding`).
-pub(crate) fn dotted(name: &str) -> String {
-    match name.find(['.', '/']) {
-        Some(at) if name.as_bytes()[at] == b'/' => name
-            .chars()
-            .map(|c| match c {
-                '/' => '.',
-                '.' => '/',
-                c => c,
-            })
-            .collect(),
-        _ => name.to_owned(),
     }
 }
 

@@ -3,32 +3,29 @@
 use std::{fs, ops::RangeInclusive};
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_pod_spec::pod;
+use skiff_pod_spec::{pod, sysctls};
 use skiff_runtime::supervisor::USERS;
 use skiff_sys::idmap::IdRange;
-
-use crate::admit::dotted;
 
 const PING_GROUPS: &str = "net.ipv4.ping_group_range";
 /// The highest group that [`PING_GROUPS`] can name. Source: Linux, include/net/ping.h, GID_T_MAX.
 const MAX_PING_GROUP: u32 = u32::MAX - 1;
 
-/// Returns the sysctls to set in a new sandbox. Reads `/proc` only for a pod that names groups.
+/// Returns the sysctls to set in a new sandbox; the pod network sets those of interfaces. Reads `/proc` only for a pod that names groups.
 pub(crate) fn of(pod: &Pod, config: &crate::Config) -> Vec<(String, String)> {
-    let contexts = pod.spec.iter().filter_map(|spec| spec.security_context.as_ref());
     let mut all = Vec::new();
-    for sysctl in contexts.flat_map(|security| security.sysctls.iter().flatten()) {
+    for sysctl in sysctls::of(pod).filter(|sysctl| !sysctl.is_of_interfaces()) {
         let value = match parse_range(&sysctl.value) {
-            Some(asked) if dotted(&sysctl.name) == PING_GROUPS => {
+            Some(asked) if sysctl.name == PING_GROUPS => {
                 // A new network namespace has an empty range already, and its usual spelling `1 0` needs a group 1.
                 let Some(groups) = mapped_part(&asked, &group_map(pod, config)) else {
                     continue;
                 };
                 format!("{} {}", groups.start(), groups.end())
             }
-            _ => sysctl.value.clone(),
+            _ => sysctl.value,
         };
-        all.push((sysctl.name.clone(), value));
+        all.push((sysctl.name, value));
     }
     all
 }

@@ -11,6 +11,7 @@ pub mod pod;
 pub mod quantity;
 pub mod resources;
 pub mod selector;
+pub mod sysctls;
 
 pub use self::{
     dirs::{NodeDirs, PodDirs},

@@ -46,8 +46,8 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_netns_proxy::{Handover, exposition::Exposition, hold::Visit, succession};
 use skiff_node_client::NodeContext;
-use skiff_pod_network::{PodAddress, PodNetwork};
-use skiff_pod_spec::pod;
+use skiff_pod_network::{OwnSysctls, PodAddress, PodNetwork};
+use skiff_pod_spec::{pod, sysctls};
 use skiff_support::chain;
 use skiff_tasks::Tasks;
 use tokio::{
@@ -197,14 +197,14 @@ impl Traffic {
     /// # Errors
     /// The pod has no address, or its rules are not in force. It must not run containers, and the caller retries.
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
-        let security = pod.spec.iter().filter_map(|spec| spec.security_context.as_ref());
-        let sysctls = security.flat_map(|security| security.sysctls.iter().flatten());
-        let sysctls = sysctls.map(|sysctl| sysctl.name.clone()).collect();
-        let attached = self
-            .network()
-            .await
-            .attach_with(pod::uid(pod), netns, sysctls)
-            .await;
+        let mut own = OwnSysctls::default();
+        for sysctl in sysctls::of(pod) {
+            match sysctl.network_path() {
+                Some(path) if sysctl.is_of_interfaces() => own.of_interfaces.push((path, sysctl.value)),
+                path => own.already_set.extend(path),
+            }
+        }
+        let attached = self.network().await.attach_with(pod::uid(pod), netns, own).await;
         let address = attached.map_err(AttachError::Network)?;
         for ip in address.all() {
             skiff_socket::budget::note_pod(ip, pod::namespace(pod));

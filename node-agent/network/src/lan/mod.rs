@@ -71,7 +71,7 @@ impl Lan {
             &host,
             address,
             wire,
-            Vec::new(),
+            pod::OwnSysctls::default(),
         )
         .await?;
         Ok(host)

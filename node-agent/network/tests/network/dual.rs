@@ -2,6 +2,8 @@
 
 use std::net::Ipv6Addr;
 
+use skiff_pod_network::OwnSysctls;
+
 use super::*;
 
 pub fn dual(dir: &Path) -> Config {
@@ -45,6 +47,37 @@ impl DualStackPod {
         let connecting = self.namespace.tcp_connect(to.into(), None);
         greeting(&mut timeout(SOON, connecting).await??).await
     }
+}
+
+/// A VPN client turns IPv6 off, so that nothing leaves beside its tunnel.
+pub async fn a_pods_sysctls_for_interfaces_apply_to_its_own() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let network = PodNetwork::start(dual(dir.path())).await?;
+    let own = |settings: &[(&str, &str)]| OwnSysctls {
+        of_interfaces: Vec::from_iter(settings.iter().map(|&(name, value)| (name.into(), value.into()))),
+        ..OwnSysctls::default()
+    };
+    let pod = Namespace::create("vpn")?;
+    let netns = || pod.as_fd().try_clone_to_owned();
+    for (name, value) in [
+        ("ipv4/conf/eth0/rp_filter", "loose"),
+        ("ipv4/conf/../ip_forward", "1"),
+    ] {
+        let refused = network.attach_with("vpn", netns()?, own(&[(name, value)])).await;
+        let reason = format!("{:#}", anyhow::Error::from(refused.err().context("a refusal")?));
+        ensure!(reason.contains(&format!("{name}={value}")), "{reason}");
+    }
+
+    let settings = [
+        ("ipv6/conf/all/disable_ipv6", "1"),
+        ("ipv4/conf/eth0/rp_filter", "2"),
+    ];
+    network.attach_with("vpn", netns()?, own(&settings)).await?;
+    let names = ["ipv6/conf/eth0/disable_ipv6", "ipv4/conf/eth0/rp_filter"];
+    let read = move || names.map(|name| std::fs::read_to_string(format!("/proc/sys/net/{name}")).ok());
+    let seen = pod.run(read).await?;
+    ensure!(seen == ["1\n", "2\n"].map(|value| Some(value.into())), "{seen:?}");
+    Ok(())
 }
 
 pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()> {

@@ -125,6 +125,7 @@ fn main() -> ExitCode {
             names_of_the_world_are_asked_of_the_hosts_name_servers,
             a_link_local_name_server_is_asked_by_its_interface;
         dual:
+            a_pods_sysctls_for_interfaces_apply_to_its_own,
             pods_reach_each_other_and_a_service_in_both_families,
             a_pod_has_no_other_ipv6_address_than_its_own,
             outbound_ipv6_is_carried_by_sockets_as_soon_as_the_host_has_a_way,

@@ -16,7 +16,11 @@ skiff_tests::cases! {
 /// A rootless node with the pod `here`, and a root node with the pod `there`, which is the Services' backend.
 fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
     let ranges = "--cluster-cidr 10.200.0.0/16,fd00:200::/56 --service-cidr 10.201.0.0/16,fd00:201::/112";
-    let pair = Pair::start_with(user, User::Root, ranges)?;
+    let pair = Pair::start_with(
+        user,
+        User::Root,
+        &format!("{ranges} --allowed-unsafe-sysctls net.ipv4.conf.*"),
+    )?;
     let (server, far) = (&pair.server, &pair.far);
     for host in [server, far] {
         let node = server.wait_node(host.name(), "to be there", |_| true)?;
@@ -28,6 +32,7 @@ fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
     let mut here = pair.web("here", server)?;
     here["spec"]["containers"][0]["env"] =
         json!([{"name": "IPS", "valueFrom": {"fieldRef": {"fieldPath": "status.podIPs"}}}]);
+    here["spec"]["securityContext"] = json!({"sysctls": [{"name": "net.ipv4.conf.eth0.tag", "value": "7"}]});
     let service = |name: &str, more: Value| {
         let mut service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {"selector": {"app": "there"}, "ports": [{"port": 80, "targetPort": "http"}]}});
@@ -52,6 +57,10 @@ fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
     same(
         inside(&ns, "here", "echo $IPS")?.trim().to_owned(),
         here.join(","),
+    )?;
+    has(
+        &inside(&ns, "here", "cat /proc/sys/net/ipv4/conf/eth0/tag")?,
+        &["7"],
     )?;
     has(&inside(&ns, "here", "cat /etc/hosts")?, &[&here[1]])?;
     packets_pass(&ns, &here[1], &there[1])?;
