@@ -176,8 +176,10 @@ async fn a_body_whose_room_is_taken_halfway_continues_as_a_stream() {
             .unbounded_send(Ok(Frame::data(data.slice(..300 * KIB))))
             .unwrap();
         eventually(|| on_disk(&fixture) >= 236 * KIB).await;
+        // A writer keeps up to 64 KiB in memory, so each upload has then written all that it will.
+        let own = on_disk(&fixture);
         let rival = begin_upload(&fixture, 600 * KIB).await;
-        eventually(|| on_disk(&fixture) >= 772 * KIB).await;
+        eventually(|| on_disk(&fixture) >= own + 536 * KIB).await;
         sender
             .unbounded_send(Ok(Frame::data(data.slice(300 * KIB..800 * KIB))))
             .unwrap();

@@ -62,7 +62,7 @@ fn exec_pipes(world: &World) -> Outcome {
     })?;
     ensure!(exit.signal == Some(15), "{exit:?}");
     // Job control gives the second child a process group of its own. The third has left the session.
-    let script = "sleep 1001 & set -m; sleep 1002 & set +m; busybox setsid sleep 1003 & wait";
+    let script = "sleep 1001 & set -m; sleep 1002 & set +m; busybox setsid sh -c 'exec sleep 1003' & wait";
     let (number, _, _streams) = pod.exec(&exec(&["sh", "-c", script], true))?;
     let sleepers = |expected: &str| {
         eventually(expected, || {

@@ -137,13 +137,14 @@ fn datagrams_keep_their_address_across_nodes(
         "spec": {"type": "NodePort", "selector": {"app": "there"}, "ports": [port]}}),
     ])?;
     let bind = |place: &Place, port| place.run(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?));
-    let (client, server) = (bind(outside, 0)?, bind(&there.place, 514)?);
+    let server = bind(&there.place, 514)?;
     server.set_read_timeout(Some(Duration::from_millis(200)))?;
-    let (_, from) = eventually("a datagram", || {
-        client.send_to(b"?", (host.address(), 30_514))?;
-        Ok(server.recv_from(&mut [0; 8])?)
-    })?;
-    same(from.ip(), IpAddr::from(Lan::GATEWAY))
+    // A flow that begins before the other node's relay has been reached keeps the node's address, so each attempt is a new flow.
+    eventually("a datagram with the client's address", || {
+        bind(outside, 0)?.send_to(b"?", (host.address(), 30_514))?;
+        let (_, from) = server.recv_from(&mut [0; 8])?;
+        same(from.ip(), IpAddr::from(Lan::GATEWAY))
+    })
 }
 
 fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
