@@ -108,8 +108,34 @@ impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> ServerCertVer
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
+        let mut schemes = self
+            .provider
             .signature_verification_algorithms
-            .supported_schemes()
+            .supported_schemes();
+        if !self.verify_signature {
+            // Go's clients offer this scheme too, and ring lacks it.
+            schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
+        }
+        schemes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scheme_that_cannot_be_verified_is_offered_only_where_nothing_is() {
+        let provider = || Arc::new(rustls::crypto::ring::default_provider());
+        let offers = |verifier: Arc<dyn ServerCertVerifier>| {
+            verifier
+                .supported_verify_schemes()
+                .contains(&SignatureScheme::ECDSA_NISTP521_SHA512)
+        };
+        assert!(offers(any_server(provider())));
+        assert!(!offers(RuleVerifier::new(
+            provider(),
+            |_: PresentedChain<'_>| Ok(())
+        )));
     }
 }
