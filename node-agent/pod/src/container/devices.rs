@@ -1,4 +1,4 @@
-//! The devices of a container: those allocated to it, all of the host's if it is privileged, and the tunnel device for a VPN.
+//! The devices of a container: those allocated to it, all of the host's if it is privileged, and on a rootless node those for VPNs and FUSE.
 
 use std::{
     fs,
@@ -99,30 +99,36 @@ pub(super) fn apply(
 }
 
 const TUN: &str = "/dev/net/tun";
+const FUSE: &str = "/dev/fuse";
 
-/// OCI `linux.devices` for a container on a rootless node. VPN clients create [`TUN`] themselves, which no user namespace allows, so a
-/// container that could create and use it on a root node gets the host's, if every user may open that. Blocks.
+/// OCI `linux.devices` for a container on a rootless node: the [`wanted`] devices of the host, if every user may open them. Blocks.
 pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
-    let mut found = Vec::new();
-    if needs_tun(security, binds) {
-        collect(Path::new("/dev/net"), &mut found);
-    }
-    found.retain(|device| {
-        device["path"] == TUN
-            && device["fileMode"]
-                .as_u64()
-                .is_some_and(|mode| mode & 0o666 == 0o666)
-    });
-    found
+    let open_to_all = |path: &str| {
+        let meta = fs::metadata(path)
+            .ok()
+            .filter(|meta| meta.mode() & 0o666 == 0o666)?;
+        describe(Path::new(path), &meta)
+    };
+    wanted(security, binds)
+        .into_iter()
+        .filter_map(open_to_all)
+        .collect()
 }
 
-/// Returns whether a container has the capabilities to create and use [`TUN`], and no volume there or above.
-fn needs_tun(security: &SecurityContext, binds: &[Bind]) -> bool {
+/// Returns the devices that work in a user namespace, that a container would have on a root node, and that no volume covers. VPN clients
+/// create [`TUN`] themselves there, which no user namespace allows.
+fn wanted(security: &SecurityContext, binds: &[Bind]) -> Vec<&'static str> {
     let capabilities = spec::capabilities(security);
     let has = |wanted: &str| capabilities.iter().any(|name| name == wanted);
-    has("CAP_NET_ADMIN")
-        && has("CAP_MKNOD")
-        && !binds.iter().any(|bind| Path::new(TUN).starts_with(&bind.target))
+    let mut paths = Vec::new();
+    if has("CAP_NET_ADMIN") && has("CAP_MKNOD") {
+        paths.push(TUN);
+    }
+    if security.privileged == Some(true) {
+        paths.push(FUSE);
+    }
+    paths.retain(|path| !binds.iter().any(|bind| Path::new(path).starts_with(&bind.target)));
+    paths
 }
 
 /// The runtime gives every container these entries of `/dev`, or private replacements.
@@ -144,20 +150,25 @@ fn collect(dir: &Path, found: &mut Vec<Value>) {
             continue;
         }
         let Ok(meta) = entry.metadata() else { continue };
-        let kind = match meta.file_type() {
-            kind if kind.is_dir() => {
-                collect(&entry.path(), found);
-                continue;
-            }
-            kind if kind.is_char_device() => "c",
-            kind if kind.is_block_device() => "b",
-            _ => continue,
-        };
-        found.push(json!({
-            "path": entry.path(), "type": kind, "fileMode": meta.mode() & 0o7777, "uid": meta.uid(), "gid": meta.gid(),
-            "major": libc::major(meta.rdev()), "minor": libc::minor(meta.rdev()),
-        }));
+        if meta.is_dir() {
+            collect(&entry.path(), found);
+        } else {
+            found.extend(describe(&entry.path(), &meta));
+        }
     }
+}
+
+/// Returns the entry of `linux.devices` for a file, or `None` if the file is no device.
+fn describe(path: &Path, meta: &fs::Metadata) -> Option<Value> {
+    let kind = match meta.file_type() {
+        kind if kind.is_char_device() => "c",
+        kind if kind.is_block_device() => "b",
+        _ => return None,
+    };
+    Some(json!({
+        "path": path, "type": kind, "fileMode": meta.mode() & 0o7777, "uid": meta.uid(), "gid": meta.gid(),
+        "major": libc::major(meta.rdev()), "minor": libc::minor(meta.rdev()),
+    }))
 }
 
 #[cfg(test)]
@@ -167,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tunnel_device_is_for_containers_that_could_create_and_use_it() {
+    fn a_rootless_container_gets_only_devices_that_it_would_have_on_a_root_node() {
         let needs = |security: Value, target: &str| {
             let security: SecurityContext = serde_json::from_value(security).unwrap();
             let bind = Bind {
@@ -177,17 +188,29 @@ mod tests {
                 recursive: false,
                 propagation: Propagation::None,
             };
-            needs_tun(&security, &[bind])
+            wanted(&security, &[bind])
         };
-        assert!(needs(json!({"privileged": true}), "/data"));
-        assert!(needs(json!({"capabilities": {"add": ["NET_ADMIN"]}}), "/dev/shm"));
-        assert!(!needs(json!({}), "/data"));
-        assert!(!needs(
-            json!({"capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]}}),
-            "/data"
-        ));
-        for target in ["/dev", "/dev/net", TUN] {
-            assert!(!needs(json!({"privileged": true}), target), "{target}");
+        let privileged = || json!({"privileged": true});
+        for (security, target, expected) in [
+            (privileged(), "/data", &[TUN, FUSE][..]),
+            (privileged(), "/dev", &[]),
+            (privileged(), "/dev/net", &[FUSE]),
+            (privileged(), TUN, &[FUSE]),
+            (privileged(), FUSE, &[TUN]),
+            (
+                json!({"capabilities": {"add": ["NET_ADMIN"]}}),
+                "/dev/shm",
+                &[TUN],
+            ),
+            (
+                json!({"capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]}}),
+                "/data",
+                &[],
+            ),
+            (json!({"capabilities": {"add": ["SYS_ADMIN"]}}), "/data", &[]),
+            (json!({}), "/data", &[]),
+        ] {
+            assert_eq!(needs(security.clone(), target), expected, "{security} {target}");
         }
     }
 
