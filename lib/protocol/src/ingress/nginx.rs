@@ -13,7 +13,7 @@ pub const SECRETS: [&str; 2] = ["auth-secret", "proxy-ssl-secret"];
 
 const IMPLEMENTED: &str = "
     ssl-redirect force-ssl-redirect permanent-redirect permanent-redirect-code temporal-redirect temporal-redirect-code app-root
-    use-regex rewrite-target x-forwarded-prefix upstream-vhost
+    from-to-www-redirect use-regex rewrite-target x-forwarded-prefix upstream-vhost upstream-hash-by
     backend-protocol proxy-ssl-secret proxy-ssl-verify proxy-ssl-name proxy-ssl-server-name ssl-passthrough
     proxy-body-size proxy-request-buffering proxy-connect-timeout proxy-read-timeout proxy-send-timeout
     proxy-redirect-from proxy-redirect-to

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
@@ -92,6 +92,20 @@ impl Group {
         BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(endpoint.to_string())[..12])
     }
 
+    /// Returns the ready endpoint for a request's hash, by rendezvous hashing: an endpoint that comes or goes moves only its own share of the
+    /// hashes. Every node and release must compute the same.
+    pub fn endpoint_for(&self, hash: u64) -> Option<SocketAddr> {
+        let score = |endpoint: &SocketAddr| {
+            let bits = match endpoint.ip() {
+                IpAddr::V4(ip) => ip.to_bits().into(),
+                IpAddr::V6(ip) => ip.to_bits(),
+            };
+            let words = [(bits >> 64) as u64, bits as u64, endpoint.port().into()];
+            words.into_iter().fold(hash, |score, word| mix(score ^ word))
+        };
+        self.ready.lock().addresses.iter().copied().max_by_key(score)
+    }
+
     /// Returns the ready endpoint that has this token.
     pub fn endpoint_of(&self, token: &[u8]) -> Option<SocketAddr> {
         let Ready { addresses, by_token } = &mut *self.ready.lock();
@@ -102,5 +116,61 @@ impl Group {
                 .collect()
         };
         by_token.get_or_insert_with(index).get(token).copied()
+    }
+}
+
+/// Makes every bit of the result depend on every bit of `value`. Source: the finalizer of SplitMix64.
+fn mix(value: u64) -> u64 {
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_netns_proxy::Backend;
+
+    use super::*;
+
+    /// Returns the last byte of the endpoint for each of 4,000 hashes.
+    fn choices(endpoints: &[u8]) -> Vec<u8> {
+        let backend = |last: &u8| Backend {
+            address: ([10, 42, 0, *last], 80).into(),
+            terminating: false,
+        };
+        let (group, backends) = (Group::default(), endpoints.iter().map(backend).collect());
+        group.set(
+            &BackendGroup {
+                backends,
+                ..BackendGroup::default()
+            },
+            Reach::default(),
+        );
+        let last = |hash| match group.endpoint_for(hash).unwrap().ip() {
+            IpAddr::V4(ip) => ip.octets()[3],
+            IpAddr::V6(_) => unreachable!(),
+        };
+        (0..4000).map(last).collect()
+    }
+
+    #[test]
+    fn hashes_spread_evenly_and_only_those_of_a_lost_endpoint_move() {
+        let (before, after) = (choices(&[1, 2, 3, 4]), choices(&[4, 2, 1]));
+        for endpoint in 1..=4 {
+            let share = before.iter().filter(|chosen| **chosen == endpoint).count();
+            assert!((900..1100).contains(&share), "{share}");
+        }
+        assert!(
+            before
+                .iter()
+                .zip(&after)
+                .all(|(old, new)| old == new || *old == 3)
+        );
+    }
+
+    /// Nodes of different releases must send a request to the same endpoint.
+    #[test]
+    fn the_choices_stay() {
+        assert_eq!(choices(&[1, 2, 3, 4])[..12], [4, 4, 4, 4, 3, 2, 2, 1, 3, 2, 1, 3]);
     }
 }

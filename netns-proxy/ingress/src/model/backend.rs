@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use skiff_netns_proxy::{Backend, hold::Gate};
 use skiff_protocol::sleep::Monitors;
 
 use super::{Filter, ValueMatch};
-use crate::tls::BackendTls;
+use crate::{headers, tls::BackendTls};
 
 /// One of the weighted backends of a rule.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -61,6 +61,16 @@ pub enum Field {
     Header(HeaderName),
     /// A cookie.
     Cookie(String),
+}
+
+impl Field {
+    /// Returns the field's first value in a request.
+    pub(crate) fn of<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+        match self {
+            Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
+            Self::Cookie(name) => headers::cookie(headers, name),
+        }
+    }
 }
 
 /// Keeps a client on one endpoint by a cookie.

@@ -25,6 +25,8 @@ pub enum Filter {
     CorrectRedirects(Template, Template),
     /// Answers a request for `/` with a redirect to this path.
     RedirectRoot(Arc<str>),
+    /// Answers a request for the route's [prefix](super::PathMatch::Prefix) itself with a redirect that appends a slash.
+    RedirectToSlash,
     /// Answers plain HTTP with a redirect to the Ingress's HTTPS port, except for ACME challenges.
     RequireHttps,
     /// Answers preflight requests, and adds the CORS headers to responses.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use http::{HeaderName, Method, StatusCode};
 use skiff_formats::pattern::Steps;
 
-use super::{Affinity, BackendRef, Filter, Guards, Override, Pattern, Tenancy};
+use super::{Affinity, BackendRef, Filter, Guards, HashKey, Override, Pattern, Tenancy};
 use crate::tls::Certificate;
 
 /// The host names that a route or certificate applies to. Names are compared case-insensitively.
@@ -161,6 +161,8 @@ pub struct Rule {
     pub overrides: Vec<Override>,
     /// Cookie affinity.
     pub affinity: Option<Affinity>,
+    /// Sends requests with the same key to the same endpoint, unless the rule has cookie affinity.
+    pub hash_key: Option<Arc<HashKey>>,
     /// Timeouts and sizes.
     pub limits: Limits,
     /// Retries of requests without a body, by the status of the response.

@@ -1,4 +1,6 @@
-//! URLs with nginx's variables.
+//! URLs and hash keys with nginx's variables.
+
+use super::Field;
 
 /// The limit on variables in a template, each of which can expand to a whole request target.
 const MAX_VARIABLES: usize = 16;
@@ -42,6 +44,15 @@ impl std::str::FromStr for Template {
     type Err = TemplateError;
 
     fn from_str(text: &str) -> Result<Self, TemplateError> {
+        Self::parse(text, variable)
+    }
+}
+
+impl Template {
+    fn parse(
+        text: &str,
+        mut variable: impl FnMut(&str) -> Result<Piece, TemplateError>,
+    ) -> Result<Self, TemplateError> {
         if text.chars().any(|one| one.is_control() || one == ' ') {
             return Err(TemplateError::Character);
         }
@@ -62,6 +73,44 @@ impl std::str::FromStr for Template {
             pieces.extend([variable(name)?, Piece::Text(rest.to_owned())]);
         }
         Ok(Self(pieces))
+    }
+}
+
+/// The parts of a request whose hash chooses its endpoint. The text is that of a [`Template`], and may also have `$arg_NAME`, `$http_NAME`,
+/// `$cookie_NAME` and `$binary_remote_addr`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HashKey {
+    pub(crate) template: Template,
+    /// The names of query parameters.
+    pub(crate) parameters: Vec<String>,
+    pub(crate) fields: Vec<Field>,
+}
+
+impl std::str::FromStr for HashKey {
+    type Err = TemplateError;
+
+    fn from_str(text: &str) -> Result<Self, TemplateError> {
+        let (mut parameters, mut fields) = (Vec::new(), Vec::new());
+        let template = Template::parse(text, |name| {
+            match name.split_once('_') {
+                Some(("arg", parameter)) => parameters.push(parameter.to_owned()),
+                Some(("cookie", cookie)) => fields.push(Field::Cookie(cookie.to_owned())),
+                Some(("http", header)) => {
+                    let header = header.replace('_', "-").parse();
+                    fields.push(Field::Header(
+                        header.map_err(|_| TemplateError::Variable(name.to_owned()))?,
+                    ));
+                }
+                _ if name == "binary_remote_addr" => return Ok(Piece::Client),
+                _ => return variable(name),
+            }
+            Ok(Piece::Text(String::new()))
+        })?;
+        Ok(Self {
+            template,
+            parameters,
+            fields,
+        })
     }
 }
 

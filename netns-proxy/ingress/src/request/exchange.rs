@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tracing::debug;
 
-use super::{rate_limit::Slot, send::BodyTimer};
+use super::{Facts, hashing, rate_limit::Slot, send::BodyTimer};
 use crate::{
     Fault, Rule,
     access_log::Entry,
@@ -77,6 +77,15 @@ impl Exchange {
 
     fn stats(&self) -> &RouteStats {
         &self.target.stats[self.index()]
+    }
+
+    /// Chooses the endpoint by the rule's hash key, if it has one.
+    pub(super) fn choose_by_hash(&mut self, facts: &Facts, headers: &HeaderMap) {
+        let rule = &self.target.route.rule;
+        if let (Some(key), None, Some(choice)) = (&rule.hash_key, &rule.affinity, &mut self.choice) {
+            choice.endpoint =
+                self.target.groups[choice.index].endpoint_for(hashing::hash(key, facts, headers));
+        }
     }
 
     /// Returns a call to the chosen backend.

@@ -38,6 +38,12 @@ pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Re
                 StatusCode::FOUND,
                 url::absolute(facts.origin.is_https, &facts.host(), facts.named_port(), path),
             ),
+            Filter::RedirectToSlash if url::below_prefix(route, facts).is_empty() => {
+                let target = url::target(format!("{}/", facts.uri.path()), facts.uri.query())?.to_string();
+                let location =
+                    url::absolute(facts.origin.is_https, &facts.host(), facts.named_port(), &target);
+                (StatusCode::MOVED_PERMANENTLY, location)
+            }
             Filter::RewritePath(rewrite) if url::is_redirect(rewrite) => {
                 (StatusCode::FOUND, url::rewrite(rewrite, route, facts)?)
             }

@@ -7,6 +7,7 @@ mod external_auth;
 mod facts;
 mod filters;
 mod guards;
+mod hashing;
 mod mirror;
 mod rate_limit;
 mod redirects;
@@ -193,6 +194,7 @@ async fn apply_rule(
     let must_authenticate =
         guards::admit(exchange, facts.origin.ip)? && !guards::is_exempt(exchange.rule(), facts);
     filters::answer(exchange, facts, head)?;
+    exchange.choose_by_hash(facts, &head.headers);
     if let Some(bytes) = exchange.rule().limits.body_size {
         body.limit(bytes)?;
     }

@@ -78,25 +78,28 @@ pub(super) fn expand_for(route: &Route, template: &Template, facts: &Facts) -> S
     expand(template, facts, captures.as_ref())
 }
 
+/// Returns the part of the request's path that follows the route's prefix. It is empty, or starts with a slash.
+pub(super) fn below_prefix<'a>(route: &Route, facts: &'a Facts) -> &'a str {
+    let depth = route
+        .path
+        .canonical()
+        .0
+        .iter()
+        .filter(|byte| **byte == b'/')
+        .count();
+    let path = facts.uri.path();
+    path.match_indices('/')
+        .nth(depth)
+        .map_or("", |(end, _)| &path[end..])
+}
+
 /// Returns the rewritten path with its query. Only a template can give a whole URL.
 pub(super) fn rewrite(rewrite: &PathRewrite, route: &Route, facts: &Facts) -> Result<String, Refusal> {
     let original = facts.uri.path();
     let encode = |text: &str| percent_encode(text.as_bytes(), IN_PATH).to_string();
     let mut text = match rewrite {
         PathRewrite::Full(path) => encode(path),
-        PathRewrite::Prefix(prefix) => {
-            let depth = route
-                .path
-                .canonical()
-                .0
-                .iter()
-                .filter(|byte| **byte == b'/')
-                .count();
-            match original.match_indices('/').nth(depth) {
-                Some((end, _)) => encode(prefix.trim_end_matches('/')) + &original[end..],
-                None => encode(prefix.trim_end_matches('/')),
-            }
-        }
+        PathRewrite::Prefix(prefix) => encode(prefix.trim_end_matches('/')) + below_prefix(route, facts),
         PathRewrite::Captures(pattern, template) => {
             // As in nginx, the captures have merged slashes, so that `/app//a` does not become `//a`.
             let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;

@@ -7,8 +7,7 @@ use skiff_formats::pattern::Steps;
 
 use super::{Registry, paths::PathKey};
 use crate::{
-    AuthServer, Field, Filter, Route, Upstream, backend::Group, headers, report::RouteLabels,
-    stats::RouteStats,
+    AuthServer, Filter, Route, Upstream, backend::Group, headers, report::RouteLabels, stats::RouteStats,
 };
 
 pub(crate) struct Target {
@@ -28,7 +27,7 @@ pub(crate) struct Target {
 pub(crate) struct Choice {
     /// An index into the rule's backends.
     pub index: usize,
-    /// The endpoint that the client's cookie names.
+    /// The endpoint that the client's cookie names, or that the request's hash leads to.
     pub endpoint: Option<SocketAddr>,
 }
 
@@ -82,7 +81,7 @@ impl Target {
     /// Waits for endpoints that the node lacks, if [`Self::choose`] depends on them.
     pub async fn fetch_endpoints(&self) {
         let rule = &self.route.rule;
-        if rule.affinity.is_some() || rule.falls_back {
+        if rule.affinity.is_some() || rule.hash_key.is_some() || rule.falls_back {
             for group in &self.groups {
                 if let Some(fetch) = group.fetch() {
                     // The wait is boxed to keep the future of every request small.
@@ -101,10 +100,7 @@ impl Target {
             .and_then(|affinity| headers::cookie(headers, &affinity.cookie));
         let endpoint = |index: usize| self.groups[index].endpoint_of(token?);
         let overridden = rule.overrides.iter().find(|one| {
-            let value = match &one.field {
-                Field::Header(name) => headers.get(name).map(|value| value.as_bytes()),
-                Field::Cookie(name) => headers::cookie(headers, name),
-            };
+            let value = one.field.of(headers);
             value.is_some_and(|value| one.value.matches(value, &Steps::default()))
         });
         let pinned = || {

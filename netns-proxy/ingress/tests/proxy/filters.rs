@@ -1,5 +1,7 @@
 //! Rewrites, redirects, CORS, mirrors, and the choice of a backend.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use skiff_ingress::{
@@ -172,6 +174,50 @@ async fn a_mirror_gets_the_body_and_a_stalled_one_delays_nothing() {
     let (mut copy, head) = mirror.next().await;
     assert_has(&head, &["put / ", "content-length: 8\r"]);
     assert_eq!(soon(copy.read_u64()).await.unwrap(), u64::MAX);
+}
+
+#[tokio::test]
+async fn only_the_bare_prefix_is_redirected_to_its_slash() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let route = ruled(prefix("/a/b/"), |rule| rule.filters.push(Filter::RedirectToSlash));
+    fixture.proxy.set_table(table([route]));
+    assert_has(&fixture.ask("GET /a/b?c=d").await, &[" 301 ", "/a/b/?c=d\r\n"]);
+    for path in ["/a/b/", "/a/b/c"] {
+        assert_has(&fixture.ask(&format!("GET {path}")).await, &["web GET"]);
+    }
+}
+
+#[tokio::test]
+async fn requests_with_the_same_hash_key_reach_the_same_endpoint() {
+    let (one, two) = tokio::join!(Backend::describing("one"), Backend::describing("two"));
+    let fixture = Fixture::new(&[one.address, two.address]);
+    // `KEY` must decide the endpoint, and `OTHER` must not.
+    for (key, request) in [
+        ("$arg_doc", "GET /OTHER?mydoc=OTHER&Doc=KEY&doc=OTHER"),
+        ("a-${uri}$binary_remote_addr", "GET /KEY?OTHER"),
+        ("$http_x_user", "GET /OTHER\nX-User: KEY"),
+        ("$cookie_id", "GET /\nCookie: a=OTHER; id=KEY"),
+    ] {
+        fixture.set_rule(|rule| rule.hash_key = Some(Arc::new(key.parse().unwrap())));
+        let mut reached = BTreeSet::new();
+        // Forty keys reach only one endpoint in one of 2^39 runs.
+        for value in 0..40 {
+            let request = request.replace("KEY", &value.to_string());
+            let mut answers = BTreeSet::new();
+            for other in ["x", "y"] {
+                answers.insert(
+                    fixture
+                        .ask(&request.replace("OTHER", other))
+                        .await
+                        .contains("one GET"),
+                );
+            }
+            assert_eq!(answers.len(), 1, "{request}");
+            reached.extend(answers);
+        }
+        assert_eq!(reached.len(), 2, "{key}");
+    }
 }
 
 #[tokio::test]

@@ -173,3 +173,8 @@ def server(scenario: Scenario, address: str, locations: list[Location]) -> str:
     return "\n".join([*(text for location in locations for text in location.in_http),
                       f"server {{ listen {address}:80; listen {address}:443 ssl; server_name {scenario.host};",
                       *(text for location in locations for text in location.in_server), *(text for _, text in blocks), "}"])
+
+
+def www_server(scenario: Scenario, address: str, checkout: pathlib.Path) -> str:
+    return f"""server {{ listen {address}:80; server_name www.{scenario.host};
+        set_by_lua_file $other {checkout}/rootfs/etc/nginx/lua/nginx/ngx_srv_redirect.lua {scenario.host}; return 308 $other; }}"""

@@ -136,3 +136,24 @@ def stickiness(*fields: str) -> tuple[str, Probe]:
         return {"always stays": all(stays), "cookie is sent again": any(renewals), "endpoints": sorted(ports)}
 
     return ", ".join(["returning clients", *fields]), probe
+
+
+def hashing(request: str, *fields: str) -> tuple[str, Probe]:
+    """Whether requests with the same `KEY`, and with another `OTHER`, reach the same endpoint."""
+    def probe(site: Site) -> Observation:
+        def port(key: int, other: int) -> int:
+            first, *rest = (text.replace("KEY", str(key)).replace("OTHER", str(other)) for text in (request, *fields))
+            site.applications.receipts = []
+            site.send(first, tuple(rest))
+            return site.applications.receipts[-1].port
+
+        ports = [{port(key, other) for other in range(3)} for key in range(40)]
+        return {"verdict": "stays" if all(len(one) == 1 for one in ports) else "moves", "expected": "stays",
+                "endpoints": sorted(set[int]().union(*ports))}
+
+    return ", ".join([request, *fields]), probe
+
+
+def at_www(label: str, probe: Probe) -> tuple[str, Probe]:
+    """The same probe for the host with `www.` in front."""
+    return f"www {label}", lambda site: probe(dataclasses.replace(site, host=f"www.{site.host}"))

@@ -5,7 +5,7 @@ import dataclasses
 
 from ..wire import ADMINISTRATOR, STRANGER
 from .applications import SSO
-from .probes import Probe, ask, burst, share, stickiness
+from .probes import Probe, ask, at_www, burst, hashing, share, stickiness
 
 
 @dataclasses.dataclass
@@ -60,7 +60,8 @@ DEFAULTS = [
     Scenario("path-types", [Ingress({}, "/prefix"), Ingress({}, "/exact", path_type="Exact"),
                             Ingress({}, "/text", path_type="ImplementationSpecific"), Ingress({}, "/folder/")],
              [ask(200, "GET /prefix"), ask(200, "GET /prefix/a"), ask(404, "GET /prefixed"), ask(404, "GET /PREFIX"), ask(200, "GET /exact"),
-              ask(404, "GET /exact/"), ask(200, "GET /texture"), ask(200, "GET /folder/a")]),
+              ask(404, "GET /exact/"), ask(200, "GET /texture"), ask(200, "GET /folder/a"), ask(301, "GET /folder?a")]),
+    Scenario("exact-folder", [Ingress({}, "/folder/", path_type="Exact")], [ask(200, "GET /folder/"), ask(301, "GET /folder")]),
     one("no-endpoints", {}, ask(503), service="empty"),
 ]
 
@@ -78,6 +79,7 @@ REDIRECTS = [
     one("found", {"temporal-redirect": "https://new.test/a", "permanent-redirect": "https://old.test/"}, ask(302)),
     one("found-with-code", {"temporal-redirect": "https://new.test/a", "temporal-redirect-code": "307"}, ask(307)),
     one("invalid-code", {"permanent-redirect": "https://new.test/a", "permanent-redirect-code": "200"}, ask(301)),
+    one("to-bare", {"from-to-www-redirect": "true"}, ask(200), at_www(*ask(308, "POST /a?b")), at_www(*ask(308, "GET /a/"))),
     one("app-root", {"app-root": "/app"}, ask(302), ask(302, "GET /?a"), ask(200, "GET /b")),
     one("app-root-alone", {"app-root": "/app"}, ask(302), ask(404, "GET /b"), path="/app"),
     one("app-root-with-tls", {"app-root": "/app"}, ask(302), ask(302, "https GET /"), has_tls=True),
@@ -126,6 +128,10 @@ BACKENDS = [
 
 BALANCING = [
     one("sticky", STICKY, ask(200), stickiness(), service="pair"),
+    one("by-parameter", {"upstream-hash-by": "$arg_doc"}, hashing("GET /OTHER?a=OTHER&DOC=KEY"), service="pair"),
+    one("by-header", {"upstream-hash-by": "$host-${http_x_user}"}, hashing("GET /OTHER", "X-User: KEY"), service="pair"),
+    one("by-cookie", {"upstream-hash-by": "$binary_remote_addr$cookie_id"}, hashing("GET /", "Cookie: a=OTHER; id=KEY"), service="pair"),
+    one("sticky-and-hashed", STICKY | {"upstream-hash-by": "$host"}, stickiness(), service="pair"),
     one("sticky-with-tls", STICKY, ask(200, "https GET /"), has_tls=True),
     one("persistent", STICKY | {"affinity-mode": "persistent"}, stickiness(), service="pair"),
     one("cookie-below-path", STICKY, ask(200, "GET /app/a"), path="/app"),

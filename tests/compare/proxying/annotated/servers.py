@@ -7,7 +7,7 @@ from client import Client
 from sandbox import API_PORT, NODE, Sandbox, run
 
 from .applications import ADDRESS, SERVICES
-from .directives import Location, server
+from .directives import Location, server, www_server
 from .scenarios import Ingress, Scenario
 
 NGINX = "192.0.2.3"
@@ -26,6 +26,8 @@ def upstream(key: str, ingress: Ingress, sticky: Ingress, host: str) -> dict[str
             "weight": int(values.get("canary-weight", 0)), "weightTotal": int(values.get("canary-weight-total", 100)),
             "header": values.get("canary-by-header", ""), "headerValue": values.get("canary-by-header-value", ""),
             "headerPattern": values.get("canary-by-header-pattern", ""), "cookie": values.get("canary-by-cookie", "")}}
+    if "upstream-hash-by" in values:
+        found["upstreamHashByConfig"] = {"upstream-hash-by": values["upstream-hash-by"]}
     values = sticky.annotations
     if "affinity" in values:
         cookie = {field: values[f"session-cookie-{name}"] for name, field in COOKIE_FIELDS.items() if f"session-cookie-{name}" in values}
@@ -48,12 +50,14 @@ def start_nginx(folder: pathlib.Path, checkout: pathlib.Path, scenarios: list[Sc
                 locations.append(Location(key, ingress, folder))
             backends.append(upstream(key, ingress, sticky, scenario.host))
         servers.append(server(scenario, NGINX, locations))
+        if "from-to-www-redirect" in scenario.ingresses[0].annotations:
+            servers.append(www_server(scenario, NGINX, checkout))
     tls_hosts = [scenario.host for scenario in scenarios if any(ingress.has_tls for ingress in scenario.ingresses)]
     (folder / "state.json").write_text(json.dumps({"backends": backends, "tls_hosts": tls_hosts}))
     (folder / "users").write_text(f"ann:{PASSWORD_HASH}\n")
     modules = "".join(f"load_module /usr/lib/nginx/modules/{name}_module.so;" for name in MODULES)
     paths = "".join(f"{kind}_temp_path {folder}/temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    shared = "".join(f"lua_shared_dict {name} 1m;" for name in ("configuration_data", "certificate_servers"))
+    shared = "".join(f"lua_shared_dict {name} 1m;" for name in ("configuration_data", "certificate_servers", "luaconfig"))
     blocks = "\n".join(servers)
     (folder / "nginx.conf").write_text(f"""
         {modules} user root; pid nginx.pid; error_log nginx.log; events {{}}
@@ -100,8 +104,10 @@ def create_objects(sandbox: Sandbox, folder: pathlib.Path, scenarios: list[Scena
         for number, ingress in enumerate(scenario.ingresses):
             backend = {"service": {"name": f"app-{ingress.service}", "port": {"number": 80}}}
             rule = {"host": scenario.host, "http": {"paths": [{"path": ingress.path, "pathType": ingress.path_type, "backend": backend}]}}
+            # Only skiff needs the Ingress to name the other host.
+            others = [{"host": f"www.{scenario.host}"}] if "from-to-www-redirect" in ingress.annotations else []
             annotations = {f"nginx.ingress.kubernetes.io/{name}": value for name, value in ingress.annotations.items()}
             api.call("POST", "/apis/networking.k8s.io/v1/namespaces/default/ingresses", {
                 "metadata": {"name": f"{scenario.name}-{number}", "annotations": annotations},
-                "spec": {"ingressClassName": "nginx", "rules": [rule],
+                "spec": {"ingressClassName": "nginx", "rules": [rule, *others],
                          "tls": [{"hosts": [scenario.host], "secretName": "front"}] if ingress.has_tls else []}})

@@ -10,7 +10,7 @@ mod reader;
 use std::{collections::BTreeMap, sync::Arc};
 
 use rustls::pki_types::ServerName;
-use skiff_ingress::{Filter, Limits, Template};
+use skiff_ingress::{Filter, HashKey, Limits, Template};
 
 pub(super) use self::reader::MAX_VALUE_BYTES;
 use self::reader::{Invalid, Reader, seconds, size, switch};
@@ -26,6 +26,7 @@ pub(super) struct Settings {
     /// The filters that are the same for every path.
     pub filters: Vec<Filter>,
     pub app_root: Option<Arc<str>>,
+    pub redirects_www: bool,
     pub uses_regex: bool,
     /// The rewrite target, as text and parsed.
     pub rewrite: Option<(String, Template)>,
@@ -36,6 +37,7 @@ pub(super) struct Settings {
     pub buffers_body: Option<bool>,
     pub access: Access,
     pub cookie: Option<Cookie>,
+    pub hash_key: Option<Arc<HashKey>>,
     pub canary: Option<Canary>,
     /// The annotations that are ignored, and why.
     pub ignored: Vec<String>,
@@ -78,6 +80,7 @@ impl Settings {
             forces_ssl_redirect: reader.is_on("force-ssl-redirect"),
             filters: filters::read(reader),
             app_root: reader.get("app-root", filters::path).map(Arc::from),
+            redirects_www: reader.is_on("from-to-www-redirect"),
             uses_regex: reader.is_on("use-regex"),
             is_passthrough: reader.is_on("ssl-passthrough"),
             limits: Limits {
@@ -91,6 +94,7 @@ impl Settings {
                 .word("proxy-request-buffering", &["on", "off"])
                 .map(|word| word == "on"),
             cookie: Cookie::read(reader),
+            hash_key: reader.get("upstream-hash-by", |text| Ok(Arc::new(text.parse()?))),
             canary: Canary::read(reader),
             ignored: reader.take_faults(),
             rewrite,

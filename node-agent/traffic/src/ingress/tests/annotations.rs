@@ -74,6 +74,8 @@ fn other_invalid_values_are_ignored_with_an_event() {
         "x-forwarded-prefix=/a\nB:c",
         "permanent-redirect=https://a\r\nB:c",
         "app-root=/a\r\nB:c",
+        "upstream-hash-by=$ssl_session_id",
+        "from-to-www-redirect=true",
     ] {
         let plan = alone(words);
         assert_eq!(plan.table, alone("").table, "{words}");
@@ -123,6 +125,56 @@ fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
         );
     }
     assert_eq!(alone("ssl-redirect=true rewrite-target=/").table, alone("").table);
+}
+
+#[test]
+fn only_the_class_of_ingress_nginx_redirects_to_the_slash_that_ends_a_prefix() {
+    for (class, paths, expected) in [
+        ("nginx", "/app/", true),
+        ("skiff", "/app/", false),
+        ("nginx", "/app", false),
+        ("nginx", "/", false),
+        ("nginx", "/app/ /app", false),
+        ("nginx", "/app /app/", false),
+    ] {
+        let routes = paths
+            .split(' ')
+            .map(|path| ("Prefix", path, backend("web", json!(80))));
+        let spec = json!({"ingressClassName": class, "rules": [rule("a.test", &Vec::from_iter(routes))]});
+        let plan = plan(&[ingress("a/site", 2020, spec)], &[]);
+        let redirects = plan.table.routes[0].rule.filters == [Filter::RedirectToSlash];
+        assert_eq!((redirects, plan.problems.len()), (expected, 0), "{class} {paths}");
+    }
+}
+
+#[test]
+fn www_is_redirected_if_the_namespace_owns_that_name_and_has_no_route_there() {
+    let redirects = |plan: &Plan| {
+        let found = plan
+            .table
+            .routes
+            .iter()
+            .filter(|route| !route.rule.filters.is_empty());
+        Vec::from_iter(found.map(|route| (route.host.to_string(), route.rule.filters.clone())))
+    };
+    for (to, from) in [("a.test", "www.a.test"), ("www.a.test", "a.test")] {
+        let mut spec = site(to, "/app");
+        spec["tls"] = json!([{"secretName": "tls", "hosts": [to, from]}]);
+        let asking = with("a/site", 2020, "from-to-www-redirect=true", spec);
+        let beside = |other: &[Source]| plan(&[std::slice::from_ref(&asking), other].concat(), &[]);
+
+        let url = format!("$scheme://{to}:$server_port$request_uri")
+            .parse()
+            .unwrap();
+        let filter = Filter::RedirectTo(http::StatusCode::PERMANENT_REDIRECT, url);
+        assert_eq!(redirects(&beside(&[])), [(from.to_owned(), vec![filter])]);
+
+        let own = beside(&[ingress("a/other", 2021, site(from, "/b"))]);
+        assert_eq!((redirects(&own), problems(&own)), (vec![], vec![]));
+        let foreign = beside(&[ingress("b/other", 2019, site(from, "/b"))]);
+        assert_eq!(redirects(&foreign), []);
+        assert!(problems(&foreign).contains(&"a/site RouteConflict".to_owned()));
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod certificates;
 mod closing;
 mod hosts;
 mod owners;
+mod redirects;
 mod routes;
 mod rule;
 mod table;

@@ -3,12 +3,9 @@
 //! A late claim gets only the requests that no earlier route of another namespace matches, unless its namespace owns the host.
 //! This module reports the conflicts that it can see, and decides which namespaces are one tenant. The proxy keeps tenants apart.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-};
+use std::collections::{HashMap, HashSet};
 
-use skiff_ingress::{Filter, Host, PathMatch, Rule, Upstream};
+use skiff_ingress::{Host, PathMatch, Rule, Upstream};
 use skiff_protocol::ingress::claims::Claim;
 
 use super::{
@@ -62,12 +59,14 @@ impl<'a> Translator<'a> {
                 self.warn(ingress, "RouteConflict", message);
             }
         }
+        self.add_slash_redirects(&mut table, ingresses);
         self.add_app_roots(&mut table);
         // Not even a namespace that a host is shared with can keep a route from being closed.
         table.narrow(Scope::Namespace);
         self.add_passthroughs(&mut table);
         self.close_prefixes(&mut table, uncovered);
         self.close_hosts(&mut table, ingresses);
+        self.add_www_redirects(&mut table, ingresses);
         self.reserve_hosts(&mut table);
         self.plan.table.routes = table.finish();
     }
@@ -241,37 +240,6 @@ impl<'a> Translator<'a> {
             affinity.pins_backend = canary.is_sticky;
         }
         None
-    }
-
-    /// Redirects `/` on the hosts with an `app-root` that have no route for it.
-    fn add_app_roots(&mut self, table: &mut Table<'a>) {
-        let has_app_root = |route: &Draft<'_>| route.ingress.settings.app_root.is_some();
-        if !table.routes.iter().any(has_app_root) {
-            return;
-        }
-        table.narrow(Scope::Tenant);
-        for index in 0..table.routes.len() {
-            let Draft {
-                ingress,
-                ref host,
-                rank,
-                ..
-            } = table.routes[index];
-            let Some(path) = &ingress.settings.app_root else {
-                continue;
-            };
-            let root = Condition::from(PathMatch::Exact("/".to_owned()));
-            let is_foreign = |index: usize| table.routes[index].ingress.namespace != ingress.namespace;
-            let is_served =
-                |index: usize| is_foreign(index) || table.routes[index].condition.pattern.is_none();
-            if table.same(ingress, host, &root).is_none()
-                && !table.broader(ingress, host, &root.path).is_some_and(is_served)
-            {
-                let mut redirect = Draft::empty(ingress, host.clone(), root.path, rank);
-                redirect.rule.filters.push(Filter::RedirectRoot(Arc::clone(path)));
-                table.push(redirect);
-            }
-        }
     }
 
     /// Gives the TLS connections of a host to the backend of its path `/`. The proxy then sees no paths or passwords.

@@ -73,6 +73,7 @@ impl<'a> Translator<'a> {
                 .cookie
                 .as_ref()
                 .map(|cookie| cookie.affinity(condition.prefix())),
+            hash_key: settings.hash_key.clone(),
             limits: self.limits(ingress),
             ..Rule::default()
         }

@@ -15,7 +15,7 @@ use self::{
 };
 use super::*;
 
-const NAMES: [&str; 4] = ["a.test", "b.test", "c.test", "other.example"];
+const NAMES: [&str; 4] = ["a.test", "www.test", "c.test", "other.example"];
 const PATHS: &str = "/ /x /app /app/ /app/admin /app/admin/x /admin /admin/x /ADMIN /apple /App /oauth2/auth /x/admin /app%2Fadmin
     /app;v/admin //app /x/../admin /%61pp /app/%zz /app\\admin";
 

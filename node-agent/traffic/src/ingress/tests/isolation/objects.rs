@@ -9,22 +9,23 @@ use skiff_protocol::ingress::{
 
 use super::*;
 
-const HOSTS: [&str; 5] = ["", "a.test", "a.test", "b.test", "*.test"];
+const HOSTS: [&str; 5] = ["", "a.test", "a.test", "www.test", "*.test"];
 const PATHS: &str =
     "/ / /app /app/ /app/admin /admin /apple /APP /oauth2 /oauth2/auth /app%2Fadmin /app;v /a.* /app(/|$)(.*)
     /(app|x)/admin /admin/.* /x|/app /( /(.*)(.?){200}z";
 
 /// Annotations that belong together, with the values to choose from. Every request has one outcome, so no weight is a fraction.
-const ANNOTATIONS: [&str; 25] = [
+const ANNOTATIONS: [&str; 26] = [
     "use-regex=true",
     "use-regex=true",
     "rewrite-target=/$2|/new",
     "app-root=/app",
+    "from-to-www-redirect=true",
     "ssl-redirect=true|false",
     "force-ssl-redirect=true",
     "permanent-redirect=https://moved.test$request_uri permanent-redirect-code=308",
     "temporal-redirect=/soon temporal-redirect-code=307",
-    "x-forwarded-prefix=/p upstream-vhost=inner.test",
+    "x-forwarded-prefix=/p upstream-vhost=inner.test upstream-hash-by=$uri",
     "proxy-redirect-from=http://$host/ proxy-redirect-to=/",
     "backend-protocol=HTTP|HTTPS|GRPC proxy-ssl-secret=users proxy-ssl-verify=off proxy-ssl-name=a proxy-ssl-server-name=on",
     "ssl-passthrough=true",
@@ -220,6 +221,16 @@ fn ingress(namespace: &str, number: usize, random: &mut StdRng) -> Value {
         rule(host, &paths.collect::<Vec<_>>())
     });
     let mut spec = json!({"rules": rules.collect::<Vec<_>>()});
+    if annotations
+        .get(format!("{}from-to-www-redirect", nginx::PREFIX))
+        .is_some()
+    {
+        let pair = [
+            rule("test", &[("Prefix", "/", service(random))]),
+            json!({"host": "www.test"}),
+        ];
+        spec["rules"].as_array_mut().unwrap().extend(pair);
+    }
     if spec["rules"] == json!([]) || random.random_bool(0.15) {
         spec["defaultBackend"] = service(random);
     }
