@@ -38,6 +38,8 @@ use crate::{BackendTls, Connector, Fault, keepalive, refusal::Refusal, stats::Ro
 
 /// Retries after a connection was open. The request itself may be what crashes backends.
 const MAX_RESENDS: u32 = 3;
+/// The number of backends that a hash proposes. If none of them is usable, the balancer chooses.
+const MAX_HASHED: usize = 8;
 
 /// No further backend is dialled after this many connect timeouts' worth of time.
 const CONNECT_BUDGET: u32 = 3;
@@ -73,6 +75,8 @@ pub(crate) struct Call<'a> {
     pub limit: Option<Duration>,
     /// The endpoint to try first.
     pub preferred: Option<SocketAddr>,
+    /// The hash that orders the backends for this request.
+    pub hash: Option<u64>,
     pub stats: Option<&'a RouteStats>,
 }
 
@@ -229,8 +233,13 @@ impl Call<'_> {
             return None;
         }
         let (balancer, preferred) = (&self.group.balancer, self.preferred.filter(|_| tried.is_empty()));
-        preferred
-            .and_then(|backend| balancer.pick_address(backend, now))
+        let hashed = self.hash.map(|hash| self.group.endpoints_for(hash));
+        let hashed = hashed.into_iter().flatten().take(MAX_HASHED);
+        let mut wanted = preferred
+            .into_iter()
+            .chain(hashed.filter(|backend| !tried.contains(backend)));
+        wanted
+            .find_map(|backend| balancer.pick_address(backend, now))
             .or_else(|| balancer.pick(tried, now))
     }
 

@@ -1,6 +1,7 @@
 //! The live state of a backend group, shared by its routes and by all threads.
 
 use std::{
+    cmp::Reverse,
     collections::{HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     sync::{
@@ -92,9 +93,9 @@ impl Group {
         BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(endpoint.to_string())[..12])
     }
 
-    /// Returns the ready endpoint for a request's hash, by rendezvous hashing: an endpoint that comes or goes moves only its own share of the
-    /// hashes. Every node and release must compute the same.
-    pub fn endpoint_for(&self, hash: u64) -> Option<SocketAddr> {
+    /// Returns the ready endpoints in the order in which a request with this hash tries them. This is rendezvous hashing: an endpoint that
+    /// comes or goes moves only its own share of the hashes. Every node and release must compute the same.
+    pub fn endpoints_for(&self, hash: u64) -> Vec<SocketAddr> {
         let score = |endpoint: &SocketAddr| {
             let bits = match endpoint.ip() {
                 IpAddr::V4(ip) => ip.to_bits().into(),
@@ -103,7 +104,9 @@ impl Group {
             let words = [(bits >> 64) as u64, bits as u64, endpoint.port().into()];
             words.into_iter().fold(hash, |score, word| mix(score ^ word))
         };
-        self.ready.lock().addresses.iter().copied().max_by_key(score)
+        let mut endpoints = Vec::from_iter(self.ready.lock().addresses.iter().copied());
+        endpoints.sort_by_cached_key(|endpoint| Reverse(score(endpoint)));
+        endpoints
     }
 
     /// Returns the ready endpoint that has this token.
@@ -146,7 +149,7 @@ mod tests {
             },
             Reach::default(),
         );
-        let last = |hash| match group.endpoint_for(hash).unwrap().ip() {
+        let last = |hash| match group.endpoints_for(hash)[0].ip() {
             IpAddr::V4(ip) => ip.octets()[3],
             IpAddr::V6(_) => unreachable!(),
         };

@@ -42,6 +42,7 @@ impl Worker {
             timeouts: StageTimeouts::default(),
             limit: None,
             preferred: None,
+            hash: None,
             stats: None,
         }
     }

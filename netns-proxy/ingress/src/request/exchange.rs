@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tracing::debug;
 
-use super::{Facts, hashing, rate_limit::Slot, send::BodyTimer};
+use super::{rate_limit::Slot, send::BodyTimer};
 use crate::{
     Fault, Rule,
     access_log::Entry,
@@ -21,6 +21,8 @@ pub(crate) struct Exchange {
     pub(super) request: OpenRequest,
     pub(super) target: Arc<Target>,
     pub(super) choice: Option<Choice>,
+    /// The hash by which the request chooses its endpoint.
+    pub(super) hash: Option<u64>,
     pub(super) started: Instant,
     status: Option<StatusCode>,
     pub(super) held: Option<Held>,
@@ -46,6 +48,7 @@ impl Exchange {
     ) -> Box<Self> {
         let exchange = Box::new(Self {
             choice: target.choose(headers),
+            hash: None,
             request,
             target,
             started,
@@ -79,15 +82,6 @@ impl Exchange {
         &self.target.stats[self.index()]
     }
 
-    /// Chooses the endpoint by the rule's hash key, if it has one.
-    pub(super) fn choose_by_hash(&mut self, facts: &Facts, headers: &HeaderMap) {
-        let rule = &self.target.route.rule;
-        if let (Some(key), None, Some(choice)) = (&rule.hash_key, &rule.affinity, &mut self.choice) {
-            choice.endpoint =
-                self.target.groups[choice.index].endpoint_for(hashing::hash(key, facts, headers));
-        }
-    }
-
     /// Returns a call to the chosen backend.
     pub(super) fn call(&self) -> Result<Call<'_>, Refusal> {
         let Choice { index, endpoint } = self.choice.ok_or(Refusal::INVALID_RULE)?;
@@ -98,6 +92,7 @@ impl Exchange {
         Ok(Call {
             connect_timeout: super::send::finite(self.rule().limits.connect).unwrap_or(call.connect_timeout),
             preferred: endpoint,
+            hash: self.hash,
             stats: Some(self.stats()),
             ..call
         })

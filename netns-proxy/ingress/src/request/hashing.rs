@@ -4,10 +4,11 @@ use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 
 use super::{Facts, url};
-use crate::HashKey;
+use crate::Rule;
 
-/// Hashes the parts of a request that `key` names. A part that the request lacks counts as empty.
-pub(super) fn hash(key: &HashKey, facts: &Facts, headers: &HeaderMap) -> u64 {
+/// Hashes the parts of a request that the rule's key names, unless cookies decide. A part that the request lacks counts as empty.
+pub(super) fn hash(rule: &Rule, facts: &Facts, headers: &HeaderMap) -> Option<u64> {
+    let key = rule.hash_key.as_ref().filter(|_| rule.affinity.is_none())?;
     let mut digest = Sha256::new_with_prefix(url::expand(&key.template, facts, None));
     for name in &key.parameters {
         digest.update(parameter(facts.uri.query().unwrap_or_default(), name));
@@ -16,7 +17,7 @@ pub(super) fn hash(key: &HashKey, facts: &Facts, headers: &HeaderMap) -> u64 {
         digest.update(field.of(headers).unwrap_or_default());
     }
     let digest = digest.finalize();
-    u64::from_be_bytes(std::array::from_fn(|index| digest[index]))
+    Some(u64::from_be_bytes(*digest.first_chunk()?))
 }
 
 /// Returns the first value of a query parameter as nginx does: its name in any case, and the value still encoded.

@@ -194,7 +194,7 @@ async fn apply_rule(
     let must_authenticate =
         guards::admit(exchange, facts.origin.ip)? && !guards::is_exempt(exchange.rule(), facts);
     filters::answer(exchange, facts, head)?;
-    exchange.choose_by_hash(facts, &head.headers);
+    exchange.hash = hashing::hash(exchange.rule(), facts, &head.headers);
     if let Some(bytes) = exchange.rule().limits.body_size {
         body.limit(bytes)?;
     }

@@ -27,7 +27,7 @@ pub(crate) struct Target {
 pub(crate) struct Choice {
     /// An index into the rule's backends.
     pub index: usize,
-    /// The endpoint that the client's cookie names, or that the request's hash leads to.
+    /// The endpoint that the client's cookie names.
     pub endpoint: Option<SocketAddr>,
 }
 
@@ -81,7 +81,7 @@ impl Target {
     /// Waits for endpoints that the node lacks, if [`Self::choose`] depends on them.
     pub async fn fetch_endpoints(&self) {
         let rule = &self.route.rule;
-        if rule.affinity.is_some() || rule.hash_key.is_some() || rule.falls_back {
+        if rule.affinity.is_some() || rule.falls_back {
             for group in &self.groups {
                 if let Some(fetch) = group.fetch() {
                     // The wait is boxed to keep the future of every request small.

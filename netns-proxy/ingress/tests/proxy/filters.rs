@@ -191,7 +191,9 @@ async fn only_the_bare_prefix_is_redirected_to_its_slash() {
 #[tokio::test]
 async fn requests_with_the_same_hash_key_reach_the_same_endpoint() {
     let (one, two) = tokio::join!(Backend::describing("one"), Backend::describing("two"));
-    let fixture = Fixture::new(&[one.address, two.address]);
+    // The keys of an endpoint that refuses must stay together too.
+    let (_socket, refused) = crate::backends::refusing();
+    let fixture = Fixture::new(&[one.address, two.address, refused]);
     // `KEY` must decide the endpoint, and `OTHER` must not.
     for (key, request) in [
         ("$arg_doc", "GET /OTHER?mydoc=OTHER&Doc=KEY&doc=OTHER"),
