@@ -167,7 +167,29 @@ fn www_is_redirected_if_the_namespace_owns_that_name_and_has_no_route_there() {
             .parse()
             .unwrap();
         let filter = Filter::RedirectTo(http::StatusCode::PERMANENT_REDIRECT, url);
-        assert_eq!(redirects(&beside(&[])), [(from.to_owned(), vec![filter])]);
+        let expected = vec![(from.to_owned(), vec![filter])];
+        assert_eq!(redirects(&beside(&[])), expected);
+
+        let challenge = beside(&[ingress(
+            "a/solver",
+            2021,
+            site(from, "/.well-known/acme-challenge/token"),
+        )]);
+        assert_eq!(redirects(&challenge), expected);
+        let guest = beside(&[ingress("b/guest", 2021, site(from, "/b"))]);
+        assert_eq!(
+            (redirects(&guest), problems(&guest)),
+            (expected.clone(), vec!["b/guest RouteConflict".to_owned()])
+        );
+        // An access rule gives a host without paths a route that answers 403.
+        let spec = json!({"rules": [site(to, "/")["rules"][0], {"host": from}]});
+        let guarded = with(
+            "a/site",
+            2020,
+            "from-to-www-redirect=true whitelist-source-range=10.0.0.0/8",
+            spec,
+        );
+        assert_eq!(redirects(&plan(&[guarded], &[])), expected);
 
         let own = beside(&[ingress("a/other", 2021, site(from, "/b"))]);
         assert_eq!((redirects(&own), problems(&own)), (vec![], vec![]));

@@ -1,7 +1,7 @@
 //! The redirects that ingress-nginx derives from the routes of a host.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -9,7 +9,8 @@ use http::StatusCode;
 use skiff_ingress::{Filter, Host, PathMatch};
 
 use super::{
-    Translator,
+    Translator, describe,
+    rule::CHALLENGE_PATHS,
     table::{Condition, Draft, Scope, Table},
 };
 use crate::ingress::source::Source;
@@ -72,7 +73,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Redirects `www.HOST` to the host of a rule, or the name without `www.` to it, unless the namespace has routes for that name.
+    /// Redirects `www.HOST` to the host of a rule, or the name without `www.` to it, unless the namespace has paths for that name.
     ///
     /// The Ingress must name both hosts. The annotation is no claim, because the API server would not have ranked it.
     pub(super) fn add_www_redirects(&mut self, table: &mut Table<'a>, ingresses: &[&'a Source]) {
@@ -81,10 +82,13 @@ impl<'a> Translator<'a> {
         if asking.is_empty() {
             return;
         }
-        let routes = table.routes.iter();
-        let mut routed: HashSet<_> = routes
-            .map(|route| (route.host.clone(), &route.ingress.namespace))
+        // The name stays redirected while a certificate for it is being issued.
+        let routes = ingresses.iter().flat_map(|ingress| ingress.routes());
+        let routed: HashSet<_> = routes
+            .filter(|route| route.text.is_some_and(|path| !path.starts_with(CHALLENGE_PATHS)))
+            .map(|route| (route.host, &route.standing.ingress.namespace))
             .collect();
+        let mut redirected = HashMap::new();
         for ingress in asking {
             let claimed: HashSet<_> = ingress.claimed_hosts().collect();
             let served = ingress.routes().into_iter().map(|route| route.host);
@@ -104,7 +108,8 @@ impl<'a> Translator<'a> {
                         format!("from-to-www-redirect needs a host that the namespace owns, unlike {from:?}");
                     self.warn(ingress, "RouteConflict", message);
                 } else if let Ok(url) = format!("$scheme://{to}:$server_port$request_uri").parse()
-                    && routed.insert((other.clone(), &ingress.namespace))
+                    && !routed.contains(&(other.clone(), &ingress.namespace))
+                    && redirected.insert(other.clone(), *ingress).is_none()
                 {
                     // The owner of a host comes before every other claim on it.
                     let mut redirect = Draft::empty(ingress, other, PathMatch::Prefix("/".to_owned()), 0);
@@ -114,6 +119,12 @@ impl<'a> Translator<'a> {
                         .push(Filter::RedirectTo(StatusCode::PERMANENT_REDIRECT, url));
                     table.push(redirect);
                 }
+            }
+        }
+        for Draft { ingress, host, .. } in &table.routes {
+            if let Some(owner) = redirected.get(host).filter(|owner| !owner.shares_with(ingress)) {
+                let message = format!("{} is redirected by Ingress {}", describe(host), owner.key());
+                self.warn(ingress, "RouteConflict", message);
             }
         }
     }

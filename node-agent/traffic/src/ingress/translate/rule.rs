@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The start of the paths that ingress-nginx serves without a login, by its default for `no-auth-locations`.
-const CHALLENGE_PATHS: &str = "/.well-known/acme-challenge";
+pub(super) const CHALLENGE_PATHS: &str = "/.well-known/acme-challenge";
 const NGINX_BODY_SIZE: u64 = 1 << 20;
 const NGINX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const NGINX_TIMEOUT: Duration = Duration::from_secs(60);
