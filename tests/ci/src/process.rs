@@ -67,6 +67,21 @@ impl Process {
         }
     }
 
+    /// Sends SIGSTOP, and waits until every thread has stopped. One thread takes the signal, and the others run until that one gets a core.
+    ///
+    /// # Errors
+    /// The process has exited, or a thread does not stop.
+    pub fn stop(&self) -> anyhow::Result<()> {
+        self.signal(Signal::STOP);
+        crate::eventually("all threads to stop", || {
+            for thread in fs::read_dir(format!("/proc/{}/task", self.pid))? {
+                let status = fs::read_to_string(thread?.path().join("status"))?;
+                anyhow::ensure!(status.contains("\nState:\tT"), "{status}");
+            }
+            Ok(())
+        })
+    }
+
     /// Sends SIGKILL.
     pub fn kill(&self) {
         self.signal(Signal::KILL);

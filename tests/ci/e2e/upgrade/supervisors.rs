@@ -51,7 +51,7 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
 
     // In the cgroup of the first container, the second exits exactly while the agent has the first removed.
     let agent = host.processes_with(Role::Agent).pop().context("an agent")?;
-    agent.signal(Signal::STOP);
+    agent.stop()?;
     first.kill();
     eventually("the first exit", || {
         ensure!(saved(0)?["state"]["exit"].is_object());
@@ -105,7 +105,7 @@ fn down_kills_a_supervisor_that_does_not_answer(user: User) -> Result<()> {
     ns.wait_ready("p")?;
     let supervisor = cluster.processes_with(Role::Supervisor).pop();
     let supervisor = supervisor.context("a supervisor")?;
-    supervisor.signal(Signal::STOP);
+    supervisor.stop()?;
     cluster.skiff("down").ok()?;
     ensure!(!supervisor.is_alive());
     Ok(())
