@@ -20,6 +20,11 @@ impl RelayPeer {
     fn datagram_address(&self) -> SocketAddr {
         SocketAddr::from((self.range.node(), relay::PORT))
     }
+
+    /// Whether `sender` has the address from which this node's proxy relays flows. No pod has that address.
+    fn relays_from(&self, sender: SocketAddr) -> bool {
+        sender.ip() == self.range.node()
+    }
 }
 
 impl ClusterDialer {
@@ -47,11 +52,34 @@ impl ClusterDialer {
         let peers = self.peers.read();
         let is_from_node = peers
             .at(sender.ip())
-            .is_some_and(|(peer, _)| sender.ip() == peer.range.node());
+            .is_some_and(|(peer, _)| peer.relays_from(sender));
         let flow = Flow::between(Protocol::Udp, SocketAddr::new(client, 0), backend);
         is_from_node
             && !self.network.is_inside(client)
             && self.network.pod(backend.ip()).is_some()
             && self.network.allows(flow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_address_of_a_node_may_relay_datagrams() {
+        let peer = RelayPeer {
+            name: "other".into(),
+            range: "10.42.4.0/24".parse().unwrap(),
+            address: "192.0.2.4:51820".parse().unwrap(),
+            key: None,
+        };
+        assert_eq!(peer.datagram_address().to_string(), "10.42.4.1:790");
+        for (sender, relays) in [
+            ("10.42.4.1:20000", true),
+            ("10.42.4.2:20000", false),
+            ("10.42.4.0:20000", false),
+        ] {
+            assert_eq!(peer.relays_from(sender.parse().unwrap()), relays, "{sender}");
+        }
     }
 }
