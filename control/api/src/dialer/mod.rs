@@ -70,7 +70,7 @@ impl Remote {
                     .as_u64()
                     .and_then(|port| port.try_into().ok())
                     .unwrap_or(443),
-                path: if path.is_empty() { "/" } else { path }.to_owned(),
+                path: clean_path(path),
                 trust,
                 identity: None,
             };
@@ -83,7 +83,7 @@ impl Remote {
             service: None,
             host: url.host().unwrap_or_default().to_owned(),
             port: url.port_u16().unwrap_or(443),
-            path: url.path().to_owned(),
+            path: clean_path(url.path()),
             trust,
             identity: None,
         }
@@ -92,6 +92,21 @@ impl Remote {
     pub(crate) fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
+}
+
+/// Resolves `.` and `..`, and drops repeated and trailing slashes. Kubernetes passes a webhook's path through Go's `path.Join`.
+fn clean_path(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => {
+                segments.pop();
+            }
+            _ => segments.push(segment),
+        }
+    }
+    format!("/{}", segments.join("/"))
 }
 
 /// Dials nodes, pods and hosts.
@@ -259,4 +274,31 @@ impl Dialer {
 /// 502 for a peer that cannot be reached.
 pub(crate) fn unreachable(peer: &str, why: &dyn std::fmt::Display) -> Status {
     Status::new(502, "InternalError", format!("error dialing {peer}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_path_of_a_webhook_is_cleaned_in_a_url_and_in_a_service() {
+        for (given, sent) in [
+            ("", "/"),
+            ("//", "/"),
+            ("//validate", "/validate"),
+            ("/validate/", "/validate"),
+            ("/a/./b//../c", "/a/c"),
+            ("/../a", "/a"),
+            ("/a..b/...", "/a..b/..."),
+        ] {
+            let by_url = json!({"url": format!("https://127.0.0.1:9443{given}")});
+            let by_service = json!({"service": {"path": given}});
+            assert_eq!(
+                [by_url, by_service].map(|config| Remote::of(&config).path),
+                [sent; 2]
+            );
+        }
+    }
 }
