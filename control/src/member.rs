@@ -59,7 +59,7 @@ pub struct Config {
     pub load_balancer_pool: Option<skiff_controllers::Pool>,
     /// The audit log's settings.
     pub audit: Option<skiff_api::audit::Config>,
-    /// The OpenID Connect issuer of users.
+    /// The OpenID Connect issuers of users.
     pub oidc: Option<skiff_api::oidc::Config>,
     /// The CA of automatic certificates.
     pub acme: Option<skiff_acme::Config>,

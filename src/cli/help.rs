@@ -39,7 +39,7 @@ const HEADINGS: [(&str, &str); 10] = [
         "node-* max-pods volume-dir kubelet-* eviction-* allowed-unsafe-sysctls seccomp-default",
     ),
     ("Devices", "cdi-* device*"),
-    ("Single sign-on", "oidc-*"),
+    ("Single sign-on", "authentication-config oidc-*"),
     ("Audit log", "audit-*"),
     ("Backups", "backup-*"),
 ];

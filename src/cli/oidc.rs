@@ -9,6 +9,9 @@ use super::{absolute, values::key_value};
 
 #[derive(Args, Clone)]
 pub struct OidcArgs {
+    /// AuthenticationConfiguration with several issuers and CEL mappings, instead of the --oidc-* options; changes apply within seconds
+    #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS, value_parser = absolute, help_heading = HEADING)]
+    authentication_config: Option<PathBuf>,
     /// Accept ID tokens of this OpenID Connect issuer, an https URL; give every server the same --oidc-* options
     #[arg(long, value_name = "URL", requires = "oidc_client_id", help_heading = HEADING)]
     oidc_issuer_url: Option<String>,
@@ -40,10 +43,25 @@ pub struct OidcArgs {
 
 const HEADING: &str = "OpenID Connect";
 const ISSUER: &str = "oidc_issuer_url";
+/// The file conflicts with each of these. A conflict with the issuer alone would make clap waive their need of it.
+const FLAGS: [&str; 9] = [
+    ISSUER,
+    "oidc_client_id",
+    "oidc_username_claim",
+    "oidc_username_prefix",
+    "oidc_groups_claim",
+    "oidc_groups_prefix",
+    "oidc_required_claim",
+    "oidc_ca_file",
+    "oidc_signing_algs",
+];
 
 impl OidcArgs {
     /// Returns the OIDC settings; `None` without an issuer.
     pub fn config(&self) -> Option<Config> {
+        if let Some(path) = &self.authentication_config {
+            return Some(Config::File(path.clone()));
+        }
         let rules = Rules {
             issuer_url: self.oidc_issuer_url.clone()?,
             client_id: self.oidc_client_id.clone()?,
@@ -54,16 +72,18 @@ impl OidcArgs {
             required_claims: self.oidc_required_claim.clone(),
             signing_algs: self.oidc_signing_algs.clone(),
         };
-        Some(Config {
-            rules,
+        Some(Config::Flags {
+            rules: rules.into(),
             ca_file: self.oidc_ca_file.clone(),
         })
     }
 
     /// Returns the flags that reproduce these settings, for a server's command line.
     pub fn arguments(&self) -> Vec<String> {
-        let Some(Config { rules, ca_file }) = self.config() else {
-            return Vec::new();
+        let (rules, ca_file) = match self.config() {
+            None => return Vec::new(),
+            Some(Config::File(path)) => return vec![format!("--authentication-config={}", path.display())],
+            Some(Config::Flags { rules, ca_file }) => (rules, ca_file),
         };
         let mut options = vec![
             ("issuer-url", rules.issuer_url),
@@ -102,6 +122,11 @@ mod tests {
         let passed = crate::monitor::arguments(&parse(line).unwrap());
         for option in line.split_whitespace() {
             assert!(passed.iter().any(|word| word == option), "{option}");
+        }
+        let file = "--authentication-config=/auth.yaml";
+        assert_eq!(parse(file).unwrap().server.oidc.arguments(), [file]);
+        for option in line.split_whitespace() {
+            assert!(parse(&format!("{file} {option}")).is_err(), "{option}");
         }
         assert!(parse("").unwrap().server.oidc.arguments().is_empty());
     }

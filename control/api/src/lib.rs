@@ -98,7 +98,7 @@ pub struct Config {
     pub members: Option<Arc<dyn Members>>,
     /// The audit log; `None` disables it.
     pub audit: Option<audit::Config>,
-    /// The OpenID Connect issuer whose tokens are accepted; `None`: none.
+    /// The OpenID Connect issuers whose tokens are accepted; `None`: none.
     pub oidc: Option<oidc::Config>,
     /// The built-in components that are switched off.
     pub disabled: Vec<Component>,

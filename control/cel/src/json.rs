@@ -60,6 +60,10 @@ pub trait Schema: Send + Sync {
     fn property(&self, name: &str) -> Option<&dyn Schema>;
     /// The schema of `additionalProperties`.
     fn values(&self) -> Option<&dyn Schema>;
+    /// Whether the keys of a map are [escaped](unescape), as the names of fields are.
+    fn has_escaped_keys(&self) -> bool {
+        false
+    }
 }
 
 /// Whether CEL reserves a word, so that it cannot be an identifier.
@@ -191,8 +195,14 @@ impl<'v> Collection<'v> {
 
     fn member(&self, key: &str) -> Option<(&'v Value, Option<&'v dyn Schema>)> {
         let Some(schema) = self.schema.filter(|_| self.has_fields()) else {
+            let is_escaped = self.schema.is_some_and(|schema| schema.has_escaped_keys());
+            let key = if is_escaped {
+                unescape(key)
+            } else {
+                Cow::Borrowed(key)
+            };
             return Some((
-                self.json.get(key)?,
+                self.json.get(&*key)?,
                 self.schema.and_then(|schema| schema.values()),
             ));
         };

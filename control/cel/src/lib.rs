@@ -143,6 +143,8 @@ pub struct Program {
     cost: u64,
     output: Output,
     names: BTreeSet<String>,
+    /// The fields that are selected from top-level variables, each after its variable.
+    selections: BTreeSet<(String, String)>,
     /// Indexes into [`Environment::variables`].
     variables: BTreeSet<usize>,
 }
@@ -168,6 +170,15 @@ impl Program {
     /// Whether the expression reads a top-level variable.
     pub fn references(&self, name: &str) -> bool {
         self.names.contains(name)
+    }
+
+    /// Returns the fields that the expression selects from a top-level variable, with `.` or `.?`.
+    pub fn fields_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        let selections = self
+            .selections
+            .iter()
+            .filter(move |(variable, _)| variable == name);
+        selections.map(|(_, field)| field.as_str())
     }
 
     /// The type of the result.

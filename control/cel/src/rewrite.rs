@@ -46,6 +46,7 @@ pub(crate) fn compile(
         environment,
         locals: Vec::new(),
         names: BTreeSet::new(),
+        selections: BTreeSet::new(),
         variables: BTreeSet::new(),
         nodes: 0,
     };
@@ -57,6 +58,7 @@ pub(crate) fn compile(
         cost: cost(rewriter.nodes),
         output,
         names: rewriter.names,
+        selections: rewriter.selections,
         variables: rewriter.variables,
     })
 }
@@ -66,12 +68,25 @@ fn cost(nodes: u64) -> u64 {
     nodes / 2 + 1
 }
 
+/// Returns the operand and the field of `a.b` or `a.?b`.
+fn selection(expr: &Expr) -> Option<(&Expr, &str)> {
+    match expr {
+        Expr::Select(select) => Some((&select.operand.expr, &select.field)),
+        Expr::Call(call) if call.func_name == op::OPT_SELECT => match &call.args.get(1)?.expr {
+            Expr::Literal(LiteralValue::String(field)) => Some((&call.args[0].expr, field.inner())),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
 struct Rewriter<'a> {
     source: &'a str,
     environment: &'a Environment<'a>,
     /// The variables of the enclosing comprehensions.
     locals: Vec<String>,
     names: BTreeSet<String>,
+    selections: BTreeSet<(String, String)>,
     variables: BTreeSet<usize>,
     /// The nodes seen in the innermost comprehension, or outside any.
     nodes: u64,
@@ -95,6 +110,11 @@ impl Rewriter<'_> {
 
     fn rewrite(&mut self, expr: IdedExpr) -> Rewritten {
         self.nodes += 1;
+        if let Some((Expr::Ident(name), field)) = selection(&expr.expr)
+            && !self.is_local(name)
+        {
+            self.selections.insert((name.clone(), field.to_owned()));
+        }
         match expr.expr {
             Expr::Ident(name) => self.identifier(name),
             Expr::Select(select) => self.select(select),

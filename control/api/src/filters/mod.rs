@@ -204,6 +204,21 @@ async fn admit(
     let member = peer.member(app);
     images::prepare(&app.images, &info.path, peer.address.ip(), request.headers_mut())?;
     authn::take_websocket_token(request.headers_mut());
+    // A joining node has no identity yet: the join token in the body authenticates it.
+    let is_open = join::is_open(&info) || members::is_open(&info);
+    // A node whose certificate has expired may still probe the server's health, which it does before it renews.
+    let has_credentials = is_open
+        || certificate.is_some()
+        || peer.is_node()
+        || request.headers().contains_key(header::AUTHORIZATION);
+    if !has_credentials
+        && app
+            .oidc
+            .as_ref()
+            .is_some_and(|oidc| !oidc.allows_anonymous(&info.path))
+    {
+        return Err(Status::unauthorized());
+    }
     let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
     record_user(&user.name);
     if let Some(tap) = trail.and_then(|trail| trail.identified(&user)) {
@@ -219,8 +234,6 @@ async fn admit(
         Certificate::default()
     };
     let user = acting_as;
-    // A joining node has no identity yet: the join token in the body authenticates it.
-    let is_open = join::is_open(&info) || members::is_open(&info);
     if images::is_ours(&info.path) {
         images::authorize(&app.images, &user, &request)?;
     } else if !is_open {

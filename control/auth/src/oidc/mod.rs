@@ -1,14 +1,21 @@
-//! OpenID Connect ID tokens, judged as kube-apiserver's `--oidc-*` flags have it (OpenID Connect Core 1.0, section 3.1.3.7). The API
-//! server fetches the issuer's keys.
+//! OpenID Connect ID tokens, judged as in kube-apiserver (OpenID Connect Core 1.0, section 3.1.3.7). An [`Authenticator`] comes from the
+//! `--oidc-*` flags (`flags.rs`) or from an AuthenticationConfiguration (`file.rs`). The API server fetches the issuer's keys.
 
+mod expression;
+mod file;
+mod flags;
 mod keys;
+mod mapping;
 #[cfg(test)]
 mod tests;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 
+pub use file::{Anonymous, Configuration, FileError};
+pub use flags::Rules;
 pub use keys::{ALGORITHMS, KeySet};
+use mapping::Mapping;
 
 use crate::User;
 
@@ -17,32 +24,33 @@ const MAX_TOKEN: usize = 64 << 10;
 /// How far the issuer's clock may be ahead, in seconds.
 const CLOCK_SKEW: f64 = 300.0;
 
-/// The accepted tokens, and how their claims map to a user.
-#[derive(Clone, Debug, Default)]
-pub struct Rules {
+/// The issuer of tokens, and the way to its keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Issuer {
     /// The exact value of `iss`.
-    pub issuer_url: String,
-    /// Must be among the audiences.
-    pub client_id: String,
-    /// The claim that is the user name.
-    pub username_claim: String,
-    /// Precedes the user name. `-`: nothing. Empty: the issuer and `#`, or nothing for the claim `email`.
-    pub username_prefix: String,
-    /// The claim that lists the groups; empty: none.
-    pub groups_claim: String,
-    /// Precedes each group.
-    pub groups_prefix: String,
-    /// Claims that must have these string values.
-    pub required_claims: Vec<(String, String)>,
-    /// Those of [`ALGORITHMS`] that are accepted.
-    pub signing_algs: Vec<String>,
+    pub url: String,
+    /// The URL of the discovery document; empty: the well-known path below `url`.
+    pub discovery_url: String,
+    /// The CAs of the issuer's HTTPS certificate, in PEM; empty: those of this host.
+    pub authorities: Vec<u8>,
+}
+
+/// Accepts the tokens of one issuer.
+#[derive(Debug)]
+pub struct Authenticator {
+    /// The issuer.
+    pub issuer: Issuer,
+    /// A token must have one of these audiences.
+    audiences: Vec<String>,
+    signing_algs: Vec<String>,
+    mapping: Mapping,
 }
 
 /// Why a token of the issuer is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OidcError {
-    /// The algorithm is not in [`Rules::signing_algs`].
-    #[error("the token's signature algorithm is not among --oidc-signing-algs")]
+    /// The algorithm is not in [`ALGORITHMS`], or not in [`Rules::signing_algs`].
+    #[error("the token's signature algorithm is not supported, or not among --oidc-signing-algs")]
     Algorithm,
     /// No known key has its id. Fetching the keys again may help.
     #[error("the token is not signed by a key of the issuer")]
@@ -61,6 +69,14 @@ pub enum OidcError {
         /// The rest of the sentence.
         fault: &'static str,
     },
+    /// A CEL expression has failed, has a result of the wrong type, or is a rule that does not hold.
+    #[error("expression '{expression}' failed: {why}")]
+    Expression {
+        /// Its source text.
+        expression: String,
+        /// The cause, or the rule's message.
+        why: String,
+    },
 }
 
 /// A token whose signature has not been checked.
@@ -72,22 +88,28 @@ pub struct Unverified<'a> {
     signature: &'a str,
 }
 
-impl Rules {
-    /// Parses a JWT that names this issuer; `None` for any other token.
-    pub fn recognize<'a>(&self, token: &'a [u8]) -> Option<Unverified<'a>> {
+impl<'a> Unverified<'a> {
+    /// Parses a JWT; `None` for any other token.
+    pub fn parse(token: &'a [u8]) -> Option<Self> {
         let token = std::str::from_utf8(token)
             .ok()
             .filter(|token| token.len() <= MAX_TOKEN)?;
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let parse = |part| skiff_schema::parse_json(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
-        let (header, claims) = (parse(header)?, parse(claims)?);
-        (claims["iss"] == *self.issuer_url).then_some(Unverified {
-            header,
-            claims,
+        Some(Self {
+            header: parse(header)?,
+            claims: parse(claims)?,
             signed,
             signature,
         })
+    }
+}
+
+impl Authenticator {
+    /// Whether a token names this issuer.
+    pub fn recognizes(&self, token: &Unverified<'_>) -> bool {
+        token.claims["iss"] == *self.issuer.url
     }
 
     /// Returns the user of a token at `now`, in seconds since the epoch.
@@ -102,12 +124,18 @@ impl Rules {
             .iter()
             .find(|name| token.header["alg"] == **name);
         keys.verify(token, algorithm.ok_or(OidcError::Algorithm)?)?;
-        self.user(&token.claims)
+        // The rules run after the signature, so that a forged token can neither guess their values nor spend their time.
+        self.mapping.user(&token.claims)
     }
 
     fn check_claims(&self, claims: &Value, now: f64) -> Result<(), OidcError> {
-        if !strings(&claims["aud"]).is_some_and(|audiences| audiences.contains(&self.client_id.as_str())) {
-            return Err(wrong("aud", "does not contain --oidc-client-id"));
+        let audiences = strings(&claims["aud"]).unwrap_or_default();
+        if !self
+            .audiences
+            .iter()
+            .any(|wanted| audiences.contains(&wanted.as_str()))
+        {
+            return Err(wrong("aud", "contains none of the configured audiences"));
         }
         if seconds(&claims["exp"]).ok_or_else(|| wrong("exp", "is missing or not a number"))? <= now {
             return Err(OidcError::Expired);
@@ -117,53 +145,20 @@ impl Rules {
         }
         Ok(())
     }
+}
 
-    fn user(&self, claims: &Value) -> Result<User, OidcError> {
-        // Required claims are checked after the signature, so that a forged token cannot be used to guess their values.
-        if let Some((claim, _)) = self
-            .required_claims
-            .iter()
-            .find(|(claim, value)| claims[claim] != **value)
-        {
-            return Err(wrong(claim, "does not have the value of --oidc-required-claim"));
-        }
-        let name = claims[&self.username_claim]
-            .as_str()
-            .filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| wrong(&self.username_claim, "is missing, empty or not a string"))?;
-        let is_email = self.username_claim == "email";
-        if is_email
-            && claims
-                .get("email_verified")
-                .is_some_and(|verified| *verified != true)
-        {
-            return Err(wrong("email_verified", "is not true"));
-        }
-        let name = match self.username_prefix.as_str() {
-            "" if !is_email => format!("{}#{name}", self.issuer_url),
-            "-" => name.to_owned(),
-            prefix => format!("{prefix}{name}"),
-        };
-        let mut user = User::authenticated(name, &[]);
-        if !self.groups_claim.is_empty() {
-            let groups = strings(&claims[&self.groups_claim]);
-            let groups =
-                groups.ok_or_else(|| wrong(&self.groups_claim, "is not a string or a list of strings"))?;
-            user.groups.splice(
-                ..0,
-                groups
-                    .iter()
-                    .map(|group| format!("{}{group}", self.groups_prefix)),
-            );
-        }
-        if let Some(id) = claims["jti"].as_str() {
-            user.extra.insert(
-                "authentication.kubernetes.io/credential-id".into(),
-                vec![format!("JTI={id}")],
-            );
-        }
-        Ok(user)
-    }
+/// Whether an issuer may have this URL: it is https, and has no user, query or fragment.
+pub fn is_issuer_url(url: &str) -> bool {
+    let is_https = |uri: http::Uri| {
+        uri.scheme_str() == Some("https") && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
+    };
+    !url.contains(['?', '#']) && url.parse().is_ok_and(is_https)
+}
+
+/// Whether PEM text holds a certificate.
+pub fn has_certificate(pem: &[u8]) -> bool {
+    let mut blocks = x509_parser::pem::Pem::iter_from_buffer(pem).map_while(Result::ok);
+    blocks.any(|block| block.parse_x509().is_ok())
 }
 
 fn wrong(claim: &str, fault: &'static str) -> OidcError {

@@ -37,10 +37,9 @@ fn token(key: &EncodingKey, algorithm: Algorithm, id: Option<&str>, changes: &Va
 
 /// The name and groups of the user, or the error.
 fn judge(rules: &Rules, keys: &KeySet, token: &str) -> String {
-    match rules
-        .recognize(token.as_bytes())
-        .map(|token| rules.verify(&token, keys, NOW))
-    {
+    let authenticator = Authenticator::from(rules.clone());
+    let token = Unverified::parse(token.as_bytes()).filter(|token| authenticator.recognizes(token));
+    match token.map(|token| authenticator.verify(&token, keys, NOW)) {
         None => "foreign".into(),
         Some(Ok(user)) => format!("{} {}", user.name, user.groups.join(" ")),
         Some(Err(error)) => error.to_string(),
@@ -153,4 +152,89 @@ fn a_token_that_openssl_signed_with_rsa_verifies() {
         sample["token"].as_str().unwrap(),
     );
     assert_eq!(verdict, "https://id.example#jane system:authenticated");
+}
+
+/// Returns a valid file with one issuer, to whose entry `changes` are applied as a merge patch.
+fn file(changes: &Value) -> Value {
+    let entry = json!({"issuer": {"url": "https://id.example", "audiences": ["skiff"]},
+        "claimMappings": {"username": {"expression": "claims.sub"}}});
+    json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+        "jwt": [skiff_schema::merge_patch(&entry, changes)]})
+}
+
+fn parse(file: &Value) -> Result<Configuration, FileError> {
+    Configuration::parse(file.to_string().as_bytes(), "https://own.example")
+}
+
+fn cases(name: &str) -> Vec<Value> {
+    let (mut all, _) = skiff_formats::yaml::parse::<Value>(include_bytes!("cases.yaml")).unwrap();
+    serde_json::from_value(all[name].take()).unwrap()
+}
+
+#[test]
+fn a_file_maps_claims_to_a_user_or_refuses_them() {
+    let (key, keys) = key();
+    for case in cases("tokens") {
+        let configuration = parse(&file(&case["entry"])).unwrap();
+        for pair in case["users"].as_array().unwrap() {
+            let token = token(&key, Algorithm::ES256, Some("a"), &pair[0]);
+            let token = Unverified::parse(token.as_bytes()).unwrap();
+            let user = configuration.authenticators[0].verify(&token, &keys, NOW);
+            assert_eq!(
+                json!(user.as_ref().ok()),
+                pair[1],
+                "{} with {}: {user:?}",
+                case["entry"],
+                pair[0]
+            );
+        }
+    }
+}
+
+#[test]
+fn a_fault_in_a_file_is_named_by_its_path() {
+    for case in cases("faults") {
+        let error = parse(&file(&case[1])).err().map(|error| error.to_string());
+        let path = format!("jwt[0].{}: ", case[0].as_str().unwrap());
+        assert!(
+            error.as_ref().is_some_and(|error| error.starts_with(&path)),
+            "{case}: {error:?}"
+        );
+    }
+    let mut twice = file(&json!({}));
+    twice["jwt"] = json!([twice["jwt"][0], twice["jwt"][0]]);
+    assert!(
+        parse(&twice)
+            .unwrap_err()
+            .to_string()
+            .starts_with("jwt[1]: repeats")
+    );
+    let repeated = Configuration::parse(b"jwt: []\njwt: []", "");
+    assert!(matches!(repeated, Err(FileError::Ambiguous(_))));
+}
+
+#[test]
+fn no_misspelt_key_is_ignored() {
+    for case in cases("tokens") {
+        let mut file = file(&case["entry"]);
+        file["anonymous"] = json!({"enabled": true, "conditions": [{"path": "/livez"}]});
+        let text = file.to_string();
+        assert!(parse(&file).is_ok());
+        for (end, _) in text.match_indices("\":") {
+            let misspelt = format!("{}x{}", &text[..end], &text[end..]);
+            assert!(
+                Configuration::parse(misspelt.as_bytes(), "").is_err(),
+                "{misspelt}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_token_cannot_make_an_expression_run_without_limit() {
+    let rule = "dyn(claims.list).all(a, dyn(claims.list).all(b, claims.text.size() > 0))";
+    let configuration = parse(&file(&json!({"claimValidationRules": [{"expression": rule}]}))).unwrap();
+    let claims = json!({"sub": "jane", "list": vec![0; 5000], "text": "x".repeat(20_000)});
+    let error = configuration.authenticators[0].mapping.user(&claims).unwrap_err();
+    assert!(error.to_string().contains("cost"), "{error}");
 }

@@ -1,6 +1,6 @@
 //! ID tokens of an OpenID Connect issuer on loopback.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use http::Response;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use skiff_api::oidc::{Config, Rules};
 
 use super::webhook_server::TlsServer;
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, eventually};
 
 /// Serves discovery, and behind a redirect the published keys. Without any it answers 503.
 struct Issuer {
@@ -51,19 +51,13 @@ impl Issuer {
         })
     }
 
-    fn config(&self) -> Config {
-        let rules = Rules {
-            issuer_url: self.url.clone(),
-            client_id: "skiff".into(),
-            username_claim: "email".into(),
-            groups_claim: "groups".into(),
-            signing_algs: vec!["ES256".into()],
-            ..Rules::default()
-        };
-        Config {
-            rules,
-            ca_file: Some(self.ca_file.path().into()),
-        }
+    /// Returns this issuer's item of an AuthenticationConfiguration.
+    fn entry(&self, prefix: &str) -> anyhow::Result<Value> {
+        let ca = std::fs::read_to_string(&self.ca_file)?;
+        Ok(
+            json!({"issuer": {"url": self.url, "audiences": ["skiff"], "certificateAuthority": ca},
+            "claimMappings": {"username": {"expression": format!("'{prefix}:' + claims.groups[0]")}}}),
+        )
     }
 
     /// A new key, as a JWK, and a token that it has signed.
@@ -78,6 +72,21 @@ impl Issuer {
         let exp = jiff::Timestamp::now().as_second() + 600;
         let claims = json!({"iss": self.url, "aud": "skiff", "exp": exp, "email": "jane@example.com", "groups": ["dev"]});
         Ok((jwk, jsonwebtoken::encode(&header, &claims, &key)?))
+    }
+}
+
+fn flags(issuer_url: &str, ca_file: &Path) -> Config {
+    let rules = Rules {
+        issuer_url: issuer_url.into(),
+        client_id: "skiff".into(),
+        username_claim: "email".into(),
+        groups_claim: "groups".into(),
+        signing_algs: vec!["ES256".into()],
+        ..Rules::default()
+    };
+    Config::Flags {
+        rules: rules.into(),
+        ca_file: Some(ca_file.into()),
     }
 }
 
@@ -99,7 +108,7 @@ async fn review(admin: &Client, spec: Value) -> anyhow::Result<Value> {
 async fn tokens_follow_the_issuers_keys_through_outages_and_rotation() -> anyhow::Result<()> {
     let (issuer, dir) = (Issuer::start().await?, tempfile::tempdir()?);
     let store = skiff_store::Store::open(skiff_store::Config::new(dir.path())).await?;
-    let cluster = start(&store, issuer.config()).await?;
+    let cluster = start(&store, flags(&issuer.url, issuer.ca_file.path())).await?;
     let (admin, anonymous) = (cluster.admin()?, cluster.client(None)?);
     let code = async |path: &str, token: &str| {
         let headers = [("authorization", &*format!("Bearer {token}"))];
@@ -162,13 +171,54 @@ async fn a_wrong_configuration_is_named() -> anyhow::Result<()> {
         (url.clone(), empty.path(), "contains no PEM certificate"),
         (url.clone(), &*missing, "read --oidc-ca-file"),
     ] {
-        let mut config = issuer.config();
-        (config.rules.issuer_url, config.ca_file) = (url, Some(ca_file.into()));
+        let config = flags(&url, ca_file);
         let error = start(&store, config).await.err().map(|error| error.to_string());
         assert!(
             error.as_ref().is_some_and(|error| error.contains(part)),
             "{error:?}"
         );
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow::Result<()> {
+    let (sso, ci, file) = (
+        Issuer::start().await?,
+        Issuer::start().await?,
+        tempfile::NamedTempFile::new()?,
+    );
+    let ((sso_key, sso_token), (ci_key, ci_token)) = (sso.key("1")?, ci.key("1")?);
+    // This token names the first issuer, and only the second publishes its key.
+    let (crossed_key, crossed_token) = sso.key("2")?;
+    *sso.published.lock() = vec![sso_key];
+    *ci.published.lock() = vec![ci_key, crossed_key];
+    let write = |jwt: &[Value]| {
+        let document = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": jwt,
+            "anonymous": {"enabled": true, "conditions": [{"path": "/livez"}]}});
+        std::fs::write(&file, document.to_string())
+    };
+    write(&[sso.entry("sso")?, ci.entry("ci")?])?;
+    let cluster =
+        Cluster::start_configured(|server| server.oidc = Some(Config::File(file.path().into()))).await?;
+    let (admin, anonymous) = (cluster.admin()?, cluster.client(None)?);
+    let name = async |token: &str| {
+        anyhow::Ok(review(&admin, json!({"token": token})).await?["user"]["username"].clone())
+    };
+    assert_eq!(name(&sso_token).await?, "sso:dev");
+    assert_eq!(name(&ci_token).await?, "ci:dev");
+    assert_eq!(name(&crossed_token).await?, Value::Null);
+    assert_eq!(anonymous.get("/livez").await?.code, 200);
+    assert_eq!(anonymous.get("/version").await?.code, 401);
+
+    // The remaining issuer is down during the reload.
+    sso.published.lock().clear();
+    write(&[sso.entry("renamed")?])?;
+    eventually("the file is reloaded", async || {
+        Ok(name(&sso_token).await? == "renamed:dev")
+    })
+    .await?;
+    assert_eq!(name(&ci_token).await?, Value::Null);
+    cluster.stop().await;
     Ok(())
 }

@@ -1,10 +1,9 @@
-//! OpenID Connect: discovers the issuer, keeps its keys current, and authenticates its tokens.
+//! Discovers an issuer, and keeps its keys current.
 //!
 //! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays no other
 //! request.
 
 use std::{
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -12,13 +11,10 @@ use std::{
     time::Duration,
 };
 
-use http::Uri;
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::Value;
-pub use skiff_auth::oidc::{ALGORITHMS, Rules};
 use skiff_auth::{
     User,
-    oidc::{KeySet, OidcError},
+    oidc::{Authenticator, Issuer, KeySet, OidcError, Unverified},
 };
 use tokio::sync::{Notify, watch};
 
@@ -38,34 +34,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// In bytes.
 const MAX_DOCUMENT: usize = 1 << 20;
 
-/// The issuer whose ID tokens are accepted.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The accepted tokens and their mapping to users.
-    pub rules: Rules,
-    /// The CAs of the issuer's HTTPS certificate, in PEM; `None`: those of this host.
-    pub ca_file: Option<PathBuf>,
-}
-
-/// Why a [`Config`] is unusable.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The issuer URL.
-    #[error("--oidc-issuer-url {0:?} must be an https URL without a user, query or fragment")]
-    Url(String),
-    /// The CA file cannot be read.
-    #[error("read --oidc-ca-file {path:?}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
-    /// The CA file is not PEM.
-    #[error("--oidc-ca-file {0:?} contains no PEM certificate")]
-    NoCertificate(PathBuf),
-}
-
 /// Why an ID token of the issuer was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VerifyError {
@@ -84,7 +52,7 @@ enum FetchError {
     Request(#[from] RequestError),
     #[error("no answer within {FETCH_TIMEOUT:?}")]
     Timeout,
-    #[error("{url} names the issuer {named:?}, which differs from --oidc-issuer-url")]
+    #[error("{url} names the issuer {named:?}, which differs from the configured one")]
     OtherIssuer { url: String, named: String },
     #[error("{0} lists no RSA or EC signing key")]
     NoKey(String),
@@ -93,15 +61,16 @@ enum FetchError {
 /// The state after the latest fetch.
 #[derive(Default)]
 struct Fetched {
-    /// Counts the fetches that have ended.
+    /// The number of the last fetch that has ended.
     count: u64,
     /// From the last fetch that succeeded.
     keys: Arc<KeySet>,
     error: Option<String>,
 }
 
-pub(crate) struct Oidc {
-    rules: Rules,
+/// The keys of one issuer.
+pub(super) struct IssuerKeys {
+    issuer: Issuer,
     trust: Trust,
     /// Counts the fetches that have begun.
     begun: AtomicU64,
@@ -109,41 +78,32 @@ pub(crate) struct Oidc {
     wanted: Notify,
 }
 
-impl Oidc {
-    /// Checks the configuration, without contacting the issuer.
-    pub(crate) fn new(Config { rules, ca_file }: Config) -> Result<Self, ConfigError> {
-        let url = &rules.issuer_url;
-        let is_https = |uri: Uri| {
-            uri.scheme_str() == Some("https") && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
+impl IssuerKeys {
+    pub(super) fn new(issuer: Issuer) -> Self {
+        let trust = match &issuer.authorities[..] {
+            [] => Trust::System,
+            pem => Trust::Bundle(pem.to_vec().into()),
         };
-        if url.contains(['?', '#']) || !url.parse().is_ok_and(is_https) {
-            return Err(ConfigError::Url(rules.issuer_url));
-        }
-        let trust = match ca_file {
-            None => Trust::System,
-            Some(path) => match std::fs::read(&path) {
-                Ok(pem) if CertificateDer::from_pem_slice(&pem).is_ok() => Trust::Bundle(pem.into()),
-                Ok(_) => return Err(ConfigError::NoCertificate(path)),
-                Err(source) => return Err(ConfigError::Read { path, source }),
-            },
-        };
-        Ok(Self {
-            rules,
+        Self {
+            issuer,
             trust,
             begun: AtomicU64::new(0),
             fetched: watch::Sender::default(),
             wanted: Notify::new(),
-        })
+        }
     }
 
-    /// Returns the user or the reason for a refusal; `None` if the token is not of this issuer.
-    pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, VerifyError>> {
-        let token = self.rules.recognize(token)?;
+    /// Returns the user of one of this issuer's tokens. An unknown key causes a fetch.
+    pub(super) async fn verify(
+        &self,
+        authenticator: &Authenticator,
+        token: &Unverified<'_>,
+    ) -> Result<User, VerifyError> {
         // A fetch that is under way may have been answered before the key was published.
         let next = self.begun.load(Ordering::SeqCst) + 1;
         let verify = || {
             let keys = self.fetched.borrow().keys.clone();
-            self.rules.verify(&token, &keys, meta::now())
+            authenticator.verify(token, &keys, meta::now())
         };
         let mut fetched = self.fetched.subscribe();
         let mut verdict = verify();
@@ -156,7 +116,7 @@ impl Oidc {
                 .await
                 .is_err()
             {
-                return Some(Err(VerifyError::Timeout));
+                return Err(VerifyError::Timeout);
             }
             let is_last = fetched.borrow().count >= next;
             verdict = verify();
@@ -164,17 +124,17 @@ impl Oidc {
                 break;
             }
         }
-        Some(verdict.map_err(|error| match (error, &fetched.borrow().error) {
+        verdict.map_err(|error| match (error, &fetched.borrow().error) {
             (OidcError::UnknownKey, Some(cause)) => VerifyError::NoKeys(cause.clone()),
             (error, _) => VerifyError::Invalid(error),
-        }))
+        })
     }
 
     /// Keeps the keys current, until the future is dropped.
-    pub(crate) async fn follow(&self, dialer: &Dialer, storage: &Storage) {
-        let issuer = &self.rules.issuer_url;
+    pub(super) async fn follow(&self, dialer: &Dialer, storage: &Storage) {
+        let issuer = &self.issuer.url;
         loop {
-            self.begun.fetch_add(1, Ordering::SeqCst);
+            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             let result = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(dialer, storage)).await;
             let result = result.unwrap_or(Err(FetchError::Timeout));
             let interval = if result.is_ok() {
@@ -193,7 +153,7 @@ impl Oidc {
                         None => tracing::info!(issuer, "fetched the OIDC issuer's keys"),
                     }
                 }
-                (fetched.count, fetched.error) = (fetched.count + 1, error);
+                (fetched.count, fetched.error) = (number, error);
             });
             tokio::time::sleep(MIN_INTERVAL).await;
             let _ = tokio::time::timeout(interval, self.wanted.notified()).await;
@@ -202,11 +162,14 @@ impl Oidc {
 
     /// OpenID Connect Discovery 1.0, section 4.
     async fn fetch(&self, dialer: &Dialer, storage: &Storage) -> Result<KeySet, FetchError> {
-        let issuer = &self.rules.issuer_url;
-        let url = format!(
-            "{}/.well-known/openid-configuration",
-            issuer.trim_end_matches('/')
-        );
+        let issuer = &self.issuer.url;
+        let url = match self.issuer.discovery_url.as_str() {
+            "" => format!(
+                "{}/.well-known/openid-configuration",
+                issuer.trim_end_matches('/')
+            ),
+            url => url.to_owned(),
+        };
         let discovery: Value = dialer.get_json(storage, &url, &self.trust, MAX_DOCUMENT).await?;
         let named = meta::text(&discovery, "issuer");
         if named != issuer {
