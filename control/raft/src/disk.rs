@@ -1,4 +1,5 @@
-//! The core's interface to the log on disk. [`Log`](crate::log::Log) is the real implementation; the simulation has its own.
+//! The core's interface to the log on disk. [`Log`](crate::log::Log) is the durable implementation, `memory.rs` has one
+//! without a disk, and the simulation has its own.
 
 use raft::eraftpb::{Entry, HardState};
 

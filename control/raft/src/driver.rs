@@ -15,9 +15,8 @@ use std::{
 use crate::{
     Transport,
     core::{Core, End, Input, Now, Output, Task},
-    disk::{LogDisk as _, LogError},
+    disk::{LogDisk, LogError},
     group::{Config, FinalCheckpoint, OpenError, Request, Shared},
-    log::Log,
     machine::{Job, StateMachine},
     writer::{self, Report},
 };
@@ -32,10 +31,10 @@ const MAX_INLINE_ENTRIES: usize = 8;
 /// The error of a thread that panicked. Without it, the core would wait for that thread's report for ever.
 const PANICKED: &str = "panicked; see the server's log";
 
-struct Driver<S: StateMachine, T> {
+struct Driver<S: StateMachine, D: LogDisk, T> {
     /// The log is dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
-    log: Arc<Log>,
-    core: Core<S, Log>,
+    log: Arc<D>,
+    core: Core<S, D>,
     transport: T,
     started: Instant,
     inputs: mpsc::Sender<Input<S::Output>>,
@@ -45,9 +44,9 @@ struct Driver<S: StateMachine, T> {
 }
 
 /// Starts the threads "raft" and "raft-log".
-pub(crate) fn start<S: StateMachine, T: Transport>(
+pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     config: &Config,
-    log: Arc<Log>,
+    log: Arc<D>,
     machine: S,
     transport: T,
     shared: Arc<Shared>,
@@ -103,7 +102,7 @@ impl Drop for MarkClosed {
     }
 }
 
-impl<S: StateMachine, T: Transport> Driver<S, T> {
+impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
     fn now(&self) -> Now {
         self.started.elapsed()
     }
@@ -250,7 +249,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
     }
 }
 
-impl<S: StateMachine, T> Drop for Driver<S, T> {
+impl<S: StateMachine, D: LogDisk, T> Drop for Driver<S, D, T> {
     /// Closes the log before the machine is dropped, also after a panic.
     fn drop(&mut self) {
         self.writer = None;

@@ -16,13 +16,14 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
-    SnapshotStatus,
+    Alone, SnapshotStatus,
     core::Input,
-    disk::LogError,
+    disk::{LogDisk, LogError},
     driver,
     files::FileHealth,
     log::Log,
     machine::StateMachine,
+    memory::MemoryLog,
     reserve::{Reserve, ReserveConfig},
     roster::{Members, Progress},
     transport::Transport,
@@ -330,8 +331,32 @@ impl<O: Send + 'static> Group<O> {
                 Err(error) => tracing::warn!(%error, "cannot open the reserve file"),
             }
         }
-        let log = Arc::new(Log::open(&config.dir, shared.health.clone())?);
-        let requests = driver::start(&config, log, machine, transport, shared.clone())?;
+        let log = Log::open(&config.dir, shared.health.clone())?;
+        Self::start(&config, log, machine, transport, shared)
+    }
+
+    /// Starts a group of one whose log ends with the process. It touches no file.
+    ///
+    /// # Errors
+    /// A thread cannot be created.
+    pub fn in_memory<S: StateMachine<Output = O>>(machine: S) -> Result<Self, OpenError> {
+        Self::start(
+            &Config::new(PathBuf::new(), 1),
+            MemoryLog::default(),
+            machine,
+            Alone,
+            Arc::default(),
+        )
+    }
+
+    fn start(
+        config: &Config,
+        log: impl LogDisk,
+        machine: impl StateMachine<Output = O>,
+        transport: impl Transport,
+        shared: Arc<Shared>,
+    ) -> Result<Self, OpenError> {
+        let requests = driver::start(config, Arc::new(log), machine, transport, shared.clone())?;
         Ok(Self {
             requests: Arc::new(RequestSender(requests)),
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),

@@ -25,6 +25,7 @@ mod group;
 mod log;
 mod logger;
 mod machine;
+mod memory;
 mod replay;
 mod reserve;
 mod roster;

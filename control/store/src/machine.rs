@@ -30,6 +30,15 @@ pub(crate) trait CheckpointStorage: Send + Sync + 'static {
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()>;
 }
 
+/// Discards every checkpoint.
+pub(crate) struct NoCheckpoints;
+
+impl CheckpointStorage for NoCheckpoints {
+    fn replace(&self, _: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// The checkpoint on disk, shared with the jobs that replace it.
 struct CheckpointWriter {
     storage: Arc<dyn CheckpointStorage>,

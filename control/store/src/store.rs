@@ -14,7 +14,7 @@ use crate::{
     codec::encode_txn,
     directory::{Directory, check_not_gone, log_failed},
     index::{Index, IndexDefinition},
-    machine::Machine,
+    machine::{Machine, NoCheckpoints},
     map::prefix_end,
     reserve,
     snapshot::Snapshot,
@@ -84,16 +84,7 @@ impl Store {
             };
             let dir = raft.dir.clone();
             let group = Group::open(raft, machine, transport).map_err(log_failed(&dir))?;
-            let inner = Inner {
-                watched,
-                group,
-                max_txn_bytes: config.max_txn_bytes,
-                max_objects: config.max_objects,
-                max_bytes: config.max_bytes,
-            };
-            Ok::<_, OpenError>(Self {
-                inner: Arc::new(inner),
-            })
+            Ok::<_, OpenError>(Self::new(&config, watched, group))
         });
         let store = opened.await.map_err(|_| OpenError::Failed)??;
         // The log's tail is applied once this member leads, which a sole member does at once. Wait for that: an open store must
@@ -110,6 +101,37 @@ impl Store {
         match replayed {
             Err(error) if members.borrow().is_only(member) => Err(OpenError::Start(error.into())),
             _ => Ok(store),
+        }
+    }
+
+    /// Starts an empty store of one member that touches no file, and ends with the process.
+    ///
+    /// # Errors
+    /// A thread cannot be created.
+    pub async fn in_memory() -> Result<Self, OpenError> {
+        // A checkpoint costs nothing here, and frees the log.
+        let config = Config {
+            checkpoint_log_bytes: 1 << 20,
+            ..Config::new("")
+        };
+        let watched = Arc::new(Watched::default());
+        let machine = Machine::new(config.clone(), watched.clone(), Arc::new(NoCheckpoints), None);
+        let group = Group::in_memory(machine).map_err(OpenError::Log)?;
+        let store = Self::new(&config, watched, group);
+        store.read_barrier().await.map_err(OpenError::Start)?;
+        Ok(store)
+    }
+
+    fn new(config: &Config, watched: Arc<Watched>, group: Group<Result<Committed, Error>>) -> Self {
+        let inner = Inner {
+            watched,
+            group,
+            max_txn_bytes: config.max_txn_bytes,
+            max_objects: config.max_objects,
+            max_bytes: config.max_bytes,
+        };
+        Self {
+            inner: Arc::new(inner),
         }
     }
 
