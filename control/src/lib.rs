@@ -18,6 +18,7 @@ mod role;
 mod snapshots;
 #[cfg(test)]
 mod spawns;
+pub mod standalone;
 mod threads;
 
 pub use role::{FindLocalNode, LocalNode};

@@ -123,7 +123,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         service_cidr: config.service_cidr,
         node_ports: 30000..=32767,
         advertise: config.advertise,
-        secrets_key: pki.dir().join("secrets.key"),
+        secrets_key: Some(pki.dir().join("secrets.key")),
         join: Some(Arc::new(signer)),
         members: Some(membership.clone()),
         audit: config.audit,
@@ -132,6 +132,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         class_aliases: config.class_aliases,
         exposes_registry: config.exposes_registry,
         timeouts: skiff_api::Timeouts::default(),
+        profile: skiff_api::Profile::default(),
     });
     let server = tokio::select! {
         server = starting => server.context("start the API server")?,
@@ -285,6 +286,7 @@ impl Member {
         self.tasks
             .spawn_essential_until_stop("Gateway resolver", resolving);
         let config = skiff_controllers::Config {
+            scope: skiff_controllers::Scope::Cluster,
             gateways,
             has_gateway,
             root_ca: pki.follow_ca(),
@@ -426,7 +428,7 @@ async fn renew(serving: Arc<Serving>, members: Arc<Tls>, check_address: impl Fn(
 }
 
 /// Runs controllers and scheduler whenever, and only while, this member leads.
-async fn lead(
+pub(crate) async fn lead(
     store: Store,
     registry: skiff_api::Registry,
     extensions: skiff_api::Extensions,

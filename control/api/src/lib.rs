@@ -35,6 +35,7 @@ pub mod members;
 mod metrics;
 pub mod oidc;
 mod openapi;
+mod profile;
 mod range;
 mod redact;
 pub mod registry;
@@ -65,6 +66,7 @@ pub use aggregation::{ExtensionResource, Extensions};
 pub use component::Component;
 pub use discovery::set_commit;
 pub use members::Members;
+pub use profile::{Plugin, Profile};
 pub use range::{DualRange, ParseRangeError};
 pub use registry::{Registry, RequestContext, Target};
 pub use request::query::{FieldValidation, ListOptions, VersionMatch};
@@ -90,8 +92,8 @@ pub struct Config {
     pub node_ports: std::ops::RangeInclusive<u16>,
     /// The address at which other machines and pods reach this server: the endpoint of the service `kubernetes`.
     pub advertise: SocketAddr,
-    /// Key file for secrets at rest.
-    pub secrets_key: PathBuf,
+    /// Key file for secrets at rest; `None`: a key that ends with the process, for a store in memory.
+    pub secrets_key: Option<PathBuf>,
     /// Answers `POST /skiff/v1/join`; `None`: joining is off.
     pub join: Option<Arc<dyn Join>>,
     /// The other members; `None`: there will never be any.
@@ -108,6 +110,8 @@ pub struct Config {
     pub exposes_registry: bool,
     /// Timeouts of client connections.
     pub timeouts: Timeouts,
+    /// The admission plugins, authorizers and built-in objects.
+    pub profile: Profile,
 }
 
 /// Signs the certificates of nodes that join or renew.

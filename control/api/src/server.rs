@@ -80,8 +80,8 @@ impl Server {
         let oidc = config.oidc.map(|oidc| Oidc::new(oidc, &config.issuer));
         let oidc = oidc.transpose()?.map(Arc::new);
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
-        let codec = Codec::open(&config.secrets_key, config.store.clone())?;
-        let storage = Storage::new(config.store, codec, tokens);
+        let codec = Codec::open(config.secrets_key.as_deref(), config.store.clone())?;
+        let storage = Storage::new(config.store, codec, tokens, config.profile);
         storage.derive_front_proxy(&config.service_account_keys);
         let tasks = Tasks::default();
         let stop = tasks.stop_token();

@@ -11,6 +11,7 @@ mod machinery;
 mod network;
 mod registration;
 mod scheduler;
+mod simulated_node;
 mod storage;
 #[cfg(test)]
 mod testing;
@@ -32,11 +33,14 @@ use machinery::{Caches, Client, Clock, Recorder};
 pub use machinery::{Metrics, supervise_loop};
 pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::{Pool, PoolError};
+pub use registration::Scope;
 pub use storage::{localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders};
 
 /// Settings of the controllers.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The controllers that run.
+    pub scope: Scope,
     /// PEM of the cluster's CAs, for `kube-root-ca.crt` in every namespace.
     pub root_ca: tokio::sync::watch::Receiver<String>,
     /// Signs approved CertificateSigningRequests; without one they stay unsigned.
@@ -98,11 +102,13 @@ pub(crate) fn run_with(
 
     let controllers = registration::register(&client, &config, &graph).controllers;
     caches.feed(&watcher, &mut tasks, &stop);
-    tasks.spawn(
-        stop.clone()
-            .run_until_cancelled_owned(graph.feed(watcher))
-            .map(drop),
-    );
+    if config.scope != Scope::ApiServer {
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(graph.feed(watcher))
+                .map(drop),
+        );
+    }
     let drain = {
         let stop = stop.clone();
         let recorder = recorder.clone();

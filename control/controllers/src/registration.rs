@@ -10,13 +10,26 @@ use crate::{
     lifecycle::{crd, eviction, expiry, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
     network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, sleep},
-    scheduler,
+    scheduler, simulated_node,
     storage::{attach, localvolume, placement, volume},
     workloads::{
         autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset,
         replicationcontroller, statefulset,
     },
 };
+
+/// A choice of controllers. Each scope includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The controllers whose work kube-apiserver and etcd do themselves.
+    ApiServer,
+    /// The garbage collector, the namespace controller, and the controllers of the finalizers that admission adds.
+    Deletion,
+    /// The controllers and the scheduler of a cluster.
+    Cluster,
+    /// A simulated node, on which pods become ready without running.
+    Simulation,
+}
 
 /// Controllers that have registered their listeners and not started yet.
 pub struct ControllerList<'a> {
@@ -40,10 +53,25 @@ impl ControllerList<'_> {
     }
 }
 
-/// Constructs every controller. Call it before the caches are fed, so that no listener misses an object.
+/// Constructs the controllers of the scope. Call it before the caches are fed, so that no listener misses an object.
 #[rustfmt::skip]
 pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> ControllerList<'a> {
     let mut list = ControllerList { client, metrics: config.metrics.clone(), controllers: Vec::new() };
+    list.add("crd-naming", "crd-controller", crd::naming::Controller::new);
+    list.add("crd-cleanup", "crd-controller", crd::cleanup::Controller::new);
+    list.add("ipaddress", "service-cidrs-controller", ipaddress::Controller::new);
+    list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
+    if config.scope == Scope::ApiServer {
+        return list;
+    }
+    list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
+    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));
+    list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
+    list.add("vac-protection", "volumeattributesclass-protection-controller", volume::attributesprotection::Controller::new);
+    list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);
+    if config.scope == Scope::Deletion {
+        return list;
+    }
     let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), node_cidr_mask_size: config.node_cidr_mask_size, grace: Duration::from_secs(config.node_grace_seconds) };
     list.add("deployment", "deployment-controller", deployment::Controller::new);
     list.add("replicaset", "replicaset-controller", replicaset::Controller::new);
@@ -58,25 +86,18 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
     list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
     list.add("attachdetach", "attachdetach-controller", attach::Controller::new);
-    list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
-    list.add("vac-protection", "volumeattributesclass-protection-controller", volume::attributesprotection::Controller::new);
-    list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);
     list.add("ephemeral-volume", "ephemeral-volume-controller", volume::ephemeral::Controller::new);
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
     list.add("sleep", "sleep-controller", sleep::Controller::new);
-    list.add("ipaddress", "service-cidrs-controller", ipaddress::Controller::new);
     list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
-    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));
     list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
     list.add("csrsigning", "certificate-controller", |client| certificate::signing::Controller::new(client, config.certificate_authority.clone()));
     list.add("csrcleaner", "certificate-controller", certificate::cleaner::Controller::new);
     list.add("podcertificaterequest-cleaner", "podcertificaterequestcleaner", certificate::pod_cleaner::Controller::new);
-    list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
-    list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
     list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));
     list.add("eviction", "node-controller", eviction::Controller::new);
     list.add("disruption", "disruption-controller", disruption::Controller::new);
@@ -86,11 +107,12 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("ingress-status", "ingress-status-controller", ingress::Controller::new);
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
     list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);
-    list.add("crd-naming", "crd-controller", crd::naming::Controller::new);
-    list.add("crd-cleanup", "crd-controller", crd::cleanup::Controller::new);
     if config.has_autoscaler {
         list.add("horizontalpodautoscaler", "horizontal-pod-autoscaler", autoscaler::Controller::new);
     }
     list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
+    if config.scope == Scope::Simulation {
+        list.add("simulated-node", "simulated-node", simulated_node::Controller::new);
+    }
     list
 }

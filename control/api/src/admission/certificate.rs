@@ -10,7 +10,7 @@ use skiff_resources::{
 };
 
 use super::attributes::{Attributes, Operation};
-use crate::{status::Status, storage::meta};
+use crate::{profile::Plugin, status::Status, storage::meta};
 
 const GROUP: &str = "certificates.k8s.io";
 
@@ -58,17 +58,23 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
     let refuse = |why: String| Err(attributes.forbidden(object, &why));
     let signer = text(object, "spec.signerName");
     let is_status_changed = |old| !same(get(object, "status"), get(old, "status"));
+    let runs = |plugin| attributes.storage.runs(plugin);
     let verb = match attributes.operation {
         Operation::Create
-            if signer == CLIENT_SIGNER
+            if runs(Plugin::CertificateSubjectRestriction)
+                && signer == CLIENT_SIGNER
                 && Request::of(object).is_ok_and(|request| request.is_in("system:masters")) =>
         {
             return refuse(format!(
                 "use of {signer} signer with system:masters group is not allowed"
             ));
         }
-        Operation::Update(part) if part == APPROVAL => "approve",
-        Operation::Update(Part::Status) if attributes.old.is_some_and(is_status_changed) => "sign",
+        Operation::Update(part) if part == APPROVAL && runs(Plugin::CertificateApproval) => "approve",
+        Operation::Update(Part::Status)
+            if attributes.old.is_some_and(is_status_changed) && runs(Plugin::CertificateSigning) =>
+        {
+            "sign"
+        }
         _ => return Ok(()),
     };
     if super::signer::is_allowed(attributes, verb, signer) {

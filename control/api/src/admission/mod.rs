@@ -42,7 +42,7 @@ use ingress_claims::IngressClaims;
 use policy::{MutatingPolicies, Reinvocations, ValidatingPolicies};
 use webhook::{Passes, Webhooks};
 
-use crate::{dialer::Dialer, status::Status};
+use crate::{dialer::Dialer, profile::Plugin, status::Status};
 
 /// The plugins that have state.
 pub(crate) struct Chain {
@@ -70,11 +70,17 @@ impl Chain {
             return self.ingress_claims.record(attributes, object).await;
         }
         let (mut policies, mut passes) = (Reinvocations::default(), Passes::default());
-        let changed = self
-            .mutating_policies
-            .mutate(attributes, object, &mut policies)
-            .await?;
-        if self.webhooks.mutate(attributes, object, &mut passes).await? || changed {
+        let mut changed = false;
+        if attributes.storage.runs(Plugin::MutatingAdmissionPolicy) {
+            changed |= self
+                .mutating_policies
+                .mutate(attributes, object, &mut policies)
+                .await?;
+        }
+        if attributes.storage.runs(Plugin::MutatingAdmissionWebhook) {
+            changed |= self.webhooks.mutate(attributes, object, &mut passes).await?;
+        }
+        if changed {
             mutate_built_in(attributes, object).await?;
             policies.run(attributes, object).await?;
             self.webhooks.reinvoke(attributes, object, passes).await?;
@@ -93,8 +99,10 @@ impl Chain {
             let check = || builtin::validate(attributes, object);
             warnings = attributes.storage.retry_if_stale(check).await?;
         }
-        if attributes.is_extensible() {
+        if attributes.is_extensible() && attributes.storage.runs(Plugin::ValidatingAdmissionPolicy) {
             self.validating_policies.validate(attributes, object).await?;
+        }
+        if attributes.is_extensible() && attributes.storage.runs(Plugin::ValidatingAdmissionWebhook) {
             self.webhooks.validate(attributes, object).await?;
         }
         Ok(warnings)
@@ -102,7 +110,7 @@ impl Chain {
 
     /// Runs both phases for the deletion of an object. Mutating webhooks are called too, but can only refuse.
     pub(crate) async fn delete(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-        if attributes.is_extensible() {
+        if attributes.is_extensible() && attributes.storage.runs(Plugin::MutatingAdmissionWebhook) {
             self.webhooks.notify_mutating(attributes, object).await?;
         }
         self.validate(attributes, object).await.map(drop)

@@ -5,6 +5,7 @@ use skiff_resources::Resource;
 use skiff_store::Compare;
 
 use crate::{
+    profile::Plugin,
     status::{Cause, Status},
     storage::{Storage, key, meta},
 };
@@ -19,7 +20,7 @@ pub(crate) fn guard(
     namespace: &str,
     name: &str,
 ) -> Result<Option<Compare>, Status> {
-    if !resource.namespaced {
+    if !resource.namespaced || !storage.runs(Plugin::NamespaceLifecycle) {
         return Ok(None);
     }
     let Some(row) = storage.resource("", "v1", "namespaces") else {

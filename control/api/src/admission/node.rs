@@ -10,7 +10,7 @@ use skiff_resources::{
 };
 
 use super::attributes::{Attributes, Operation, name_or_prefix};
-use crate::{NODE_KEY, request::RequestContext, status::Status, storage::meta};
+use crate::{NODE_KEY, profile::Plugin, request::RequestContext, status::Status, storage::meta};
 
 /// Labels that administrators use to isolate nodes.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
@@ -67,7 +67,11 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
 
 /// Lets a node request certificates only for its own pods, with their true identity, and from the signers that they name.
 pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    let node = attributes.ctx.user.node();
+    let node = attributes
+        .ctx
+        .user
+        .node()
+        .filter(|_| attributes.storage.runs(Plugin::NodeRestriction));
     let Some(node) = node.filter(|_| is_pod_certificate(attributes.resource)) else {
         return Ok(());
     };

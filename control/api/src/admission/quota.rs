@@ -23,6 +23,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::{Attributes, Chain};
 use crate::{
+    profile::Plugin,
     request::RequestContext,
     status::Status,
     storage::{Storage, key, meta, prefix},
@@ -136,7 +137,8 @@ impl Write<'_> {
     fn evaluator(&self) -> Option<Evaluator<'_>> {
         let evaluator = Evaluator::new(&self.resource.group, &self.resource.plural)?;
         let is_affected = self.old.is_none_or(|old| evaluator.is_affected(self.new, old));
-        (self.resource.namespaced && is_affected).then_some(evaluator)
+        (self.resource.namespaced && is_affected && self.storage.runs(Plugin::ResourceQuota))
+            .then_some(evaluator)
     }
 
     /// Orders this write with changes to the quotas of its namespace: see the module header. Call it before the quotas are read.

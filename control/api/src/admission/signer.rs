@@ -4,7 +4,7 @@ use serde_json::Value;
 use skiff_resources::value::{get, same, text};
 
 use super::attributes::Attributes;
-use crate::status::Status;
+use crate::{profile::Plugin, status::Status};
 
 const GROUP: &str = "certificates.k8s.io";
 
@@ -17,6 +17,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
             .is_some_and(|old| !same(get(object, field), get(old, field)))
     };
     let verb = if attributes.resource.is(GROUP, "clustertrustbundles")
+        && attributes.storage.runs(Plugin::ClusterTrustBundleAttest)
         && (attributes.old.is_none() || changes("spec"))
     {
         "attest"

@@ -12,6 +12,7 @@ use skiff_resources::{
 
 use super::default_class;
 use crate::{
+    profile::Plugin,
     status::Status,
     storage::{Storage, meta},
 };
@@ -22,19 +23,23 @@ pub(super) fn mutate_create(
     resource: &Resource,
     object: &mut Value,
 ) -> Result<(), Status> {
-    if resource.is("", "persistentvolumes") {
-        add_finalizer(object, volume::PROTECTION_FINALIZER);
-    } else if resource.is("storage.k8s.io", "volumeattributesclasses") {
-        add_finalizer(object, volume::ATTRIBUTES_CLASS_FINALIZER);
-    } else if resource.is("", "persistentvolumeclaims") {
-        add_finalizer(object, claim::PROTECTION_FINALIZER);
-        if !has(object, "spec.storageClassName")
-            && volume::class_annotation(object).is_none()
-            && let Some(class) =
-                default_class::newest(storage, "storage.k8s.io", "storageclasses", is_default)?
-        {
-            set(object, "spec.storageClassName", class);
+    let is_claim = resource.is("", "persistentvolumeclaims");
+    if storage.runs(Plugin::StorageObjectInUseProtection) {
+        if resource.is("", "persistentvolumes") {
+            add_finalizer(object, volume::PROTECTION_FINALIZER);
+        } else if resource.is("storage.k8s.io", "volumeattributesclasses") {
+            add_finalizer(object, volume::ATTRIBUTES_CLASS_FINALIZER);
+        } else if is_claim {
+            add_finalizer(object, claim::PROTECTION_FINALIZER);
         }
+    }
+    if is_claim
+        && storage.runs(Plugin::DefaultStorageClass)
+        && !has(object, "spec.storageClassName")
+        && volume::class_annotation(object).is_none()
+        && let Some(class) = default_class::newest(storage, "storage.k8s.io", "storageclasses", is_default)?
+    {
+        set(object, "spec.storageClassName", class);
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ pub(crate) async fn once(registry: &Registry, join: Option<&dyn Join>) {
     if !is_leader(registry) {
         return;
     }
-    let client_ca = join.map(|join| join.authorities()).unwrap_or_default();
+    let client_ca = join.map_or_else(|| registry.profile().client_ca.clone(), |join| join.authorities());
     let data = data(&client_ca, &registry.front_proxy().authorities);
     let written = tokio::time::timeout(TIMEOUT, write(registry, data)).await;
     if let Err(error) = written.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {

@@ -40,14 +40,15 @@ pub(super) fn authorize(
             return refuse("only cluster members may use this endpoint");
         }
     }
+    let own_node = app.registry.authorized_node(user);
     if let Some(node) = stream::tunnel_node(info) {
-        return match user.node() {
+        return match own_node {
             Some(name) if name == node => Ok(()),
             _ => refuse("only the node itself may open its tunnel"),
         };
     }
     if stream::peer_stream(info).is_some() {
-        return match user.node() {
+        return match own_node {
             Some(_) => Ok(()),
             None => refuse("only nodes may relay packets and transfers"),
         };
@@ -57,7 +58,7 @@ pub(super) fn authorize(
         return Ok(());
     }
     let node_paths = [skiff_protocol::sleep::WAKE_PATH, skiff_protocol::endpoints::PATH];
-    if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && user.node().is_some() {
+    if (join::is_renewal(info) || node_paths.contains(&&*info.path)) && own_node.is_some() {
         return Ok(());
     }
     app.registry.require(user, &info.attributes())

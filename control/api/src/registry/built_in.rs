@@ -39,7 +39,10 @@ pub(crate) async fn keep(registry: &Registry, disabled: &[Component], class_alia
 pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], class_aliases: Option<bool>) {
     let ranges = registry.ranges.service_cidr;
     let mut objects = flow_control::built_in();
-    objects.extend([service_cidr(ranges), dns_service(ranges)]);
+    objects.push(service_cidr(ranges));
+    if registry.profile().has_additions {
+        objects.push(dns_service(ranges));
+    }
     let has_ingress = !disabled.contains(&Component::Ingress);
     if has_ingress {
         objects.extend(missing_ingress_class(registry));

@@ -14,7 +14,7 @@ const CREATED: Bytes = Bytes::from_static(b"/skiff/bootstrap/storage-class");
 
 /// Creates the class [`NAME`] unless an earlier start has done so.
 pub(super) async fn ensure(registry: &Registry) -> Result<(), Status> {
-    if registry.store().get(&CREATED).is_some() {
+    if !registry.profile().has_additions || registry.store().get(&CREATED).is_some() {
         return Ok(());
     }
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",

@@ -6,6 +6,7 @@ use skiff_resources::{Part, selector::LabelSelector};
 use super::{DeleteOptions, Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
 use crate::{
     admission,
+    profile::Plugin,
     status::{Cause, Status},
 };
 
@@ -31,7 +32,9 @@ impl Registry {
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
             // The node's right is checked first, so that a user who may not delete the pod cannot charge the budget.
-            admission::node::check_delete(ctx, target.resource, &pod)?;
+            if self.runs(Plugin::NodeRestriction) {
+                admission::node::check_delete(ctx, target.resource, &pod)?;
+            }
             // The uid is pinned, so that a new pod of the same name is not evicted.
             let uid = || meta::uid(&pod).to_owned();
             options.preconditions.uid.get_or_insert_with(uid);
@@ -231,8 +234,13 @@ mod tests {
         let config = skiff_store::Config::new(dir.path().join("store"));
         let store = Store::open(config).await.unwrap();
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        let codec = Codec::open(&dir.path().join("secrets.key"), store.clone()).unwrap();
-        let storage = Storage::new(store, codec, Tokens::new(&[key], "https://issuer").unwrap());
+        let codec = Codec::open(None, store.clone()).unwrap();
+        let storage = Storage::new(
+            store,
+            codec,
+            Tokens::new(&[key], "https://issuer").unwrap(),
+            Default::default(),
+        );
         let registry = Registry::new(
             storage,
             crate::dialer::Dialer::new(None, Default::default()).into(),

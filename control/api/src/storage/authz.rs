@@ -40,13 +40,18 @@ impl Authorizer {
 impl Storage {
     /// Whether a user may do something.
     pub fn authorize(&self, user: &User, what: &Attributes<'_>) -> Decision {
-        if let Some(node) = user.node() {
+        if let Some(node) = self.authorized_node(user) {
             let decision = skiff_auth::node::authorize(node, what, self);
             if decision.is_allowed() {
                 return decision;
             }
         }
         self.authorizer().policy.load().authorize(user, what)
+    }
+
+    /// Returns the name of the node that a user is, if that grants any rights.
+    pub(crate) fn authorized_node<'a>(&self, user: &'a User) -> Option<&'a str> {
+        user.node().filter(|_| self.profile().has_node_authorizer)
     }
 
     /// Refuses an update that would create the object, unless the user may also create it.

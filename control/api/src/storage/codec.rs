@@ -54,9 +54,13 @@ pub(crate) struct Codec {
 }
 
 impl Codec {
-    pub(crate) fn open(key_file: &Path, store: Store) -> Result<Self, KeyError> {
+    pub(crate) fn open(key_file: Option<&Path>, store: Store) -> Result<Self, KeyError> {
+        let keys = match key_file {
+            Some(path) => FileKeys::open(path)?,
+            None => FileKeys::in_memory(),
+        };
         Ok(Self {
-            seal: Seal::new(FileKeys::open(key_file)?, store.clone()),
+            seal: Seal::new(keys, store.clone()),
             parsed: Parsed::default(),
             findings: Findings::default(),
             verified: Verified::default(),

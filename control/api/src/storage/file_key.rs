@@ -45,7 +45,8 @@ pub enum KeyError {
 
 /// The current key, followed by the former ones.
 pub(crate) struct FileKeys {
-    path: PathBuf,
+    /// The file of the current key; `None` if the keys end with the process.
+    path: Option<PathBuf>,
     keys: RwLock<Vec<FileKey>>,
 }
 
@@ -84,9 +85,17 @@ impl FileKeys {
             }
         }
         Ok(Self {
-            path: path.to_owned(),
+            path: Some(path.to_owned()),
             keys: RwLock::new(keys.into_iter().map(FileKey::new).collect()),
         })
+    }
+
+    /// Generates a key that is never written.
+    pub(crate) fn in_memory() -> Self {
+        Self {
+            path: None,
+            keys: RwLock::new(vec![FileKey::new(rand::random())]),
+        }
     }
 
     /// Makes `key` the current key. Returns whether it was new to this member.
@@ -95,9 +104,11 @@ impl FileKeys {
         if keys.iter().any(|known| known.key == key) {
             return Ok(false);
         }
-        let former: Vec<Key> = keys.iter().map(|known| known.key).collect();
-        write(&self.path.with_file_name(FORMER_SECRETS_KEYS), &former.concat())?;
-        write(&self.path, &key)?;
+        if let Some(path) = &self.path {
+            let former: Vec<Key> = keys.iter().map(|known| known.key).collect();
+            write(&path.with_file_name(FORMER_SECRETS_KEYS), &former.concat())?;
+            write(path, &key)?;
+        }
         keys.insert(0, FileKey::new(key));
         Ok(true)
     }

@@ -48,7 +48,12 @@ pub use read::{List, Object};
 pub(crate) use read::{narrowed, reserve_copies};
 pub(crate) use seal::plain;
 
-use crate::{front_proxy::FrontProxy, metrics::Metrics, status::Status};
+use crate::{
+    front_proxy::FrontProxy,
+    metrics::Metrics,
+    profile::{Plugin, Profile},
+    status::Status,
+};
 
 /// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of once per agent.
 type NodeCache =
@@ -64,6 +69,7 @@ struct Inner {
     store: Store,
     codec: Codec,
     tokens: Tokens,
+    profile: Profile,
     front_proxy: ArcSwap<FrontProxy>,
     metrics: Metrics,
     catalog: Published,
@@ -74,12 +80,13 @@ struct Inner {
 }
 
 impl Storage {
-    pub(crate) fn new(store: Store, codec: Codec, tokens: Tokens) -> Self {
+    pub(crate) fn new(store: Store, codec: Codec, tokens: Tokens, profile: Profile) -> Self {
         store.set_index(pod_index::definition());
         let inner = Inner {
             store,
             codec,
             tokens,
+            profile,
             front_proxy: ArcSwap::default(),
             metrics: Metrics::default(),
             catalog: Published::default(),
@@ -153,6 +160,15 @@ impl Storage {
     /// The underlying store.
     pub fn store(&self) -> &Store {
         &self.inner.store
+    }
+
+    pub(crate) fn profile(&self) -> &Profile {
+        &self.inner.profile
+    }
+
+    /// Whether an admission plugin is enabled.
+    pub(crate) fn runs(&self, plugin: Plugin) -> bool {
+        !self.profile().disabled_plugins.contains(&plugin)
     }
 
     pub(crate) fn codec(&self) -> &Codec {

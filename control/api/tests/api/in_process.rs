@@ -15,6 +15,7 @@ use crate::support::{Client, Cluster, eventually};
 pub fn start_controllers(cluster: &Cluster) -> DropGuard {
     let (ca, root_ca) = tokio::sync::watch::channel("CA".to_owned());
     let config = Config {
+        scope: skiff_controllers::Scope::Cluster,
         metrics: Default::default(),
         root_ca,
         certificate_authority: None,

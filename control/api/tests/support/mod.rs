@@ -154,7 +154,7 @@ impl Cluster {
             service_cidr: service_cidr.parse()?,
             node_ports: 30000..=32767,
             advertise: address,
-            secrets_key: dir.path().join("secrets.key"),
+            secrets_key: Some(dir.path().join("secrets.key")),
             join: Some(Arc::new(MockJoin)),
             members: None,
             audit: None,
@@ -163,6 +163,7 @@ impl Cluster {
             class_aliases: None,
             exposes_registry: false,
             timeouts: Timeouts::default(),
+            profile: skiff_api::Profile::default(),
         };
         configure(&mut config);
         let server = Server::start(config).await?;

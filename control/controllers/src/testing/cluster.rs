@@ -55,6 +55,7 @@ impl Cluster {
     pub fn start(&mut self) {
         let (resolved, gateways) = tokio::sync::watch::channel(None);
         let config = Config {
+            scope: crate::Scope::Cluster,
             root_ca: self.root_ca.subscribe(),
             certificate_authority: self.certificate_authority.clone(),
             pod_cidr: "10.42.0.0/16".into(),

@@ -48,7 +48,7 @@ impl IngressClaims {
     /// Replaces the record of an Ingress or a route that is being written. Runs after everything else that may change the object.
     pub(super) async fn record(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         let Attributes { storage, old, .. } = *attributes;
-        if attributes.payload.is_some() {
+        if attributes.payload.is_some() || !storage.profile().has_additions {
             return Ok(());
         }
         if routes::is_route(attributes.resource) {

@@ -56,7 +56,7 @@ async fn load(name: &str) -> anyhow::Result<(Cluster, tempfile::TempDir)> {
     }
     let key = dir.path().join("secrets.key");
     let cluster = Cluster::start_over_with(&store, |config| {
-        config.secrets_key = key;
+        config.secrets_key = Some(key);
         config.service_cidr = "10.96.0.0/24,fd00:96::/112".parse().unwrap();
     });
     Ok((cluster.await?, dir))

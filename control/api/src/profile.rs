@@ -1,0 +1,68 @@
+//! The settings in which the stand-in for kube-apiserver (`docs/envtest.md`) differs from a cluster's server.
+
+use serde::{
+    Deserialize,
+    de::{IntoDeserializer as _, value::Error},
+};
+
+/// The parts of the API server that are in force. The default is that of a cluster, which has them all.
+#[derive(Clone, Debug)]
+pub struct Profile {
+    /// The admission plugins that do not run.
+    pub disabled_plugins: Vec<Plugin>,
+    /// Whether the Node authorizer runs before RBAC.
+    pub has_node_authorizer: bool,
+    /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and kube-apiserver lacks.
+    pub has_additions: bool,
+    /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
+    pub client_ca: String,
+}
+
+impl Default for Profile {
+    fn default() -> Self {
+        Self {
+            disabled_plugins: Vec::new(),
+            has_node_authorizer: true,
+            has_additions: true,
+            client_ca: String::new(),
+        }
+    }
+}
+
+/// The admission plugins of kube-apiserver that skiff implements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[expect(missing_docs, reason = "Kubernetes documents each plugin under this name")]
+pub enum Plugin {
+    CertificateApproval,
+    CertificateSigning,
+    CertificateSubjectRestriction,
+    ClusterTrustBundleAttest,
+    DefaultIngressClass,
+    DefaultStorageClass,
+    DefaultTolerationSeconds,
+    LimitRanger,
+    MutatingAdmissionPolicy,
+    MutatingAdmissionWebhook,
+    NamespaceLifecycle,
+    NodeDeclaredFeatureValidator,
+    NodeRestriction,
+    PersistentVolumeClaimResize,
+    PodSecurity,
+    PodTopologyLabels,
+    Priority,
+    ResourceQuota,
+    RuntimeClass,
+    ServiceAccount,
+    StorageObjectInUseProtection,
+    TaintNodesByCondition,
+    ValidatingAdmissionPolicy,
+    ValidatingAdmissionWebhook,
+}
+
+impl Plugin {
+    /// Returns the plugin of this name, if skiff implements it.
+    pub fn named(name: &str) -> Option<Self> {
+        let found: Result<Self, Error> = Self::deserialize(name.into_deserializer());
+        found.ok()
+    }
+}

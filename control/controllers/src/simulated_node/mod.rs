@@ -1,0 +1,166 @@
+//! A node for tests (`docs/envtest.md`). It writes what an agent would write, but runs no container and stores no volume.
+
+mod status;
+
+use std::{
+    net::Ipv4Addr,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use k8s_openapi::{
+    api::{
+        coordination::v1::Lease,
+        core::v1::{Node, PersistentVolume, Pod},
+    },
+    apimachinery::pkg::apis::meta::v1::MicroTime,
+};
+use serde_json::{Value, json};
+use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
+
+use crate::{
+    DeleteOptions,
+    machinery::{
+        self, Cached, Client, Error, Key, NODE_LEASES, Object, Outcome, Queue, Worker, client::conversion,
+        listen, pods,
+    },
+};
+
+const NAME: &str = "simulated";
+/// The addresses of the node and its pods are in the range for benchmarks (RFC 2544), which is not routed on the Internet.
+const ADDRESS: &str = "198.19.0.1";
+const POD_RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+/// The number of usable addresses in the pods' range, which is a /16.
+const POD_ADDRESSES: u32 = 65_534;
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+/// The controller. A key with a namespace is a pod's, one with only a name is a volume's, and the empty key is the node's.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+    assigned_addresses: AtomicU32,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let caches = &self.client.caches;
+        let all = || [vec![Key::new("", "")], caches.pods.keys(), caches.volumes.keys()].concat();
+        let reconcile = |key: Key| async move {
+            if key.name.is_empty() {
+                self.keep_node().await
+            } else if key.namespace.is_empty() {
+                self.reconcile_volume(&key).await
+            } else {
+                self.reconcile_pod(&key).await
+            }
+        };
+        worker.process(&self.queue, 8, all, reconcile).await;
+    }
+}
+
+impl Controller {
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::default();
+        listen::own_keys::<Pod>(&client.caches, &queue);
+        listen::own_keys::<PersistentVolume>(&client.caches, &queue);
+        Self {
+            client,
+            queue,
+            assigned_addresses: AtomicU32::new(0),
+        }
+    }
+
+    /// Renews the lease, and registers the node. After a pause of the process, as in a debugger, it also makes the node ready again.
+    async fn keep_node(&self) -> Outcome {
+        let (client, now) = (&self.client, MicroTime(self.client.now()));
+        let lease: Lease = decode(json!({"metadata": {"namespace": NODE_LEASES, "name": NAME},
+            "spec": {"holderIdentity": NAME, "leaseDurationSeconds": 40, "renewTime": now}}))?;
+        if let Some(old) = client.caches.leases.get(NODE_LEASES, NAME) {
+            let new = Lease {
+                spec: lease.spec,
+                ..(*old).clone()
+            };
+            client.patch(&*old, &new, "").await?;
+        } else {
+            client.create(&lease).await?;
+        }
+        let node: Node = decode(self.node())?;
+        let Some(old) = client.caches.nodes.get("", NAME) else {
+            client.create(&node).await?;
+            return Ok(Some(HEARTBEAT));
+        };
+        let mut new = (*old).clone();
+        let conditions = &mut new.status.get_or_insert_default().conditions;
+        if conditions
+            .iter()
+            .flatten()
+            .any(|condition| condition.status == "Unknown")
+        {
+            *conditions = node.status.and_then(|status| status.conditions);
+            client.patch(&*old, &new, "status").await?;
+        }
+        Ok(Some(HEARTBEAT))
+    }
+
+    fn node(&self) -> Value {
+        let now = self.client.time();
+        let resources =
+            json!({"cpu": "1000", "memory": "10Ti", "ephemeral-storage": "100Ti", "pods": "10000"});
+        let labels = json!({"kubernetes.io/hostname": NAME, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"});
+        json!({"metadata": {"name": NAME, "labels": labels, "annotations": {VOLUME_DIR: "/simulated"}},
+            "spec": {"podCIDR": format!("{POD_RANGE}/16")},
+            "status": {"capacity": resources, "allocatable": resources,
+                "addresses": [{"type": "InternalIP", "address": ADDRESS}, {"type": "Hostname", "address": NAME}],
+                "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady",
+                    "lastHeartbeatTime": now, "lastTransitionTime": now}]}})
+    }
+
+    async fn reconcile_pod(&self, key: &Key) -> Outcome {
+        let Some(pod) = self
+            .client
+            .caches
+            .pods
+            .get_key(key)
+            .filter(|pod| pods::node_name(pod) == NAME)
+        else {
+            return Ok(None);
+        };
+        let next_address = || {
+            let offset = self.assigned_addresses.fetch_add(1, Ordering::Relaxed) % POD_ADDRESSES + 1;
+            Ipv4Addr::from_bits(POD_RANGE.to_bits() + offset).to_string()
+        };
+        let new = status::plan(&pod, next_address, &self.client.time());
+        self.client.patch_if_exists(&*pod, &new, "status").await?;
+        if pod.is_terminating() && pod.metadata.deletion_grace_period_seconds != Some(0) {
+            let at_once = DeleteOptions {
+                grace_seconds: Some(0),
+                ..DeleteOptions::default()
+            };
+            self.client.delete(&*pod, at_once).await?;
+        }
+        Ok(None)
+    }
+
+    /// Releases a deleted volume of the default StorageClass, as an agent does once it has deleted the data.
+    async fn reconcile_volume(&self, key: &Key) -> Outcome {
+        if let Some(volume) = self.client.caches.volumes.get_key(key)
+            && volume.is_terminating()
+            && volume.labels().get(NODE_LABEL).is_some_and(|node| node == NAME)
+        {
+            let mut new = (*volume).clone();
+            new.metadata
+                .finalizers
+                .get_or_insert_default()
+                .retain(|name| name != FINALIZER);
+            self.client.patch_if_exists(&*volume, &new, "").await?;
+        }
+        Ok(None)
+    }
+}
+
+fn decode<T: Cached>(object: Value) -> Result<T, Error> {
+    serde_json::from_value(object).map_err(conversion::<T>)
+}

@@ -1,0 +1,149 @@
+//! The status of a pod on the simulated node. It changes only with the pod's spec, readiness gates and deletion, so a test can set it.
+
+use k8s_openapi::{
+    api::core::v1::{
+        Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, HostIP,
+        Pod, PodCondition, PodIP, PodStatus,
+    },
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+
+use super::ADDRESS;
+use crate::machinery::{Object, pods};
+
+const GATES_CLOSED: &str = "ReadinessGatesNotReady";
+
+/// Returns the pod with its next status.
+pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time) -> Pod {
+    let mut new = pod.clone();
+    let Some(spec) = pod.spec.as_ref().filter(|_| !pods::is_terminal(pod)) else {
+        return new;
+    };
+    let status = new.status.get_or_insert_default();
+    if status.start_time.is_none() {
+        let ip = if spec.host_network == Some(true) {
+            ADDRESS.to_owned()
+        } else {
+            next_address()
+        };
+        (status.pod_ip, status.pod_ips) = (Some(ip.clone()), Some(vec![PodIP { ip }]));
+        (status.host_ip, status.host_ips) = (Some(ADDRESS.into()), Some(vec![HostIP { ip: ADDRESS.into() }]));
+        status.start_time = Some(now.clone());
+    }
+    let is_changed =
+        status.observed_generation != pod.metadata.generation || status.container_statuses.is_none();
+    if is_changed || pod.is_terminating() {
+        // The containers of a deleted pod end by SIGTERM, so a Job does not count that pod as a success.
+        let (phase, exit_code, not_ready) = match pod.is_terminating() {
+            true => ("Failed", Some(143), Some("PodFailed")),
+            false => ("Running", None, None),
+        };
+        let of_main = |container| container_status(container, exit_code, now);
+        let of_init = |container: &Container| {
+            let is_sidecar = container.restart_policy.as_deref() == Some("Always");
+            container_status(container, if is_sidecar { exit_code } else { Some(0) }, now)
+        };
+        status.phase = Some(phase.into());
+        status.observed_generation = pod.metadata.generation;
+        status.container_statuses = Some(spec.containers.iter().map(of_main).collect());
+        status.init_container_statuses = spec
+            .init_containers
+            .as_ref()
+            .map(|all| all.iter().map(of_init).collect());
+        for name in ["PodScheduled", "PodReadyToStartContainers", "Initialized"] {
+            set_condition(status, name, None, now);
+        }
+        for name in ["ContainersReady", "Ready"] {
+            set_condition(status, name, not_ready, now);
+        }
+    }
+    let is_true = |name: &str| pods::condition(pod, name).is_some_and(|condition| condition.status == "True");
+    let are_gates_open = spec
+        .readiness_gates
+        .iter()
+        .flatten()
+        .all(|gate| is_true(&gate.condition_type));
+    let ready = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == "Ready");
+    match ready.map(|ready| (ready.status.as_str(), ready.reason.as_deref())) {
+        Some(("True", _)) if !are_gates_open => set_condition(status, "Ready", Some(GATES_CLOSED), now),
+        Some((_, Some(GATES_CLOSED))) if are_gates_open => set_condition(status, "Ready", None, now),
+        _ => {}
+    }
+    new
+}
+
+/// Returns the status of a container that runs, or that has ended with an exit code.
+fn container_status(container: &Container, exit_code: Option<i32>, now: &Time) -> ContainerStatus {
+    let ended = |exit_code| ContainerStateTerminated {
+        exit_code,
+        reason: Some(if exit_code == 0 { "Completed" } else { "Error" }.into()),
+        started_at: Some(now.clone()),
+        finished_at: Some(now.clone()),
+        ..Default::default()
+    };
+    let running = ContainerStateRunning {
+        started_at: Some(now.clone()),
+    };
+    let state = ContainerState {
+        running: exit_code.is_none().then_some(running),
+        terminated: exit_code.map(ended),
+        waiting: None,
+    };
+    ContainerStatus {
+        name: container.name.clone(),
+        image: container.image.clone().unwrap_or_default(),
+        ready: matches!(exit_code, None | Some(0)),
+        started: Some(exit_code.is_none()),
+        state: Some(state),
+        ..Default::default()
+    }
+}
+
+/// Sets a condition, which is true unless there is a reason against it.
+fn set_condition(status: &mut PodStatus, name: &str, reason_against: Option<&str>, now: &Time) {
+    let new = PodCondition {
+        type_: name.into(),
+        status: if reason_against.is_some() { "False" } else { "True" }.into(),
+        reason: reason_against.map(str::to_owned),
+        last_transition_time: Some(now.clone()),
+        ..Default::default()
+    };
+    let conditions = status.conditions.get_or_insert_default();
+    match conditions.iter_mut().find(|condition| condition.type_ == name) {
+        Some(old) if old.status == new.status => old.reason = new.reason,
+        Some(old) => *old = new,
+        None => conditions.push(new),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_follows_its_gates_and_its_deletion_and_keeps_a_status_that_a_test_has_set() {
+        let now = Time(jiff::Timestamp::UNIX_EPOCH);
+        let step = |pod: &Pod| {
+            let next = plan(pod, || "198.18.0.1".into(), &now);
+            assert_eq!(plan(&next, || unreachable!(), &Time(jiff::Timestamp::MAX)), next);
+            next
+        };
+        let pod = json!({"metadata": {"generation": 1},
+            "spec": {"containers": [{"name": "main"}], "readinessGates": [{"conditionType": "Gate"}]}});
+        let mut pod = step(&serde_json::from_value(pod).unwrap());
+        assert_eq!((pods::phase(&pod), pods::is_ready(&pod)), ("Running", false));
+        set_condition(pod.status.as_mut().unwrap(), "Gate", None, &now);
+        pod = step(&pod);
+        assert!(pods::is_ready(&pod));
+        set_condition(pod.status.as_mut().unwrap(), "Ready", Some("ByHand"), &now);
+        assert_eq!(step(&pod), pod);
+        pod.metadata.deletion_timestamp = Some(now.clone());
+        assert_eq!(pods::phase(&step(&pod)), "Failed");
+    }
+}
