@@ -4,6 +4,7 @@ mod cli;
 mod cluster;
 mod commands;
 mod config;
+mod envtest;
 mod https;
 mod join;
 mod kubeconfig;
@@ -29,7 +30,7 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 
-use cli::{Cli, Command, ManifestsAction, ServerAction};
+use cli::{Cli, Command, EnvtestAction, ManifestsAction, ServerAction};
 use commands::{
     agent, backup, check, clusters, completion, down, exec, image, install, kubectl, manual, members, server,
     services, snapshot, status, token, up, volume, with,
@@ -53,6 +54,9 @@ fn main() -> ExitCode {
     skiff_sys::names::disable_nss_modules();
     skiff_volume_backup::serve_if_launched();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
+    if let Some(result) = envtest::run_if_named() {
+        return conclude(result.map(|()| 0));
+    }
     completion::serve_if_asked();
     let invocation = match config::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,
@@ -78,6 +82,7 @@ fn main() -> ExitCode {
         Command::Manifests(ManifestsAction::Prune { yes }) => {
             server::runtime().and_then(|runtime| runtime.block_on(manifests::prune::run(&paths, *yes)))
         }
+        Command::Envtest(EnvtestAction::Path) => envtest::print_path(),
         Command::Down(args) => down::run(&paths, args),
         Command::Status(args) => status::run(&paths, args),
         Command::Services(args) => services::run(&paths, args),
@@ -100,7 +105,7 @@ fn main() -> ExitCode {
         Command::Kubeconfig(args) => kubeconfig::run(&paths, args, cli.cluster.as_deref()),
         Command::Install(command) => install::install(&paths, command, &invocation),
         Command::Uninstall(args) => install::uninstall(&paths, args),
-        Command::Kubectl { args } => kubectl::run(&paths, args),
+        Command::Kubectl { args } => kubectl::run(Some(&paths), args),
         Command::Token(args) => token::run(&paths, args),
         Command::PodRange(action) => commands::pod_range::run(&paths, action),
         Command::Backup(args) => backup::save(&paths, args),
@@ -132,7 +137,11 @@ fn select_paths(invocation: &Invocation) -> Result<Paths> {
     let base = Paths::resolve(cli.data_dir.clone(), cli.run_dir.clone())?;
     let takes_name = !matches!(
         cli.command,
-        Command::Clusters(_) | Command::With(_) | Command::Completion { .. } | Command::Manual { .. }
+        Command::Clusters(_)
+            | Command::With(_)
+            | Command::Envtest(_)
+            | Command::Completion { .. }
+            | Command::Manual { .. }
     );
     let Some(name) = cli.cluster.as_ref().filter(|_| takes_name) else {
         return Ok(base);
@@ -188,6 +197,7 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
         Command::Check(_)
         | Command::Clusters(_)
         | Command::With(_)
+        | Command::Envtest(_)
         | Command::Completion { .. }
         | Command::Manual { .. } => Ok(()),
         _ => paths.check_pair(),

@@ -37,3 +37,10 @@ pub enum ManifestsAction {
         yes: bool,
     },
 }
+
+#[derive(Subcommand)]
+pub enum EnvtestAction {
+    /// Print the directory for KUBEBUILDER_ASSETS
+    #[command(after_help = "Example:\n  export KUBEBUILDER_ASSETS=$(skiff envtest path)")]
+    Path,
+}

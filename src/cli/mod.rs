@@ -36,11 +36,12 @@ use self::values::{
 pub use self::{
     backup::{BackupArgs, RestoreArgs, ScheduleArgs},
     dashboard::{ClientArgs, DashboardArgs, WhyArgs},
-    development::{ExecArgs, ManifestsAction, WithArgs},
+    development::{EnvtestAction, ExecArgs, ManifestsAction, WithArgs},
     image::{Engine, ImageArgs, ImageCommand},
     install::{InstallArgs, InstallCommand, UninstallArgs},
     join_token::JoinTokenArgs,
     node::{NodeAction, SizeArgs},
+    oidc::OidcArgs,
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
     values::{expand_home, flags, millis},
@@ -106,6 +107,9 @@ pub enum Command {
     With(WithArgs),
     /// Run a command of this machine with the cluster's network and DNS
     Exec(ExecArgs),
+    /// Stand in for etcd and kube-apiserver in the tests of a Go operator
+    #[command(subcommand)]
+    Envtest(EnvtestAction),
     /// Objects of the server's --manifests folder: prune
     #[command(subcommand)]
     Manifests(ManifestsAction),
@@ -470,7 +474,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
     #[command(flatten)]
-    pub oidc: oidc::OidcArgs,
+    pub oidc: OidcArgs,
     #[command(flatten)]
     pub acme: acme::AcmeArgs,
     #[command(flatten)]

@@ -32,20 +32,20 @@ const MAX_CHECKSUM_BYTES: usize = 4096;
 /// For connecting, and for each read.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Replaces this process with kubectl.
-pub fn run(paths: &Paths, args: &[OsString]) -> Result<()> {
+/// Replaces this process with kubectl, which gets the kubeconfig of `cluster` if one is given.
+pub fn run(cluster: Option<&Paths>, args: &[OsString]) -> Result<()> {
     ensure!(
         std::env::var_os(PROBING).is_none(),
         "kubectl is a wrapper of `skiff kubectl`"
     );
-    let kubeconfig = kubeconfig::current_path(paths)?;
+    let kubeconfig = cluster.map(kubeconfig::current_path).transpose()?;
     let program = match installed() {
         Some(program) => program,
         None => cached()?,
     };
     let error = Command::new(&program)
         .args(args)
-        .env("KUBECONFIG", kubeconfig)
+        .envs(kubeconfig.map(|path| ("KUBECONFIG", path)))
         .exec();
     Err(error).with_context(|| format!("run {program:?}"))
 }

@@ -16,6 +16,7 @@ from jobs import Job, Result
 from report import Stages, summarize
 
 END_TO_END = "tests/ci:e2e"
+ENVTEST = "tests/ci/envtest"
 KERNEL = "runtime:kernel"
 # These have a `main` of their own, because they enter namespaces, which needs a process without threads.
 OWN_HARNESS = {KERNEL, "node-agent/network:network", "node-agent:enter"}
@@ -86,6 +87,8 @@ def other_jobs(binaries: list[cargo.TestBinary], arguments: argparse.Namespace) 
     chosen = [job_of(binary, arguments) for binary in by_length if binary.name != END_TO_END]
     words = [arguments.filter] if arguments.filter else []
     chosen.append(Job("doc tests", [*cargo.doc_test_command(), *words]))
+    if not arguments.filter:
+        chosen.insert(0, Job(ENVTEST, [ENVTEST]))
     if arguments.all and not arguments.filter:
         chosen = [Job(script, [script]) for script in SCRIPTS] + chosen
     return chosen

@@ -1,0 +1,259 @@
+//! skiff as `kube-apiserver`: turns that program's flags into the settings of a [`standalone`] server.
+
+use std::{
+    ffi::OsString,
+    net::{IpAddr, SocketAddr, TcpListener},
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use skiff_control::{
+    DualRange, KUBERNETES_MAJOR, KUBERNETES_MINOR, audit,
+    pki::MinTls,
+    standalone::{self, Plugin, Scope, Tls},
+};
+
+use super::flags;
+use crate::{cli::OidcArgs, commands::server};
+
+const CONTROLLERS: &str = "SKIFF_ENVTEST_CONTROLLERS";
+
+/// The flags without which nobody gains access: they tune the server, or add a way to authenticate.
+const HARMLESS: &str = "advertise-address allow-metric-* audit-log-* audit-webhook-* authentication-token-webhook-* \
+    contention-profiling coordinated-leadership-* cors-allowed-origins default-* delete-collection-workers disable-http2-serving \
+    disabled-metrics emulated-version emulation-* enable-aggregator-routing enable-bootstrap-token-auth enable-garbage-collector \
+    enable-logs-handler enable-priority-and-fairness encryption-provider-* endpoint-reconciler-type etcd-* event-ttl external-hostname \
+    feature-gates goaway-chance http2-* insecure-bind-address insecure-port kubelet-* lease-reuse-* livez-* log* max-* min-* \
+    permit-* profiling proxy-client-* request-timeout requestheader-* runtime-config* service-account-extend-token-expiration \
+    service-account-jwks-uri service-account-lookup show-hidden-* shutdown-* storage-* token-auth-file tracing-* v vmodule watch-cache*";
+
+/// skiff as envtest's kube-apiserver: it keeps its objects in memory, and ends with its parent
+#[derive(Parser)]
+#[command(
+    name = "kube-apiserver",
+    display_name = "Kubernetes",
+    version = format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0+skiff"),
+    args_override_self = true,
+    after_help = format!("{CONTROLLERS}=gc or all adds controllers.\n\nThese flags are ignored, and any other is refused: {HARMLESS}")
+)]
+struct Args {
+    /// Address to listen on
+    #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
+    bind_address: IpAddr,
+    /// Port to listen on
+    #[arg(long, value_name = "PORT", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
+    secure_port: u16,
+    /// Directory with apiserver.crt and apiserver.key
+    #[arg(long, value_name = "DIR", default_value = "/var/run/kubernetes")]
+    cert_dir: PathBuf,
+    /// Serving certificate, instead of apiserver.crt
+    #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]
+    tls_cert_file: Option<PathBuf>,
+    /// Serving key, instead of apiserver.key
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_private_key_file: Option<PathBuf>,
+    /// Minimum TLS version of clients
+    #[arg(long, value_name = "VERSION", default_value = "VersionTLS12", value_parser = ["VersionTLS12", "VersionTLS13"])]
+    tls_min_version: String,
+    /// CAs of client certificates
+    #[arg(long, value_name = "FILE")]
+    client_ca_file: Option<PathBuf>,
+    /// Issuer and audience of ServiceAccount tokens
+    #[arg(long, value_name = "URL", required = true)]
+    service_account_issuer: Vec<String>,
+    /// P-256 key that signs ServiceAccount tokens
+    #[arg(long, value_name = "FILE")]
+    service_account_signing_key_file: PathBuf,
+    /// Public key or certificate of the signing key
+    #[arg(long, value_name = "FILE", required = true)]
+    service_account_key_file: Vec<PathBuf>,
+    /// Addresses of Services
+    #[arg(long, value_name = "CIDR", default_value = "10.0.0.0/24")]
+    service_cluster_ip_range: DualRange,
+    /// Range of node ports
+    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = port_range)]
+    service_node_port_range: RangeInclusive<u16>,
+    /// Authorizers, which must include RBAC
+    #[arg(long, value_name = "MODES", value_delimiter = ',', value_parser = ["RBAC", "Node"])]
+    authorization_mode: Vec<String>,
+    /// Admission plugins to run besides the default ones
+    #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
+    enable_admission_plugins: Vec<String>,
+    /// Admission plugins not to run
+    #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
+    disable_admission_plugins: Vec<String>,
+    /// Whether privileged containers are valid; must be true
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    allow_privileged: Option<bool>,
+    /// Whether requests may come without credentials; must not be false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    anonymous_auth: Option<bool>,
+    /// Policy of the audit log
+    #[arg(long, value_name = "FILE")]
+    audit_policy_file: Option<PathBuf>,
+    /// Audit log; -: standard output
+    #[arg(long, value_name = "FILE")]
+    audit_log_path: Option<PathBuf>,
+    #[command(flatten)]
+    oidc: OidcArgs,
+}
+
+/// Serves until `stop` resolves.
+pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
+    let config = flags::parse::<Args>(args, HARMLESS)?.config()?;
+    server::start_logging();
+    if let Err(error) = skiff_sys::process::raise_fd_limit() {
+        tracing::warn!(%error, "failed to raise the open file limit");
+    }
+    let runtime = server::runtime()?;
+    let served = runtime.block_on(standalone::serve(config, stop));
+    runtime.shutdown_background();
+    Ok(served?)
+}
+
+impl Args {
+    fn config(&self) -> Result<standalone::Config> {
+        let has_mode = |mode| self.authorization_mode.iter().any(|given| given == mode);
+        ensure!(has_mode("RBAC"), "--authorization-mode must include RBAC");
+        ensure!(
+            self.allow_privileged == Some(true),
+            "--allow-privileged must be true; Pod Security admission can forbid privileged containers"
+        );
+        ensure!(
+            self.anonymous_auth != Some(false),
+            "--anonymous-auth=false is not supported; set `anonymous` in --authentication-config"
+        );
+        for issuer in &self.service_account_issuer[1..] {
+            flags::ignore(&format!("--service-account-issuer={issuer}"));
+        }
+        let address = SocketAddr::new(self.bind_address, self.secure_port);
+        Ok(standalone::Config {
+            scope: scope()?,
+            disabled_plugins: self.disabled_plugins()?,
+            has_node_authorizer: has_mode("Node"),
+            tls: self.tls()?,
+            signing_key: self.signing_key()?,
+            issuer: self.service_account_issuer[0].clone(),
+            service_cidr: self.service_cluster_ip_range.trunc(),
+            node_ports: self.service_node_port_range.clone(),
+            audit: self.audit(),
+            oidc: self.oidc.config(),
+            listener: TcpListener::bind(address).with_context(|| format!("listen on {address}"))?,
+        })
+    }
+
+    fn disabled_plugins(&self) -> Result<Vec<Plugin>> {
+        // Of the plugins that skiff implements, this is the only one that kube-apiserver does not run by default.
+        let mut disabled = vec![Plugin::NodeRestriction];
+        for name in self
+            .enable_admission_plugins
+            .iter()
+            .filter(|name| !name.is_empty())
+        {
+            let plugin = Plugin::named(name)
+                .with_context(|| format!("--enable-admission-plugins: skiff does not implement {name}"))?;
+            ensure!(
+                !self.disable_admission_plugins.contains(name),
+                "the admission plugin {name} is both enabled and disabled"
+            );
+            disabled.retain(|other| *other != plugin);
+        }
+        for name in self
+            .disable_admission_plugins
+            .iter()
+            .filter(|name| !name.is_empty())
+        {
+            match Plugin::named(name) {
+                Some(plugin) => disabled.push(plugin),
+                None => flags::ignore(&format!(
+                    "--disable-admission-plugins={name}, which skiff does not implement"
+                )),
+            }
+        }
+        Ok(disabled)
+    }
+
+    fn tls(&self) -> Result<Tls> {
+        let read_or =
+            |given: &Option<PathBuf>, name| read(given.as_ref().unwrap_or(&self.cert_dir.join(name)));
+        Ok(Tls {
+            certificate: read_or(&self.tls_cert_file, "apiserver.crt")?,
+            key: read_or(&self.tls_private_key_file, "apiserver.key")?,
+            client_ca: self.client_ca_file.as_deref().map(read).transpose()?,
+            min_version: if self.tls_min_version == "VersionTLS13" {
+                MinTls::V1_3
+            } else {
+                MinTls::V1_2
+            },
+        })
+    }
+
+    /// Returns the signing key. skiff accepts the tokens of exactly this key, so it must be among the keys that are given for verifying.
+    fn signing_key(&self) -> Result<String> {
+        let path = &self.service_account_signing_key_file;
+        let key = KeyPair::from_pem_and_sign_algo(&read(path)?, &PKCS_ECDSA_P256_SHA256).ok();
+        let key = key.with_context(|| {
+            format!("--service-account-signing-key-file {path:?} must be a P-256 key in PKCS #8")
+        })?;
+        let (point, mut is_trusted) = (key.public_key_raw(), false);
+        for path in &self.service_account_key_file {
+            for block in pem::parse_many(read(path)?).with_context(|| format!("parse {path:?}"))? {
+                // A certificate, a public key and a private key all contain the public point as it is.
+                if block.contents().windows(point.len()).any(|bytes| bytes == point) {
+                    is_trusted = true;
+                } else {
+                    flags::ignore(&format!(
+                        "a key in --service-account-key-file {path:?} that is not the signing key"
+                    ));
+                }
+            }
+        }
+        ensure!(
+            is_trusted,
+            "no --service-account-key-file matches the signing key"
+        );
+        Ok(key.serialize_pem())
+    }
+
+    fn audit(&self) -> Option<audit::Config> {
+        if self.audit_policy_file.is_some() != self.audit_log_path.is_some() {
+            flags::ignore("the audit log, which needs both --audit-policy-file and --audit-log-path");
+        }
+        Some(audit::Config {
+            policy: self.audit_policy_file.clone()?,
+            path: self.audit_log_path.clone()?,
+            rotation: audit::Rotation {
+                max_size: 100,
+                max_backups: 0,
+                max_age: 0,
+            },
+        })
+    }
+}
+
+fn scope() -> Result<Scope> {
+    let value = std::env::var_os(CONTROLLERS).unwrap_or_default();
+    match value.to_str() {
+        Some("" | "none") => Ok(Scope::ApiServer),
+        Some("gc") => Ok(Scope::Deletion),
+        Some("all") => Ok(Scope::Simulation),
+        _ => bail!("{CONTROLLERS} is {value:?}, but must be none, gc or all"),
+    }
+}
+
+fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').context("expected FIRST-LAST")?;
+    let range = first.parse()?..=last.parse()?;
+    ensure!(
+        !range.is_empty() && !range.contains(&0),
+        "the range is empty, or has the port 0"
+    );
+    Ok(range)
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("read {path:?}"))
+}
