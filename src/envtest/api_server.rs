@@ -124,7 +124,7 @@ impl Args {
         );
         ensure!(
             self.anonymous_auth != Some(false),
-            "--anonymous-auth=false is not supported; set `anonymous` in --authentication-config"
+            "--anonymous-auth=false is not supported; --authentication-config can limit anonymous requests to /healthz"
         );
         for issuer in &self.service_account_issuer[1..] {
             flags::ignore(&format!("--service-account-issuer={issuer}"));
@@ -227,7 +227,7 @@ impl Args {
             path: self.audit_log_path.clone()?,
             rotation: audit::Rotation {
                 max_size: 100,
-                max_backups: 0,
+                max_backups: 10,
                 max_age: 0,
             },
         })

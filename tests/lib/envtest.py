@@ -160,7 +160,7 @@ class Environment(contextlib.ExitStack):
         until(f"{program} is healthy", is_healthy, self.interval)
 
     def output(self):
-        return (self.folder / "log").read_text()
+        return (self.folder / "log").read_text("utf-8")
 
     def client(self, name, token=None):
         client = Client(self.port, self.certificates.context(name), token)

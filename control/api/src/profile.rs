@@ -5,7 +5,7 @@ use serde::{
     de::{IntoDeserializer as _, value::Error},
 };
 
-/// The parts of the API server that are in force. The default is that of a cluster, which has them all.
+/// The parts of the API server that are in force. The default is that of a cluster.
 #[derive(Clone, Debug)]
 pub struct Profile {
     /// The admission plugins that do not run.
@@ -14,6 +14,8 @@ pub struct Profile {
     pub has_node_authorizer: bool,
     /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and kube-apiserver lacks.
     pub has_additions: bool,
+    /// Whether a write of a role or binding is answered only once it is in force. A cluster instead applies many such writes together.
+    pub awaits_roles: bool,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
     pub client_ca: String,
 }
@@ -24,6 +26,7 @@ impl Default for Profile {
             disabled_plugins: Vec::new(),
             has_node_authorizer: true,
             has_additions: true,
+            awaits_roles: false,
             client_ca: String::new(),
         }
     }

@@ -196,7 +196,7 @@ impl<'v> Collection<'v> {
     fn member(&self, key: &str) -> Option<(&'v Value, Option<&'v dyn Schema>)> {
         let Some(schema) = self.schema.filter(|_| self.has_fields()) else {
             let is_escaped = self.schema.is_some_and(|schema| schema.has_escaped_keys());
-            let key = if is_escaped {
+            let key = if is_escaped && self.json.get(key).is_none() {
                 unescape(key)
             } else {
                 Cow::Borrowed(key)

@@ -200,7 +200,12 @@ impl Write<'_> {
         let quotas = self.core(QUOTAS)?;
         for entry in self.entries(quotas)? {
             // An unreadable quota refuses the write; skipping it would lift its limits.
-            let quota = self.storage.parse(&entry)?;
+            let stored = self.storage.parse(&entry)?;
+            let mut quota = stored.clone();
+            // Without the quota controller, nothing would release a charge. kube-apiserver enforces only the limits in the status.
+            if !self.storage.profile().has_additions {
+                Arc::make_mut(&mut quota)["spec"]["hard"] = stored["status"]["hard"].clone();
+            }
             let now = meta::now();
             let requested = evaluator
                 .requested(&quota, self.new, self.old, now)
@@ -219,11 +224,11 @@ impl Write<'_> {
                 used.extend(evaluator.total(&quota, &objects, now));
             }
             let used = quota::charge(&quota, &used, &requested).map_err(forbidden)?;
-            let mut charged = (*quota).clone();
+            let mut charged = (*stored).clone();
             meta::child(&mut charged, "status").insert("used".into(), to_value(&used));
             charges.push(Charge {
                 entry,
-                old: quota,
+                old: stored,
                 new: charged,
             });
         }

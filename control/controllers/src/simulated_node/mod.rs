@@ -8,25 +8,15 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering},
     },
-    time::Duration,
 };
 
-use k8s_openapi::{
-    api::{
-        coordination::v1::Lease,
-        core::v1::{Node, PersistentVolume, Pod},
-    },
-    apimachinery::pkg::apis::meta::v1::MicroTime,
-};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::{Value, json};
 use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
 use crate::{
     DeleteOptions,
-    machinery::{
-        self, Cached, Client, Error, Key, NODE_LEASES, Object, Outcome, Queue, Worker, client::conversion,
-        listen, pods,
-    },
+    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, client::conversion, listen, pods},
 };
 
 const NAME: &str = "simulated";
@@ -35,7 +25,6 @@ const ADDRESS: &str = "198.19.0.1";
 const POD_RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 /// The number of usable addresses in the pods' range, which is a /16.
 const POD_ADDRESSES: u32 = 65_534;
-const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// The controller. A key with a namespace is a pod's, one with only a name is a volume's, and the empty key is the node's.
 pub struct Controller {
@@ -50,7 +39,7 @@ impl machinery::Controller for Controller {
         let all = || [vec![Key::new("", "")], caches.pods.keys(), caches.volumes.keys()].concat();
         let reconcile = |key: Key| async move {
             if key.name.is_empty() {
-                self.keep_node().await
+                self.register().await
             } else if key.namespace.is_empty() {
                 self.reconcile_volume(&key).await
             } else {
@@ -64,6 +53,7 @@ impl machinery::Controller for Controller {
 impl Controller {
     pub fn new(client: Client) -> Self {
         let queue = Arc::default();
+        listen::related::<Node>(&client.caches, &queue, |_, _, _| vec![Key::new("", "")]);
         listen::own_keys::<Pod>(&client.caches, &queue);
         listen::own_keys::<PersistentVolume>(&client.caches, &queue);
         Self {
@@ -73,36 +63,12 @@ impl Controller {
         }
     }
 
-    /// Renews the lease, and registers the node. After a pause of the process, as in a debugger, it also makes the node ready again.
-    async fn keep_node(&self) -> Outcome {
-        let (client, now) = (&self.client, MicroTime(self.client.now()));
-        let lease: Lease = decode(json!({"metadata": {"namespace": NODE_LEASES, "name": NAME},
-            "spec": {"holderIdentity": NAME, "leaseDurationSeconds": 40, "renewTime": now}}))?;
-        if let Some(old) = client.caches.leases.get(NODE_LEASES, NAME) {
-            let new = Lease {
-                spec: lease.spec,
-                ..(*old).clone()
-            };
-            client.patch(&*old, &new, "").await?;
-        } else {
-            client.create(&lease).await?;
+    async fn register(&self) -> Outcome {
+        if self.client.caches.nodes.get("", NAME).is_none() {
+            let node: Node = serde_json::from_value(self.node()).map_err(conversion::<Node>)?;
+            self.client.create(&node).await?;
         }
-        let node: Node = decode(self.node())?;
-        let Some(old) = client.caches.nodes.get("", NAME) else {
-            client.create(&node).await?;
-            return Ok(Some(HEARTBEAT));
-        };
-        let mut new = (*old).clone();
-        let conditions = &mut new.status.get_or_insert_default().conditions;
-        if conditions
-            .iter()
-            .flatten()
-            .any(|condition| condition.status == "Unknown")
-        {
-            *conditions = node.status.and_then(|status| status.conditions);
-            client.patch(&*old, &new, "status").await?;
-        }
-        Ok(Some(HEARTBEAT))
+        Ok(None)
     }
 
     fn node(&self) -> Value {
@@ -159,8 +125,4 @@ impl Controller {
         }
         Ok(None)
     }
-}
-
-fn decode<T: Cached>(object: Value) -> Result<T, Error> {
-    serde_json::from_value(object).map_err(conversion::<T>)
 }

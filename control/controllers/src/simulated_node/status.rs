@@ -20,7 +20,8 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
         return new;
     };
     let status = new.status.get_or_insert_default();
-    if status.start_time.is_none() {
+    let is_new = pods::phase(pod) == "Pending" && status.container_statuses.is_none();
+    if is_new {
         let ip = if spec.host_network == Some(true) {
             ADDRESS.to_owned()
         } else {
@@ -31,8 +32,8 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
         status.start_time = Some(now.clone());
     }
     let is_changed =
-        status.observed_generation != pod.metadata.generation || status.container_statuses.is_none();
-    if is_changed || pod.is_terminating() {
+        status.observed_generation.is_some() && status.observed_generation != pod.metadata.generation;
+    if is_new || is_changed || pod.is_terminating() {
         // The containers of a deleted pod end by SIGTERM, so a Job does not count that pod as a success.
         let (phase, exit_code, not_ready) = match pod.is_terminating() {
             true => ("Failed", Some(143), Some("PodFailed")),
@@ -134,7 +135,7 @@ mod tests {
             assert_eq!(plan(&next, || unreachable!(), &Time(jiff::Timestamp::MAX)), next);
             next
         };
-        let pod = json!({"metadata": {"generation": 1},
+        let pod = json!({"metadata": {"generation": 1}, "status": {"phase": "Pending"},
             "spec": {"containers": [{"name": "main"}], "readinessGates": [{"conditionType": "Gate"}]}});
         let mut pod = step(&serde_json::from_value(pod).unwrap());
         assert_eq!((pods::phase(&pod), pods::is_ready(&pod)), ("Running", false));
@@ -142,6 +143,8 @@ mod tests {
         pod = step(&pod);
         assert!(pods::is_ready(&pod));
         set_condition(pod.status.as_mut().unwrap(), "Ready", Some("ByHand"), &now);
+        assert_eq!(step(&pod), pod);
+        pod.status = serde_json::from_value(json!({"phase": "Running"})).unwrap();
         assert_eq!(step(&pod), pod);
         pod.metadata.deletion_timestamp = Some(now.clone());
         assert_eq!(pods::phase(&step(&pod)), "Failed");

@@ -27,7 +27,14 @@ pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>,
     let resource = resource.ok_or_else(Status::no_such_path)?;
     let _stored = exchange::reserve_stored(&app.registry, &call, &resource).await?;
     call.warnings.extend(resource.deprecation());
-    dispatch(app, call, &resource).await
+    let awaits_roles = app.registry.profile().awaits_roles
+        && resource.group == "rbac.authorization.k8s.io"
+        && !call.request.method().is_safe();
+    let response = dispatch(app, call, &resource).await?;
+    if awaits_roles {
+        app.registry.rebuild_policy()?;
+    }
+    Ok(response)
 }
 
 async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
