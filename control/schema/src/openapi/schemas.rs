@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -109,6 +110,9 @@ struct Texts(Map<String, Value>);
 impl Texts {
     fn of(wanted: &BTreeSet<&'static str>) -> Texts {
         let mut generator = SchemaGenerator::new(SchemaSettings::draft2020_12());
+        // A document of custom kinds has no built-in kind that leads to the metadata.
+        generator.subschema_for::<ObjectMeta>();
+        generator.subschema_for::<ListMeta>();
         for (name, describe) in ROOTS {
             if wanted.contains(name) {
                 describe(&mut generator);

@@ -277,6 +277,14 @@ async fn the_schema_validates_prints_and_explains() -> anyhow::Result<()> {
         "The wanted widget."
     );
     assert_eq!(published["x-kubernetes-group-version-kind"][0]["kind"], "Widget");
+    // `kubectl explain widgets.metadata` reads the descriptions from this document.
+    for name in ["ObjectMeta", "OwnerReference", "ListMeta"] {
+        let schema =
+            &document["components"]["schemas"][format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}")];
+        for (field, property) in schema["properties"].as_object().expect(name) {
+            assert!(property["description"].is_string(), "{name}.{field}");
+        }
+    }
     cluster.stop().await;
     Ok(())
 }
