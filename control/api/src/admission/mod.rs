@@ -28,6 +28,7 @@ mod security;
 mod service_account;
 mod signer;
 mod sleep;
+mod topology;
 mod virtual_ip;
 mod volume_settings;
 mod volumes;
@@ -118,6 +119,7 @@ impl Chain {
 }
 
 async fn mutate_built_in(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+    topology::copy_labels(attributes, object);
     if attributes.payload.is_some() {
         return Ok(());
     }

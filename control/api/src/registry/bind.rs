@@ -82,9 +82,7 @@ impl Registry {
             |old| {
                 let mut pod = bound(&target, Value::clone(old), binding)?;
                 for field in ["annotations", "labels"] {
-                    for (key, value) in object["metadata"][field].as_object().into_iter().flatten() {
-                        pod["metadata"][field][key] = value.clone();
-                    }
+                    copy_metadata(object, &mut pod, field);
                 }
                 Ok(pod)
             },
@@ -93,7 +91,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Binds many pods, as many as possible in one transaction. One result per binding, in order.
+    /// Binds many pods, as many as possible in one transaction. One result per binding, in order. The labels that admission
+    /// gives a Binding are copied to its pod.
     pub async fn bind_many(&self, ctx: &RequestContext, bindings: &[Binding]) -> Vec<Result<(), Status>> {
         let mut results: Vec<Option<Result<(), Status>>> = vec![None; bindings.len()];
         let resource = match self.pods() {
@@ -108,9 +107,11 @@ impl Registry {
         };
         let admitted: Vec<_> = bindings.iter().map(admit).collect();
         let (mut bindings, mut open) = (bindings.to_vec(), Vec::new());
+        let mut objects = vec![Value::Null; bindings.len()];
         for (index, verdict) in futures::future::join_all(admitted).await.into_iter().enumerate() {
             match verdict {
-                Ok((binding, ..)) => {
+                Ok((binding, object, _)) => {
+                    objects[index] = object;
                     bindings[index] = binding;
                     open.push(index);
                 }
@@ -123,7 +124,7 @@ impl Registry {
             let mut planned = Vec::new();
             for index in batch {
                 let binding = &bindings[index];
-                match self.bind_ops(&binding.target(resource), binding) {
+                match self.bind_ops(&binding.target(resource), binding, &objects[index]) {
                     Ok((compare, op)) => {
                         txn.compare.push(compare);
                         txn.ops.push(op);
@@ -160,22 +161,37 @@ impl Registry {
             .collect()
     }
 
-    fn bind_ops(&self, target: &Target<'_>, binding: &Binding) -> Result<(Compare, Op), Status> {
+    fn bind_ops(
+        &self,
+        target: &Target<'_>,
+        binding: &Binding,
+        object: &Value,
+    ) -> Result<(Compare, Op), Status> {
         let key = target.key();
         let entry = self
             .store()
             .get(&key)
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        let value = self.codec().amend(target.resource, &entry, BOUND_FIELDS, |pod| {
-            bound(target, pod, binding)
-        })?;
+        let value = self
+            .codec()
+            .amend(target.resource, &entry, BOUND_FIELDS, |mut pod| {
+                copy_metadata(object, &mut pod, "labels");
+                bound(target, pod, binding)
+            })?;
         Ok((Compare::At(key.clone(), entry.mod_revision), Op::Put(key, value)))
     }
 }
 
-/// The fields that [`bound`] reads or writes.
+/// Copies the `annotations` or `labels` of a Binding object to its pod.
+fn copy_metadata(binding: &Value, pod: &mut Value, field: &str) {
+    for (key, value) in binding["metadata"][field].as_object().into_iter().flatten() {
+        pod["metadata"][field][key] = value.clone();
+    }
+}
+
+/// The fields of a pod that [`Registry::bind_many`] reads or writes.
 const BOUND_FIELDS: Selection = [
-    &["deletionTimestamp", "uid"],
+    &["deletionTimestamp", "labels", "uid"],
     &["nodeName", "schedulingGates"],
     &["conditions", "nominatedNodeName"],
 ];

@@ -8,7 +8,8 @@ use crate::{has, same};
 
 skiff_tests::cases! {
     ordinary:
-        a_node_without_the_default_seccomp_profile_reports_that_and_its_probes;
+        a_node_without_the_default_seccomp_profile_reports_that_and_its_probes,
+        a_pod_gets_the_zone_of_its_node_however_it_is_placed;
 }
 
 fn a_node_without_the_default_seccomp_profile_reports_that_and_its_probes(user: User) -> Result<()> {
@@ -42,4 +43,39 @@ fn a_node_without_the_default_seccomp_profile_reports_that_and_its_probes(user: 
         &get("metrics/probes")?,
         &["prober_probe_total{", r#"pod="plain""#, r#"result="successful""#],
     )
+}
+
+fn a_pod_gets_the_zone_of_its_node_however_it_is_placed(user: User) -> Result<()> {
+    const ZONE: &str = "topology.kubernetes.io/zone";
+    const REGION: &str = "topology.kubernetes.io/region";
+    let cluster = Cluster::start_with(
+        user,
+        format!("--node-name one --node-label {ZONE}=z --node-label {REGION}=r"),
+    )?;
+    let ns = cluster.namespace()?;
+    for (name, field, value) in [
+        ("scheduled", "schedulerName", "default-scheduler"),
+        ("named", "nodeName", "one"),
+        ("bound", "schedulerName", "other"),
+    ] {
+        let mut pod = shell_pod(name, &cluster.image("v1")?, "sleep 1000");
+        pod["metadata"]["labels"] = json!({"app": "a", ZONE: "own"});
+        pod["spec"][field] = json!(value);
+        pod["spec"]["containers"][0]["env"] = json!([{"name": "ZONE", "valueFrom": {"fieldRef": {"fieldPath": format!("metadata.labels['{ZONE}']")}}}]);
+        ns.apply(&[pod])?;
+        if name == "bound" {
+            let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "one"}});
+            let create = format!(
+                "create --raw /api/v1/namespaces/{}/pods/bound/binding -f -",
+                ns.name()
+            );
+            ns.kubectl_with_input(create, binding.to_string()).ok()?;
+        }
+        same(
+            json!(ns.wait_ready(name)?.metadata.labels),
+            json!({"app": "a", ZONE: "z", REGION: "r"}),
+        )?;
+        has(&ns.exec(name, None, &["env"])?, &["ZONE=z"])?;
+    }
+    Ok(())
 }
