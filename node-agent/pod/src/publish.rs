@@ -16,7 +16,7 @@ use kube::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skiff_node_client::retry;
-use skiff_pod_spec::pod::{ended, name, namespace, uid};
+use skiff_pod_spec::pod::{ended, init_and_main, name, namespace, uid};
 use tokio::sync::watch;
 use tracing::{Instrument as _, debug, warn};
 
@@ -29,6 +29,8 @@ pub(crate) struct DesiredStatus {
     pub status: Option<(Arc<Pod>, PodStatus)>,
     /// Whether to delete the object once the status is published.
     pub finalize: bool,
+    /// See [`crate::plan::is_replacing`].
+    pub is_replacing: bool,
 }
 
 /// The conditions that the agent sets only while they are true, and so must delete.
@@ -162,9 +164,10 @@ fn version_in(response: &str) -> Option<u64> {
     object.metadata.resource_version.parse().ok()
 }
 
-/// How long the status is held back after a container's image has changed. The kubelet replaces a container within one sync and sees
-/// the result at its next relist, a second later, so a pod without a readiness probe stays ready through a quick replacement.
+/// The shortest time that the status is held back after a container's image has changed. It is the kubelet's relist period.
 const REPLACEMENT_DEBOUNCE: Duration = Duration::from_secs(1);
+/// How much longer the status waits for the new container. The wait is bounded, because Services still send traffic to the pod.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a correction, which limits the writes of a fight with a client that insists on another status.
 const CORRECTION_PAUSE: Duration = Duration::from_secs(1);
 
@@ -179,6 +182,11 @@ impl DesiredStatus {
                     .chain(spec.init_containers.iter().flatten())
             })
             .filter_map(|container| container.image.as_ref())
+    }
+
+    fn has_readiness_probe(&self) -> bool {
+        let mut containers = self.status.iter().flat_map(|(pod, _)| init_and_main(pod));
+        containers.any(|container| container.readiness_probe.is_some())
     }
 
     /// Returns whether the pod is running, and ends when its containers do.
@@ -234,7 +242,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                     let before =
                         std::mem::replace(&mut images, receiver.borrow().images().cloned().collect());
                     if !before.is_empty() {
-                        tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
+                        Box::pin(await_replacement(&mut receiver)).await;
                     }
                 }
                 let wanted = receiver.borrow_and_update().clone();
@@ -262,6 +270,14 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     };
     tokio::spawn(publisher.in_current_span());
     sender
+}
+
+/// Waits while a container with a changed image is replaced. The kubelet stops, pulls and starts within one sync, during which only probes
+/// change the status. So a pod without a readiness probe stays ready, and a conformance test relies on that.
+async fn await_replacement(receiver: &mut watch::Receiver<DesiredStatus>) {
+    tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
+    let replaced = receiver.wait_for(|wanted| !wanted.is_replacing || wanted.has_readiness_probe());
+    let _ = tokio::time::timeout(REPLACEMENT_TIMEOUT, replaced).await;
 }
 
 async fn send(
@@ -408,6 +424,34 @@ fn patch(before: &Value, wanted: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_status_waits_for_a_replacement_within_bounds() {
+        for (probe, takes_s, waits_s) in [
+            (Value::Null, 0, 1),
+            (Value::Null, 5, 5),
+            (Value::Null, 60, 11),
+            (json!({}), 5, 1),
+        ] {
+            let pod = json!({"spec": {"containers": [{"name": "c", "readinessProbe": probe}]}});
+            let (sender, mut receiver) = watch::channel(DesiredStatus {
+                status: Some((
+                    Arc::new(serde_json::from_value(pod).expect("pod")),
+                    PodStatus::default(),
+                )),
+                finalize: false,
+                is_replacing: true,
+            });
+            let worker = sender.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_secs(takes_s)).await;
+                worker.send_modify(|wanted| wanted.is_replacing = false);
+            });
+            let begun = tokio::time::Instant::now();
+            await_replacement(&mut receiver).await;
+            assert_eq!(begun.elapsed().as_secs(), waits_s);
+        }
+    }
 
     #[test]
     fn fields_that_are_gone_become_null_and_those_of_others_are_left_alone() {

@@ -150,6 +150,29 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
     plan
 }
 
+/// Returns whether a container is on its way from one instance to the next after a change of its image, and no step has failed.
+pub(crate) fn is_replacing(pod: &Pod, view: &View) -> bool {
+    if pod.metadata.deletion_timestamp.is_some() || view.failure.is_some() {
+        return false;
+    }
+    pod::init_and_main(pod).any(|container| {
+        let Some(instance) = view.containers.get(&container.name) else {
+            return false;
+        };
+        let is_outdated = container.image.as_ref() != Some(&instance.image_name);
+        let is_pull_failing = matches!(
+            instance.image,
+            Image::Failed { .. } | Image::Pulling { hold: Some(_), .. }
+        );
+        match &instance.state {
+            State::Waiting => false,
+            State::Running { .. } | State::Stopping { .. } => is_outdated,
+            State::Exited(ended) => is_outdated && ended.again && !is_pull_failing,
+            State::Creating => instance.attempt > 0,
+        }
+    })
+}
+
 /// Returns whether the exit of a container has matched a `RestartAllContainers` rule, and the pod has yet to start over.
 pub(crate) fn is_restarting_all(view: &View, containers: &[(Kind, Container)]) -> bool {
     containers.iter().any(|(_, container)| {

@@ -598,3 +598,47 @@ fn a_clock_that_is_set_back_prolongs_no_backoff_or_grace_period() {
         "{actions:?}"
     );
 }
+
+#[test]
+fn a_replacement_lasts_until_the_new_instance_runs_or_a_step_fails() {
+    let spec = json!({"containers": [{"name": "a", "image": "new"}]});
+    let mut stopped = exited(0, 1);
+    if let State::Exited(ended) = &mut stopped {
+        ended.again = true;
+    }
+    let hold = Hold {
+        reason: "ErrImagePull".into(),
+        message: String::new(),
+        until: at(10),
+    };
+    for (state, name, image, expected) in [
+        (running(), "old", Image::Unknown, true),
+        (
+            stopped.clone(),
+            "old",
+            Image::Pulling {
+                hold: None,
+                backoff_s: 0,
+            },
+            true,
+        ),
+        (State::Creating, "new", Image::Present, true),
+        (running(), "new", Image::Present, false),
+        (exited(128, 1), "new", Image::Present, false),
+        (
+            stopped,
+            "old",
+            Image::Pulling {
+                hold: Some(hold),
+                backoff_s: 10,
+            },
+            false,
+        ),
+    ] {
+        let mut view = view(&[("a", state)]);
+        let instance = view.containers.get_mut("a").expect("instance");
+        (instance.image_name, instance.image, instance.attempt) = (name.into(), image, 1);
+        assert_eq!(is_replacing(&pod(spec.clone()), &view), expected, "{view:?}");
+        assert!(!is_replacing(&deleted(spec.clone(), 30), &view));
+    }
+}

@@ -395,8 +395,10 @@ impl Worker {
             )
         };
         let finalize = plan.actions.contains(&Action::Finalize);
+        let is_replacing = plan::is_replacing(&self.pod, &self.view);
         self.publisher.send_if_modified(|wanted| {
             let same = wanted.finalize == finalize
+                && wanted.is_replacing == is_replacing
                 && wanted
                     .status
                     .as_ref()
@@ -404,6 +406,7 @@ impl Worker {
             if !same {
                 wanted.status = Some((Arc::clone(&self.pod), status));
                 wanted.finalize = finalize;
+                wanted.is_replacing = is_replacing;
                 return true;
             }
             wanted.status.as_mut().is_some_and(|(pod, status)| {
