@@ -305,6 +305,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         devices: node.devices.config(),
         allowed_unsafe_sysctls: node.allowed_unsafe_sysctls.clone(),
         seccomp_default: node.seccomp_default.unwrap_or(true),
+        limited_swap: node.swap_behavior == Some(crate::cli::SwapBehavior::LimitedSwap),
         eviction: skiff_node_agent::EvictionConfig {
             hard: node.eviction_hard.clone().unwrap_or_default(),
             transition_period: node

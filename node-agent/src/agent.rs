@@ -83,11 +83,14 @@ pub(crate) async fn run(
     let kubelet = KubeletSocket::bind(&config.kubelet, config.node_ip, &config.node_port_addresses)?;
     let capacity = host::capacity(&config.data_dir, config.max_pods);
     info!(node = node.name, ip = %node.host_ip(), rootless = entered.rootless, "node agent starting");
+    if let Some(warning) = cgroup::swap::warning(&cgroups, &capacity) {
+        tracing::warn!("{warning}");
+    }
 
     let paths = HostPaths::new(&config.data_dir);
     let puller = Puller::new(Arc::clone(&node), images.clone(), config.dirs());
     let volumes = Volumes::start(
-        config.volumes(entered, capacity, paths.clone(), host_mounts),
+        config.volumes(entered, capacity.clone(), paths.clone(), host_mounts),
         Arc::clone(&node),
         puller.clone(),
         &tasks,

@@ -73,6 +73,8 @@ pub struct Config {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
+    /// Whether the swap behaviour is `LimitedSwap`, and not `NoSwap`.
+    pub limited_swap: bool,
     /// When pods are evicted to protect the node.
     pub eviction: EvictionConfig,
     /// Registries that may use plain HTTP or an unverified certificate.

@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use skiff_pod_spec::Capacity;
+use skiff_pod_spec::{Capacity, huge_pages::Pool};
 
-/// Measures the CPUs, the memory and the filesystem of `data_dir`.
+/// Measures the CPUs, the memory, the swap, the huge pages and the filesystem of `data_dir`.
 pub(crate) fn capacity(data_dir: &Path, pods: u32) -> Capacity {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let storage = nix::sys::statvfs::statvfs(data_dir)
@@ -12,12 +12,38 @@ pub(crate) fn capacity(data_dir: &Path, pods: u32) -> Capacity {
         .unwrap_or(0);
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let memory = proc_bytes(&meminfo, "MemTotal").unwrap_or(0);
+    let swap = proc_bytes(&meminfo, "SwapTotal").unwrap_or(0);
+    let pools = fs::read_dir("/sys/kernel/mm/hugepages")
+        .into_iter()
+        .flatten()
+        .flatten();
     Capacity {
         cpu_milli: i64::try_from(cpus).unwrap_or(1) * 1000,
         memory: i64::try_from(memory).unwrap_or(i64::MAX),
+        swap: i64::try_from(swap).unwrap_or(i64::MAX),
+        huge_pages: pools.filter_map(|entry| pool(&entry.path())).collect(),
         storage: i64::try_from(storage).unwrap_or(i64::MAX),
         pods,
     }
+}
+
+/// Reads a pool of huge pages from its directory, such as `hugepages-2048kB`.
+fn pool(dir: &Path) -> Option<Pool> {
+    let name = dir.file_name()?.to_str()?;
+    let kib: u64 = name
+        .strip_prefix("hugepages-")?
+        .strip_suffix("kB")?
+        .parse()
+        .ok()?;
+    let pages: u64 = fs::read_to_string(dir.join("nr_hugepages"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    Some(Pool {
+        page_size: kib * 1024,
+        bytes: (pages * kib * 1024).try_into().ok()?,
+    })
 }
 
 /// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.

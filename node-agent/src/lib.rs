@@ -119,7 +119,7 @@ fn start(
     }
     let saved = skiff_pod::saved::load_all(&config.run_dir)?;
     // May move this process within its cgroup, so before it has children.
-    let cgroups = skiff_pod::cgroup::Support::find();
+    let cgroups = skiff_pod::cgroup::Support::find(config.limited_swap);
     // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let mut machine = None;

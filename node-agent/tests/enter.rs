@@ -34,6 +34,7 @@ fn main() {
         kubelet: Default::default(),
         allowed_unsafe_sysctls: Vec::new(),
         seccomp_default: true,
+        limited_swap: false,
         devices: Default::default(),
         eviction: Default::default(),
         insecure_registries: Vec::new(),

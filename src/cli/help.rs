@@ -36,7 +36,7 @@ const HEADINGS: [(&str, &str); 10] = [
     ("Images", "expose-registry insecure-registry registry-mirror"),
     (
         "Node",
-        "node-* max-pods volume-dir kubelet-* eviction-* allowed-unsafe-sysctls seccomp-default",
+        "node-* max-pods volume-dir kubelet-* eviction-* allowed-unsafe-sysctls seccomp-default swap-behavior",
     ),
     ("Devices", "cdi-* device*"),
     ("Single sign-on", "authentication-config oidc-*"),

@@ -398,6 +398,14 @@ pub enum ProxyMode {
     Userspace,
 }
 
+/// The kubelet's `memorySwap.swapBehavior`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum SwapBehavior {
+    NoSwap,
+    LimitedSwap,
+}
+
 /// Returns a variant as it is spelled on the command line.
 pub fn value_name(value: impl clap::ValueEnum) -> Option<String> {
     Some(value.to_possible_value()?.get_name().to_owned())
@@ -551,6 +559,9 @@ pub struct NodeArgs {
     /// Whether containers without a seccomp profile get RuntimeDefault; false leaves them unconfined [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub seccomp_default: Option<bool>,
+    /// Whether containers of Burstable pods may swap, in proportion to their memory requests [default: NoSwap]
+    #[arg(long, value_name = "BEHAVIOR")]
+    pub swap_behavior: Option<SwapBehavior>,
     /// Evict pods below these levels, such as 'memory.available<500Mi,nodefs.available<10%'; '' evicts none [default: 100Mi of
     /// memory; 5% of the disk, its inodes and the PIDs, but at most 1Gi, 10000 and 500]
     #[arg(long, value_name = "THRESHOLDS")]

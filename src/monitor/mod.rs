@@ -500,6 +500,7 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     out.extend(node.kubelet.arguments());
     out.extend(node.devices.arguments());
     out.extend(flags("seccomp-default", node.seccomp_default));
+    out.extend(flags("swap-behavior", node.swap_behavior.and_then(value_name)));
     out.extend(flags("node-name", &node.node_name));
     out.extend(flags("volume-dir", node.volume_dir.as_deref().map(Path::display)));
     out.extend(flags("node-taint", &node.node_taint));

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, ResourceExt as _};
-use skiff_pod_spec::{placement, pod, quantity, sysctls};
+use skiff_pod_spec::{huge_pages, placement, pod, quantity, sysctls};
 
 use crate::{
     allocation::Conflict,
@@ -109,7 +109,14 @@ fn fit(context: &Context, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal>
     let advertised = node.and_then(|node| node.status.as_ref()?.capacity.as_ref());
     let advertised = advertised.into_iter().flatten();
     let advertised = advertised.filter_map(|(name, amount)| Some((name.clone(), quantity::value(amount)?)));
-    let allocatable = advertised.chain(context.usable_capacity().amounts()).collect();
+    // The node has no huge pages of a size that its capacity lacks.
+    let absent = huge_pages::named_by(pod)
+        .into_iter()
+        .map(|name| (name.to_owned(), 0));
+    let allocatable = advertised
+        .chain(absent)
+        .chain(context.usable_capacity().amounts())
+        .collect();
     context.allocations.admit(pod, &allocatable).map_err(|conflict| {
         let reason = match &conflict {
             Conflict::Capacity { name, .. } | Conflict::Resource { name, .. } => format!("OutOf{name}"),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use skiff_pod_spec::{
+    huge_pages,
     pod::{self, Kind},
     resources,
 };
@@ -72,7 +73,10 @@ impl Allocation {
         let named = requests
             .chain(overhead)
             .flat_map(|all| all.keys().map(String::as_str));
-        let names: BTreeSet<&str> = named.chain(["cpu", "memory"]).collect();
+        let names: BTreeSet<&str> = named
+            .chain(["cpu", "memory"])
+            .chain(huge_pages::named_by(pod))
+            .collect();
         let requests = names
             .into_iter()
             .map(|name| (name.to_owned(), resources::requested(pod, name)));

@@ -3,7 +3,6 @@
 use std::{io, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use skiff_pod_spec::resources::{pod_level, with_pod_limits};
 use tracing::debug;
 
 use crate::{cgroup, context::Context, handle::Handle};
@@ -30,10 +29,9 @@ pub(crate) async fn resize(
         &context.config.cgroups,
         cgroup::pod_resources(&context.config.cgroups, pod),
     );
-    let container = &with_pod_limits(container, &pod_level(pod));
     let own = cgroup::as_update(
         &context.config.cgroups,
-        cgroup::container_resources(&context.config.cgroups, container),
+        cgroup::resizable_resources(&context.config.cgroups, &context.config.capacity, pod, container),
     );
     let changed = handle.call(move |pod| {
         // Grow the pod first, but shrink the container first: the kernel refuses the other order.

@@ -85,7 +85,7 @@ impl Context {
             &self.node.name,
             self.node.host_ips(),
             pod_ips,
-            self.config.capacity,
+            &self.config.capacity,
         )
     }
 
@@ -97,7 +97,7 @@ impl Context {
             .map_or(u32::MAX, |network| network.pod_capacity());
         Capacity {
             pods: self.config.capacity.pods.min(addresses),
-            ..self.config.capacity
+            ..self.config.capacity.clone()
         }
     }
 

@@ -74,7 +74,9 @@ pub(crate) async fn create(
         users: None,
         sysctls: sysctls::of(pod, &context.config),
         cgroup: cgroups.any.then(|| cgroup::pod_path(run_dir, pod)),
-        resources: cgroups.any.then(|| cgroup::pod_resources(cgroups, pod)),
+        resources: cgroups
+            .any
+            .then(|| cgroup::initial_pod_resources(cgroups, &context.config.capacity, pod)),
     };
     let (owner, object) = (Arc::clone(context), Arc::clone(pod));
     let own_users = pod::own_users(pod) && !context.config.rootless;

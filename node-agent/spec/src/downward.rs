@@ -30,7 +30,7 @@ pub struct Facts {
     pub pod_ips: Vec<IpAddr>,
     /// The node's CPUs in millicores, the default for a container without a limit.
     pub cpu_milli: i64,
-    /// The node's memory in bytes.
+    /// The node's allocatable memory in bytes.
     pub memory: i64,
     /// The node's disk in bytes.
     pub ephemeral_storage: i64,
@@ -38,13 +38,13 @@ pub struct Facts {
 
 impl Facts {
     /// Collects the facts of a node with these addresses and this capacity.
-    pub fn new(node_name: &str, host_ips: Vec<IpAddr>, pod_ips: Vec<IpAddr>, capacity: Capacity) -> Self {
+    pub fn new(node_name: &str, host_ips: Vec<IpAddr>, pod_ips: Vec<IpAddr>, capacity: &Capacity) -> Self {
         Self {
             node_name: node_name.to_owned(),
             host_ips,
             pod_ips,
             cpu_milli: capacity.cpu_milli,
-            memory: capacity.memory,
+            memory: capacity.allocatable_memory(),
             ephemeral_storage: capacity.storage,
         }
     }

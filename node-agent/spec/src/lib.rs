@@ -5,6 +5,7 @@
 pub mod dirs;
 pub mod downward;
 pub mod expand;
+pub mod huge_pages;
 pub mod path;
 pub mod placement;
 pub mod pod;

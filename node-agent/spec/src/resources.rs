@@ -7,15 +7,19 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use crate::quantity;
+use crate::{huge_pages::Pool, quantity};
 
 /// The resources of the machine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// Millicores.
     pub cpu_milli: i64,
-    /// Bytes.
+    /// Bytes, with those of the huge pages.
     pub memory: i64,
+    /// Bytes of swap space.
+    pub swap: i64,
+    /// One pool for each page size that the kernel supports.
+    pub huge_pages: Vec<Pool>,
     /// Bytes of the data directory's file system.
     pub storage: i64,
     /// Pods.
@@ -23,15 +27,24 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Returns the capacity by resource name.
+    /// Returns the bytes of memory that are not set aside as huge pages.
+    pub fn allocatable_memory(&self) -> i64 {
+        let set_aside: i64 = self.huge_pages.iter().map(|pool| pool.bytes).sum();
+        (self.memory - set_aside).max(0)
+    }
+
+    /// Returns the amounts that pods can request, by resource name.
     pub fn amounts(&self) -> BTreeMap<String, i64> {
         let all = [
             ("cpu", self.cpu_milli),
-            ("memory", self.memory),
+            ("memory", self.allocatable_memory()),
             ("ephemeral-storage", self.storage),
             ("pods", self.pods.into()),
         ];
-        all.map(|(name, amount)| (name.to_owned(), amount)).into()
+        let pools = self.huge_pages.iter().map(|pool| (pool.resource(), pool.bytes));
+        pools
+            .chain(all.map(|(name, amount)| (name.to_owned(), amount)))
+            .collect()
     }
 }
 

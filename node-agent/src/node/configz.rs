@@ -22,6 +22,7 @@ pub(crate) fn render(config: &Config, port: u16) -> String {
         "podLogsDir": config.data_dir.join("logs").to_string_lossy(),
         "seccompDefault": config.seccomp_default,
         "failSwapOn": false,
+        "memorySwap": {"swapBehavior": if config.limited_swap { "LimitedSwap" } else { "NoSwap" }},
         "registerNode": true,
         "nodeLeaseDurationSeconds": LEASE_SECONDS,
         "nodeStatusReportFrequency": go_duration(REPORT_INTERVAL),

@@ -6,14 +6,15 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
         ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeRuntimeHandler,
-        NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
+        NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time},
 };
 use serde_json::json;
 use skiff_image::Image;
-use skiff_pod::pressure::Condition;
+use skiff_pod::{cgroup::swap, pressure::Condition};
 use skiff_pod_network::HostRoutes;
+use skiff_pod_spec::{huge_pages, quantity};
 use skiff_traffic::NetworkStatus;
 
 use super::{Reporter, condition::Observed, network};
@@ -72,12 +73,21 @@ pub(super) fn status(
         ("ephemeral-storage", format!("{}Ki", capacity.storage / 1024)),
         ("pods", capacity.pods.to_string()),
     ];
-    let resources = BTreeMap::from(amounts.map(|(name, amount)| (name.to_owned(), Quantity(amount))));
+    let mut resources = BTreeMap::from(amounts.map(|(name, amount)| (name.to_owned(), Quantity(amount))));
+    for pool in &capacity.huge_pages {
+        resources.insert(
+            pool.resource(),
+            Quantity(quantity::binary(pool.bytes.unsigned_abs())),
+        );
+    }
+    let mut allocatable = resources.clone();
+    let memory = format!("{}Ki", capacity.allocatable_memory() / 1024);
+    allocatable.insert("memory".to_owned(), Quantity(memory));
     let pressure = reporter.pods.pressure().borrow().clone();
     let pressure = |condition| Observed::pressure(condition, pressure.contains(&condition));
     let cgroups = &reporter.pods.config().cgroups;
     let missing = cgroups.missing();
-    let limits = if missing.is_empty() {
+    let mut limits = if missing.is_empty() {
         Observed::new(
             "CgroupLimits",
             true,
@@ -90,6 +100,9 @@ pub(super) fn status(
         let text = format!("limits of {} are not enforced: {reason}", missing.join(", "));
         Observed::new("CgroupLimits", false, "LimitsNotEnforced", &text)
     };
+    if let Some(warning) = swap::warning(cgroups, &capacity) {
+        limits.message = format!("{}; {warning}", limits.message);
+    }
     let obstacles = reporter.node.readiness.refusal();
     // Reasons and messages are the kubelet's: people and tools look for them.
     let observed = [
@@ -145,10 +158,10 @@ pub(super) fn status(
         .collect();
     NodeStatus {
         addresses: Some(addresses(&reporter.node.host_ips(), &reporter.node.name)),
-        capacity: Some(resources.clone()),
-        allocatable: Some(resources),
+        capacity: Some(resources),
+        allocatable: Some(allocatable),
         conditions: Some(conditions),
-        node_info: Some(system_info()),
+        node_info: Some(system_info(capacity.swap)),
         declared_features: Some(vec![
             skiff_protocol::names::node_feature::POD_LEVEL_RESIZE.to_owned(),
         ]),
@@ -172,7 +185,8 @@ pub(super) fn status(
 }
 
 /// Returns the patch that sets a Node's status. Addresses are replaced as a whole, because their merge key is the type and a node may
-/// have several of one. Conditions are merged, so those of `stored` that no longer apply are deleted by name.
+/// have several of one. Conditions are merged, so those of `stored` that no longer apply are deleted by name. So are swap and
+/// sizes of huge pages that the machine no longer has.
 pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Value {
     let mut body = json!({ "status": status });
     if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
@@ -190,6 +204,19 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
         .filter(|kind| stored.is_some_and(|stored| has(stored, *kind)) && !has(status, *kind));
     if let Some(conditions) = body["status"]["conditions"].as_array_mut() {
         conditions.extend(stale.map(|kind| json!({"type": kind, "$patch": "delete"})));
+    }
+    let has_swap = |status: &NodeStatus| status.node_info.as_ref().is_some_and(|info| info.swap.is_some());
+    if stored.is_some_and(has_swap) && !has_swap(status) {
+        body["status"]["nodeInfo"]["swap"] = json!(null);
+    }
+    for name in stored
+        .iter()
+        .flat_map(|stored| &stored.capacity)
+        .flat_map(BTreeMap::keys)
+    {
+        if name.starts_with(huge_pages::PREFIX) && body["status"]["capacity"].get(name).is_none() {
+            body["status"]["capacity"][name] = json!(null);
+        }
     }
     body
 }
@@ -212,7 +239,7 @@ fn container_image(image: &Image) -> ContainerImage {
     }
 }
 
-fn system_info() -> NodeSystemInfo {
+fn system_info(swap_bytes: i64) -> NodeSystemInfo {
     let read = |path: &str| {
         fs::read_to_string(path)
             .map(|text| text.trim().to_owned())
@@ -232,6 +259,9 @@ fn system_info() -> NodeSystemInfo {
         operating_system: "linux".into(),
         os_image: pretty.map_or_else(|| "Linux".into(), |name| name.trim_matches('"').to_owned()),
         system_uuid: machine,
+        swap: (swap_bytes > 0).then_some(NodeSwapStatus {
+            capacity: Some(swap_bytes),
+        }),
         ..NodeSystemInfo::default()
     }
 }
@@ -293,6 +323,27 @@ mod tests {
             .expect("dependency");
         let minor = KUBERNETES.split('.').nth(1).expect("minor");
         assert!(line.contains(&format!("v1_{minor}")), "{line}");
+    }
+
+    #[test]
+    fn swap_and_page_sizes_that_are_gone_are_removed() {
+        let with = |swap_bytes, names: &[&str]| NodeStatus {
+            node_info: Some(system_info(swap_bytes)),
+            capacity: Some(
+                names
+                    .iter()
+                    .map(|name| ((*name).to_owned(), Quantity("0".into())))
+                    .collect(),
+            ),
+            ..NodeStatus::default()
+        };
+        let stored = with(1, &["hugepages-2Mi", "hugepages-1Gi", "example.com/gpu"]);
+        let sent = &patch(&with(0, &["hugepages-2Mi"]), Some(&stored))["status"];
+        assert_eq!(
+            sent["capacity"],
+            json!({"hugepages-2Mi": "0", "hugepages-1Gi": null})
+        );
+        assert_eq!(sent["nodeInfo"].get("swap"), Some(&json!(null)));
     }
 
     #[test]

@@ -22,6 +22,12 @@ pub enum Error {
     Csi(#[from] skiff_csi::Error),
     #[error("emptyDir volumes with the medium {0:?} are not supported by skiff")]
     UnsupportedMedium(String),
+    #[error("the medium {0:?} must match exactly one size of huge pages that the pod requests")]
+    HugePageSize(String),
+    #[error(
+        "mounting huge pages needs root, but this node runs rootless; use a hostPath volume of a hugetlbfs instead"
+    )]
+    RootlessHugePages,
     #[error("{}", .0.message)]
     Image(skiff_image_pull::PullFailure),
     #[error("the pod ended before the volume was ready")]

@@ -7,6 +7,7 @@ use std::{
         unix::fs::MetadataExt as _,
     },
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use nix::{
@@ -64,21 +65,39 @@ pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
 
 /// Mounts a tmpfs unless there is one already.
 pub(crate) fn tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()> {
+    mount_in_memory("tmpfs", path, size, format!("mode={mode:o}"))
+}
+
+/// Mounts a [`tmpfs`] that is kept out of swap where the kernel allows that: since Linux 6.4, and not in a user namespace.
+pub(crate) fn resident_tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()> {
+    /// The option is not tried again, because the kernel logs each refusal.
+    static IS_REFUSED: AtomicBool = AtomicBool::new(false);
+    if !IS_REFUSED.load(Ordering::Relaxed) {
+        match mount_in_memory("tmpfs", path, size, format!("mode={mode:o},noswap")) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            done => return done,
+        }
+    }
+    tmpfs(path, size, mode)?;
+    IS_REFUSED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Mounts a file system that has no device and holds `size` bytes, unless one is mounted already.
+pub(crate) fn mount_in_memory(
+    kind: &str,
+    path: &Path,
+    size: Option<i64>,
+    mut options: String,
+) -> io::Result<()> {
     if is_mount_point(path)? {
         return Ok(());
     }
-    let mut options = format!("mode={mode:o}");
     if let Some(size) = size {
         options.push_str(&format!(",size={size}"));
     }
-    mount(
-        Some("tmpfs"),
-        path,
-        Some("tmpfs"),
-        MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
-        Some(options.as_str()),
-    )
-    .map_err(io::Error::from)
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some(kind), path, Some(kind), flags, Some(options.as_str())).map_err(io::Error::from)
 }
 
 /// Returns a detached copy of the mounts at and below `path`. Without a `propagation` they are peers of the originals.

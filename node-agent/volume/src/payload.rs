@@ -296,7 +296,7 @@ fn downward(
         &context.node.name,
         context.node.host_ips(),
         Vec::new(),
-        context.config.capacity,
+        &context.config.capacity,
     );
     let mut files = Files::new();
     for item in items.into_iter().flatten() {

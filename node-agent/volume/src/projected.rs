@@ -15,7 +15,7 @@ use crate::{
     atomic,
     context::Context,
     error::Error,
-    fs::tmpfs,
+    fs::resident_tmpfs,
     fsgroup::FsGroup,
     objects::Freshness,
     payload,
@@ -50,7 +50,7 @@ impl Plugin for Projected {
         let write = move || {
             fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
             if is_secret {
-                tmpfs(&dir, None, 0o755).map_err(Error::io("mount tmpfs at", &dir))?;
+                resident_tmpfs(&dir, None, 0o755).map_err(Error::io("mount tmpfs at", &dir))?;
             }
             atomic::write(&dir, &files, group).map_err(Error::io("write to", &dir))
         };

@@ -69,7 +69,9 @@ fn empty_dirs<'a>(
         let path = dirs.data.join(SCRATCH).join(&volume.name);
         let medium = match source.medium.as_deref() {
             Some("Memory") => Medium::Memory,
-            _ => Medium::Disk,
+            None | Some("") => Medium::Disk,
+            // Huge pages are a resource of their own.
+            Some(_) => return None,
         };
         (medium == wanted).then_some((volume.name.as_str(), source, path))
     })

@@ -152,6 +152,12 @@ impl Needs {
             "volumeMode",
             (volume["volumeMode"] == "Block").then_some(BLOCK),
         );
+        let is_huge = text(volume, "emptyDir.medium").starts_with("HugePages");
+        self.add(
+            prefix,
+            "emptyDir.medium",
+            is_huge.then_some("mounting huge pages"),
+        );
         self.driver(prefix, volume, "csi.driver");
     }
 

@@ -254,20 +254,14 @@ fn unsupported_values_of_honoured_fields_are_warned_about() {
         (
             "Pod",
             "spec.volumes[0].emptyDir.medium",
+            json!("Tape"),
             json!("HugePages-2Mi"),
-            json!("Memory"),
         ),
         (
             "Pod",
             "spec.securityContext.seLinuxOptions",
             json!({"level": "s0"}),
             json!({}),
-        ),
-        (
-            "Pod",
-            "spec.containers[0].resources.limits",
-            json!({"hugepages-2Mi": "2Mi"}),
-            json!({"cpu": "1"}),
         ),
         (
             "Pod",

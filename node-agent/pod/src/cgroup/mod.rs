@@ -1,33 +1,46 @@
 //! QoS classes and the cgroup tree: `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below
 //! `kubepods`. No I/O, except in [`Support::find`].
 
-use std::path::Path;
+pub mod swap;
+
+use std::{fs, path::Path};
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
 use skiff_pod_spec::pod::{self, Kind, init_and_main, is_critical};
-use skiff_pod_spec::resources::{Bound, amount, qos, request, requested, sum};
+use skiff_pod_spec::resources::{Bound, amount, pod_level, qos, request, requested, sum, with_pod_limits};
+use skiff_pod_spec::{Capacity, huge_pages, quantity};
 
 /// The cgroup features that are available on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Support {
     /// Whether cgroups can be created.
     pub any: bool,
-    /// The controllers that are enforced, out of `cpu`, `memory` and `pids`.
+    /// The controllers that are enforced.
     pub controllers: Vec<String>,
     /// The host has cgroup v2.
     pub v2: bool,
     /// The host has cgroup v1, and its kernel accounts for swap.
     pub has_memsw: bool,
+    /// Containers have `memory.swap.max` of cgroup v2.
+    pub has_swap_max: bool,
+    /// The node's swap behaviour is `LimitedSwap`, and not `NoSwap`.
+    pub limited_swap: bool,
     /// The reason that cgroups or a controller are unavailable.
     pub reason: Option<String>,
 }
 
 impl Support {
     /// Detects the support through the runtime.
-    pub fn find() -> Self {
+    pub fn find(limited_swap: bool) -> Self {
         let available = skiff_runtime::cgroups_available();
+        // The root cgroup has the file only in a cgroup namespace.
+        let root = Path::new("/sys/fs/cgroup");
+        let children = fs::read_dir(root).into_iter().flatten().flatten();
+        let mut cgroups = children.map(|child| child.path()).chain([root.to_owned()]);
         Self {
+            has_swap_max: available.has("memory") && cgroups.any(|dir| dir.join("memory.swap.max").exists()),
+            limited_swap,
             any: available.version != skiff_runtime::Version::None,
             controllers: available.controllers,
             v2: available.version == skiff_runtime::Version::V2,
@@ -40,8 +53,16 @@ impl Support {
     pub fn missing(&self) -> Vec<&'static str> {
         ["cpu", "memory", "pids"]
             .into_iter()
-            .filter(|wanted| !self.controllers.iter().any(|have| have == wanted))
+            .filter(|wanted| !self.has(wanted))
             .collect()
+    }
+
+    fn has(&self, controller: &str) -> bool {
+        self.controllers.iter().any(|have| have == controller)
+    }
+
+    fn grants_swap(&self) -> bool {
+        self.limited_swap && self.has_swap_max
     }
 }
 
@@ -66,12 +87,61 @@ pub fn container_resources(support: &Support, container: &Container) -> Value {
     )
 }
 
-/// Returns [`container_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all processes of the
+/// Returns the settings of a container that a resize can change: [`container_resources`] with the pod-level limits, and swap.
+pub(crate) fn resizable_resources(
+    support: &Support,
+    capacity: &Capacity,
+    pod: &Pod,
+    container: &Container,
+) -> Value {
+    let mut resources = container_resources(support, &with_pod_limits(container, &pod_level(pod)));
+    if support.has_swap_max {
+        resources["unified"]["memory.swap.max"] =
+            swap::limit(support, capacity, pod, container).to_string().into();
+    }
+    resources
+}
+
+/// Returns [`resizable_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all processes of the
 /// container, as with the kubelet's default `singleProcessOOMKill: false`.
-pub(crate) fn initial_resources(support: &Support, container: &Container) -> Value {
-    let mut resources = container_resources(support, container);
-    if support.v2 && !support.missing().contains(&"memory") {
-        resources["unified"] = json!({"memory.oom.group": "1"});
+pub(crate) fn initial_resources(
+    support: &Support,
+    capacity: &Capacity,
+    pod: &Pod,
+    container: &Container,
+) -> Value {
+    let mut resources = resizable_resources(support, capacity, pod, container);
+    if support.v2 && support.has("memory") {
+        resources["unified"]["memory.oom.group"] = json!("1");
+    }
+    let whole = pod_level(pod);
+    with_huge_pages(support, capacity, resources, |name| {
+        let mut levels = container.resources.iter().chain([&whole]);
+        quantity::value(levels.find_map(|level| level.limits.as_ref()?.get(name))?)
+    })
+}
+
+/// Returns [`pod_resources`] with the settings that never change.
+pub(crate) fn initial_pod_resources(support: &Support, capacity: &Capacity, pod: &Pod) -> Value {
+    with_huge_pages(support, capacity, pod_resources(support, pod), |name| {
+        sum(pod, Bound::Request, name)
+    })
+}
+
+/// Adds a limit for each size of huge pages. A cgroup gets no pages of a resource for which `bytes` returns `None`.
+fn with_huge_pages(
+    support: &Support,
+    capacity: &Capacity,
+    mut resources: Value,
+    bytes: impl Fn(&str) -> Option<i64>,
+) -> Value {
+    if support.has("hugetlb") {
+        let limits = capacity.huge_pages.iter().map(|pool| {
+            // The kernel writes 2Mi as 2MB.
+            let size = quantity::binary(pool.page_size).replace('i', "B");
+            json!({"pageSize": size, "limit": bytes(&pool.resource()).unwrap_or(0)})
+        });
+        resources["hugepageLimits"] = limits.collect();
     }
     resources
 }
@@ -110,8 +180,8 @@ fn without_missing(support: &Support, mut resources: Value) -> Value {
 }
 
 /// Converts CPU in millicores and memory in bytes to OCI `linux.resources`. Source: Kubernetes' conversion to shares (1024 per core, at
-/// least 2) and quota (period 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is
-/// noticed.
+/// least 2) and quota (period 100 ms, at least 1 ms). Unless the node grants [`swap`], a cgroup with a memory limit gets none, because it would
+/// be used up before the limit is noticed.
 fn resources(
     support: &Support,
     cpu_request: Option<i64>,
@@ -126,7 +196,7 @@ fn resources(
     }
     if let Some(bytes) = memory_limit {
         value["memory"] = json!({ "limit": bytes });
-        if support.v2 || support.has_memsw {
+        if (support.v2 || support.has_memsw) && !support.grants_swap() {
             value["memory"]["swap"] = json!(bytes);
         }
     }
@@ -147,15 +217,19 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
 }
 
 /// Names the limits a pod asks for that are not enforced here.
-fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
-    let missing = support.missing();
+fn unenforced<'a>(pod: &'a Pod, support: &Support) -> Vec<&'a str> {
     let all: Vec<Option<&ResourceRequirements>> = init_and_main(pod)
         .map(|container| container.resources.as_ref())
         .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
         .collect();
     ["cpu", "memory"]
         .into_iter()
-        .filter(|name| missing.contains(name))
+        .filter(|name| !support.has(name))
+        .chain(
+            huge_pages::named_by(pod)
+                .into_iter()
+                .filter(|_| !support.has("hugetlb")),
+        )
         .filter(|name| {
             all.iter()
                 .any(|resources| amount(*resources, Bound::Limit, name).is_some())
@@ -312,6 +386,40 @@ mod tests {
     }
 
     #[test]
+    fn huge_pages_are_limited_to_the_request_or_else_warned_about() {
+        let capacity = Capacity {
+            huge_pages: [2 << 20, 1 << 30]
+                .map(|page_size| huge_pages::Pool { page_size, bytes: 0 })
+                .into(),
+            ..Capacity::default()
+        };
+        let support = Support {
+            controllers: vec!["hugetlb".into()],
+            ..Support::default()
+        };
+        let limits = |pod: &Pod| {
+            let own = |container: &Container| initial_resources(&support, &capacity, pod, container);
+            let first = init_and_main(pod).next().expect("container");
+            let other = Container::default();
+            [
+                own(first),
+                own(&other),
+                initial_pod_resources(&support, &capacity, pod),
+            ]
+            .map(|all| all["hugepageLimits"].clone())
+        };
+        let mebibytes =
+            |n: i64| json!([{"pageSize": "2MB", "limit": n << 20}, {"pageSize": "1GB", "limit": 0}]);
+        let mut pod = pod(json!({"limits": {"hugepages-2Mi": "4Mi"}}));
+        assert_eq!(limits(&pod), [4, 0, 4].map(mebibytes));
+        pod.spec.as_mut().expect("spec").resources =
+            serde_json::from_value(json!({"limits": {"hugepages-2Mi": "8Mi"}})).expect("resources");
+        assert_eq!(limits(&pod), [4, 8, 8].map(mebibytes));
+        assert!(unenforced(&pod, &support).is_empty());
+        assert_eq!(unenforced(&pod, &Support::default()), ["hugepages-2Mi"]);
+    }
+
+    #[test]
     fn an_oom_kill_ends_the_whole_container_where_the_kernel_can() {
         let group = |v2, controller: &str| {
             let controllers = vec![controller.to_owned()];
@@ -320,7 +428,13 @@ mod tests {
                 controllers,
                 ..Support::default()
             };
-            initial_resources(&support, &Container::default())["unified"].clone()
+            initial_resources(
+                &support,
+                &Capacity::default(),
+                &Pod::default(),
+                &Container::default(),
+            )["unified"]
+                .clone()
         };
         assert_eq!(group(true, "memory"), json!({"memory.oom.group": "1"}));
         assert!(group(true, "pids").is_null() && group(false, "memory").is_null());

@@ -26,10 +26,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use oci_spec::runtime::Spec;
 use skiff_devices::Edits;
 use skiff_image_pull::Source;
-use skiff_pod_spec::{
-    PodDirs, path, pod,
-    resources::{pod_level, with_pod_limits},
-};
+use skiff_pod_spec::{PodDirs, path, pod};
 use skiff_runtime::supervisor::{self, ContainerState, RootFs};
 use skiff_tasks::offload::on_path;
 use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted, Propagation};
@@ -286,7 +283,9 @@ fn build(
         shm: &shm,
         resources: cgroup::initial_resources(
             &context.config.cgroups,
-            &with_pod_limits(container, &pod_level(pod)),
+            &context.config.capacity,
+            pod,
+            container,
         ),
         devices: host_devices,
         cgroups: context.config.cgroups.any,

@@ -44,6 +44,14 @@ impl Worker {
         let Some(before) = self.before_resize.clone() else {
             return;
         };
+        if cgroup::swap::forbids_resize(&self.context.config.cgroups, &before, &self.pod) {
+            self.hold_resize(
+                &before,
+                "Infeasible",
+                "In-place resize of containers with swap is not supported.",
+            );
+            return;
+        }
         let Err(conflict) = self
             .context
             .allocations
@@ -60,10 +68,15 @@ impl Worker {
             Conflict::Capacity { .. } => "Infeasible",
             Conflict::Resource { .. } | Conflict::HostPort => "Deferred",
         };
+        self.hold_resize(&before, reason, &conflict.to_string());
+    }
+
+    /// Marks the resize as pending, so that the pod keeps the resources of `before`.
+    fn hold_resize(&mut self, before: &Pod, reason: &'static str, cause: &str) {
         let pending = PendingResize {
             reason,
-            message: conflict.to_string(),
-            allocated: resize::resources(&before),
+            message: cause.to_owned(),
+            allocated: resize::resources(before),
         };
         if self
             .view
@@ -71,7 +84,7 @@ impl Worker {
             .replace(pending)
             .is_none_or(|known| known.reason != reason)
         {
-            let message = format!("Pod resize {}: {conflict}", reason.to_lowercase());
+            let message = format!("Pod resize {}: {cause}", reason.to_lowercase());
             self.event(None, Severity::Warning, &format!("Resize{reason}"), &message);
         }
     }

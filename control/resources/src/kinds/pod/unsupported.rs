@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{defaults::source_names, host_paths};
 use crate::{
     validate::Path,
-    value::{entries, get, int, text},
+    value::{get, int, text},
     warn::each,
 };
 
@@ -54,7 +54,8 @@ fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
         found.push(format!("{}: {NO_START}", path.field(kind)));
     }
     host_paths::warn(found, path, volume);
-    if !matches!(text(volume, "emptyDir.medium"), "" | "Memory") {
+    let medium = text(volume, "emptyDir.medium");
+    if !matches!(medium, "" | "Memory" | "HugePages") && !medium.starts_with("HugePages-") {
         if_set(found, path, volume, &["emptyDir.medium"], NO_START);
     }
     each(path, volume, "projected.sources", |at, source| {
@@ -106,13 +107,6 @@ fn security(found: &mut Vec<String>, path: &Path<'_>, owner: &Value) {
 /// Checks the `resources` of a pod or a container.
 fn resources(found: &mut Vec<String>, path: &Path<'_>, owner: &Value) {
     if_set(found, path, owner, &["resources.claims"], IGNORED);
-    for (name, _) in entries(owner, "resources.limits").filter(|(name, _)| name.starts_with("hugepages-")) {
-        let at = path.field("resources.limits");
-        found.push(format!(
-            "{}: skiff's nodes neither offer nor limit huge pages",
-            at.key(name)
-        ));
-    }
 }
 
 /// Warns about those of `fields` that are set. Charts often set a field to `{}`, which asks for nothing.
