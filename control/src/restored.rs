@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
-use skiff_controllers::{RETAINED_BY_RESTORE, withdraw_volume_orders};
+use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, withdraw_volume_orders};
 use skiff_protocol::volume::{INVENTORY, INVENTORY_PENDING};
 use skiff_store::{Entry, Error, Op, Range, Store, Txn, key};
 
@@ -103,6 +103,9 @@ impl<'a> State<'a> {
 
     /// Whether the controllers would have the volume's data deleted without a further request.
     fn is_losing_data(&self, volume: &Value) -> bool {
+        if self.has_ending_snapshot(volume) {
+            return true;
+        }
         if volume["spec"]["persistentVolumeReclaimPolicy"] != "Delete" {
             return false;
         }
@@ -122,6 +125,25 @@ impl<'a> State<'a> {
             || self.is_scaled_away(namespace, name)
             || self.has_ending_owner(namespace, volume.clone())
             || self.has_ending_owner(namespace, claim)
+    }
+
+    /// Whether the volume has the data of a VolumeSnapshot whose deletion is pending. That deletion overrides the reclaim policy.
+    fn has_ending_snapshot(&self, volume: &Value) -> bool {
+        const GROUP: &str = "snapshot.storage.k8s.io";
+        let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT]);
+        let content = self.get(GROUP, "volumesnapshotcontents", "", name);
+        let Some(content) = content.filter(|content| content["spec"]["deletionPolicy"] == "Delete") else {
+            return false;
+        };
+        let reference = &content["spec"]["volumeSnapshotRef"];
+        let namespace = text(&reference["namespace"]);
+        is_ending(&content)
+            || self
+                .get("", "namespaces", "", namespace)
+                .is_none_or(|parent| is_ending(&parent))
+            || self
+                .owner(namespace, reference)
+                .is_none_or(|snapshot| self.has_ending_owner(namespace, snapshot))
     }
 
     /// Whether the object, or any of its direct and indirect owners, is being deleted or is gone.
@@ -243,7 +265,8 @@ mod tests {
         HashMap::from([
             (
                 VOLUME,
-                json!({"metadata": {"name": "v"}, "spec": {"persistentVolumeReclaimPolicy": "Delete", "claimRef": reference}}),
+                json!({"metadata": {"name": "v", "annotations": {SNAPSHOT_CONTENT: "content"}},
+                    "spec": {"persistentVolumeReclaimPolicy": "Delete", "claimRef": reference}}),
             ),
             (
                 CLAIM,
@@ -255,6 +278,14 @@ mod tests {
                 json!({"metadata": owned("o", "my-data-my-db-1", "c"), "spec": {"ttlSecondsAfterFinished": 1}}),
             ),
             (DEFINITION, json!({})),
+            (
+                "snapshot.storage.k8s.io/volumesnapshotcontents//content",
+                json!({"spec": {"deletionPolicy": "Delete", "volumeSnapshotRef": {"namespace": "ns", "name": "monday", "uid": "m"}}}),
+            ),
+            (
+                "snapshot.storage.k8s.io/volumesnapshots/ns/monday",
+                json!({"metadata": {"uid": "m"}}),
+            ),
             ("core/namespaces//ns", json!({})),
         ])
     }
@@ -308,8 +339,7 @@ mod tests {
         let stored = stored("PersistentVolume", volume);
         let (head, tail) = stored.bytes.split_at(stored.revision_at.unwrap() as usize);
         let volume: Value = serde_json::from_slice(&[head, b"7", tail].concat()).unwrap();
-        let expected =
-            json!({"name": "v", "resourceVersion": "7", "annotations": {RETAINED_BY_RESTORE: "c"}});
+        let expected = json!({"name": "v", "resourceVersion": "7", "annotations": {RETAINED_BY_RESTORE: "c", SNAPSHOT_CONTENT: "content"}});
         assert_eq!(volume["metadata"], expected);
         assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Retain");
     }

@@ -34,7 +34,9 @@ pub use machinery::{Metrics, supervise_loop};
 pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::{Pool, PoolError};
 pub use registration::Scope;
-pub use storage::{localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders};
+pub use storage::{
+    localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders, snapshot::SNAPSHOT_CONTENT,
+};
 
 /// Settings of the controllers.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use crate::{
     machinery::{Client, Controller, Metrics, Worker, supervise},
     network::{endpointslice, gateway, ingress, ipaddress, loadbalancer, sleep},
     scheduler, simulated_node,
-    storage::{attach, localvolume, placement, volume},
+    storage::{attach, localvolume, placement, snapshot, volume},
     workloads::{
         autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset,
         replicationcontroller, statefulset,
@@ -81,6 +81,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("ttl-after-finished", "ttl-after-finished-controller", jobttl::Controller::new);
     list.add("local-volume", "local-volume-provisioner", localvolume::Controller::new);
     list.add("volume-placement", "volume-placement-controller", |client| placement::Controller::new(client, config.metrics.clone()));
+    list.add("volume-snapshot", "volume-snapshot-controller", snapshot::Controller::new);
     list.add("resourcequota", "resourcequota-controller", |client| resourcequota::Controller::new(client, graph));
     list.add("statefulset", "statefulset-controller", statefulset::Controller::new);
     list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);

@@ -66,6 +66,7 @@ const FEATURES: &[&str] = &[
     "storage::csi::block_volumes_work_and_a_purge_spares_a_volume_that_stays_mounted",
     "storage::local::a_claim_keeps_its_data_until_it_is_deleted",
     "storage::nfs",
+    "storage::volume_snapshots",
     "support_bundle::a_bundle_has_no_secret_and_needs_no_server",
     "upgrade::rolling::skiff_up_upgrades_in_place",
     "workloads::batch::a_cron_job_runs_keeps_its_history_and_can_be_started_by_hand",

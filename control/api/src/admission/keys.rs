@@ -72,6 +72,8 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             // These keys only delay the successor or the deletion of the pod that has them.
             "skiff.dev/sleep-exclusive",
             "skiff.dev/volume-move",
+            // This finalizer only delays the deletion of its VolumeSnapshot.
+            "skiff.dev/volume-snapshot",
             // This key of an event only decides how long `skiff why` shows the event, which its writer could also delete.
             "skiff.dev/lasts-until",
         ],
@@ -156,6 +158,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/volume-survey",
             "skiff.dev/drain",
             "skiff.dev/retained-by-restore",
+            "skiff.dev/snapshot-content",
             "report.volume.skiff.dev/",
             "member.volume.skiff.dev/",
         ],

@@ -340,6 +340,17 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "volume-snapshot-controller",
+        &[
+            "create delete R @ core : persistentvolumeclaims",
+            "R patch @ core : persistentvolumes",
+            "R patch @ snapshot.storage.k8s.io : volumesnapshots",
+            "create delete R patch @ snapshot.storage.k8s.io : volumesnapshotcontents",
+            "patch @ snapshot.storage.k8s.io : volumesnapshotcontents/status volumesnapshots/status",
+            "create R @ snapshot.storage.k8s.io : volumesnapshotclasses",
+        ],
+    ),
+    (
         "volume-placement-controller",
         &[
             "R patch @ core : persistentvolumeclaims persistentvolumes",

@@ -24,7 +24,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{Object, cache::Cache, pods};
-use crate::{Api, lifecycle::crd::Definition};
+use crate::{
+    Api,
+    lifecycle::crd::Definition,
+    storage::snapshot::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent},
+};
 
 /// The namespace of node heartbeats.
 pub const NODE_LEASES: &str = "kube-node-lease";
@@ -53,16 +57,19 @@ impl Caches {
 }
 
 macro_rules! caches {
-    ($($field:ident: $kind:ty = $new:expr;)*) => {
+    ($($field:ident: $kind:ty = $new:expr;)* @custom $($custom:ident: $custom_kind:ty = $custom_new:expr;)*) => {
         /// One cache per resource.
         pub struct Caches { $(
             #[doc = concat!("All ", stringify!($field), ".")]
             pub $field: Cache<$kind>,
+        )* $(
+            /// A cache of custom resources, which their controller feeds while their CRD exists.
+            pub $custom: Cache<$custom_kind>,
         )* }
 
         impl Default for Caches {
             fn default() -> Self {
-                Self { $($field: $new,)* }
+                Self { $($field: $new,)* $($custom: $custom_new,)* }
             }
         }
 
@@ -72,8 +79,14 @@ macro_rules! caches {
             }
         })*
 
+        $(impl Cached for $custom_kind {
+            fn cache(caches: &Caches) -> &Cache<Self> {
+                &caches.$custom
+            }
+        })*
+
         impl Caches {
-            /// Starts the watches of all caches, which run until `stop`.
+            /// Starts the watches of the built-in kinds, which run until `stop`.
             pub fn feed(self: &Arc<Self>, api: &Arc<dyn Api>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
                 $({
                     let (caches, api, stop) = (self.clone(), api.clone(), stop.clone());
@@ -86,7 +99,7 @@ macro_rules! caches {
                 })*
             }
 
-            /// Waits until all caches are synced.
+            /// Waits until the caches of the built-in kinds are synced.
             pub async fn synced(&self) {
                 $(self.$field.synced().await;)*
             }
@@ -133,4 +146,9 @@ caches! {
     stateful_sets: StatefulSet = Cache::default();
     storage_classes: StorageClass = Cache::default();
     volumes: PersistentVolume = Cache::default();
+    @custom
+    snapshot_classes: VolumeSnapshotClass = Cache::default();
+    // A content has no node, so that index finds it by its volume.
+    snapshot_contents: VolumeSnapshotContent = Cache::default().indexed_by_node(VolumeSnapshotContent::handle);
+    snapshots: VolumeSnapshot = Cache::default();
 }

@@ -5,4 +5,5 @@ pub mod csi;
 pub mod localvolume;
 pub mod placement;
 pub mod record;
+pub mod snapshot;
 pub mod volume;

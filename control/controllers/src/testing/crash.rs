@@ -6,6 +6,20 @@ use super::Cluster;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+impl Cluster {
+    /// Makes a change, lets the controllers die after some writes, and starts them again. Returns whether they had finished.
+    pub async fn killed(&mut self, writes: i64, change: impl FnOnce(&Self)) -> bool {
+        const SETTLE: Duration = Duration::from_secs(3);
+        self.api.die_after(Some(writes));
+        change(self);
+        self.settle(SETTLE).await;
+        let survived = !self.api.is_dead();
+        self.restart().await;
+        self.settle(SETTLE).await;
+        survived
+    }
+}
+
 /// Applies `change` to the cluster from `start`, kills the controllers after 1, 2, 3 … writes and restarts them. Asserts that
 /// `outcome` always equals that of an undisturbed run, and returns it.
 pub async fn kill_at_every_write<T: PartialEq + Debug>(

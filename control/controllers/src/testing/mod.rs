@@ -25,7 +25,7 @@ use futures::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skiff_sleep_plan::{Questions, Reports, Transition, Workload, WorkloadRef};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::{
     Api, ApiError, Binding, DeleteOptions, PatchKind, ResourceKind, ResourceName, WatchEvent,
@@ -58,6 +58,7 @@ pub struct MemoryApi {
     budget: AtomicI64,
     /// The time that the controllers' writes take, by the namespace that they concern.
     delays: Mutex<HashMap<String, Duration>>,
+    kinds: watch::Sender<Vec<Arc<ResourceKind>>>,
 }
 
 struct State {
@@ -112,7 +113,27 @@ impl MemoryApi {
             }),
             budget: AtomicI64::new(-1),
             delays: Mutex::default(),
+            kinds: watch::Sender::new(kinds()),
         })
+    }
+
+    /// Serves a further kind, as an established CRD does.
+    pub fn install<T: Object>(&self, namespaced: bool) {
+        let kind = ResourceKind {
+            group: T::GROUP.into(),
+            version: T::VERSION.into(),
+            plural: T::URL_PATH_SEGMENT.into(),
+            kind: T::KIND.into(),
+            namespaced,
+            is_custom: true,
+            is_aggregated: false,
+        };
+        self.kinds.send_modify(|kinds| kinds.push(Arc::new(kind)));
+    }
+
+    /// Whether a kind has ever been watched.
+    pub fn is_watched<T: Object>(&self) -> bool {
+        self.state.lock().watchers.contains_key(&resource_of::<T>())
     }
 
     /// Fails every call after `writes` more writes, or never with `None`.
@@ -372,11 +393,14 @@ impl State {
 #[async_trait]
 impl Api for MemoryApi {
     fn kinds(&self) -> Vec<Arc<ResourceKind>> {
-        kinds()
+        self.kinds.borrow().clone()
     }
 
     fn kind_changes(&self) -> BoxStream<'static, ()> {
-        stream::pending().boxed()
+        stream::unfold(self.kinds.subscribe(), |mut kinds| async move {
+            kinds.changed().await.ok().map(|()| ((), kinds))
+        })
+        .boxed()
     }
 
     async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {

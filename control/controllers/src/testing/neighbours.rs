@@ -13,7 +13,10 @@ use skiff_protocol::ingress::class::BUILT_IN_CONTROLLER;
 use skiff_protocol::names::ingress::LISTENERS;
 
 use super::{Cluster, MemoryApi, cluster::deployment, leak, owner};
-use crate::ResourceName;
+use crate::{
+    ResourceName,
+    storage::snapshot::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent},
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// More objects of a kind than its controller has workers.
@@ -104,6 +107,12 @@ fn populate(api: &MemoryApi, namespace: &str, number: usize) {
         namespace,
         json!({"spec": {"accessModes": modes, "capacity": size, "claimRef": claim}}),
     );
+    put(
+        "snapshot.storage.k8s.io",
+        "volumesnapshots",
+        "monday",
+        json!({"spec": {"volumeSnapshotClassName": "skiff", "source": {"persistentVolumeClaimName": "none"}}}),
+    );
     put("", "events", "expired", json!({"involvedObject": {}}));
 }
 
@@ -125,6 +134,9 @@ async fn outcome(neighbours: &[usize]) -> BTreeSet<String> {
     let mut cluster = Cluster::new();
     (cluster.has_gateway, cluster.pool) = (true, Some("192.0.2.0/24".parse().unwrap()));
     let api = cluster.api.clone();
+    api.install::<VolumeSnapshot>(true);
+    api.install::<VolumeSnapshotContent>(false);
+    api.install::<VolumeSnapshotClass>(false);
     api.put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
     api.put::<IngressClass>(
         json!({"metadata": {"name": "skiff"}, "spec": {"controller": BUILT_IN_CONTROLLER}}),
@@ -190,6 +202,7 @@ async fn namespaces_whose_writes_hang_change_nothing_for_another() {
         "services/gateway.status.loadBalancer.ingress.ip",
         "gateways/web.status.conditions",
         "httproutes/web.status.parents",
+        "volumesnapshots/monday.status.error",
         "persistentvolumes/blue.status.phase=\"Bound\"",
     ] {
         assert!(has(done), "{done} is missing in {alone:#?}");

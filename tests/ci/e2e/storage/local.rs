@@ -17,16 +17,16 @@ skiff_tests::cases! {
         data_on_another_disk_survives_everything_but_a_purge;
 }
 
-fn claim_spec(mode: &str) -> Value {
+pub fn claim_spec(mode: &str) -> Value {
     json!({"storageClassName": "local", "accessModes": [mode], "resources": {"requests": {"storage": "64Ki"}}})
 }
 
-fn claim(name: &str, spec: Value) -> Value {
+pub fn claim(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
 }
 
 /// A pod that runs a script with the claim at `/v`.
-fn user_of(ns: &Namespace<'_>, claim: &str, name: &str, script: &str) -> Result<Value> {
+pub fn user_of(ns: &Namespace<'_>, claim: &str, name: &str, script: &str) -> Result<Value> {
     let mut pod = shell_pod(name, &ns.cluster().image("v1")?, script);
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
@@ -34,7 +34,7 @@ fn user_of(ns: &Namespace<'_>, claim: &str, name: &str, script: &str) -> Result<
 }
 
 /// Returns the entry of `skiff volume list` for a claim.
-fn listed(ns: &Namespace<'_>, claim: &str) -> Result<Value> {
+pub fn listed(ns: &Namespace<'_>, claim: &str) -> Result<Value> {
     let volumes: Vec<Value> = serde_json::from_str(&ns.cluster().skiff("volume list -o json").ok()?)?;
     let claim = format!("{}/{claim}", ns.name());
     volumes
@@ -43,7 +43,7 @@ fn listed(ns: &Namespace<'_>, claim: &str) -> Result<Value> {
         .context("not listed")
 }
 
-fn text(volume: &Value, field: &str) -> String {
+pub fn text(volume: &Value, field: &str) -> String {
     volume[field].as_str().unwrap_or_default().to_owned()
 }
 
@@ -51,7 +51,7 @@ fn wait_event(ns: &Namespace<'_>, parts: &[&str]) -> Result<()> {
     eventually("an event", || has(&ns.kubectl("get events").ok()?, parts))
 }
 
-fn wait_reclaimed(ns: &Namespace<'_>, volume: &Value) -> Result<()> {
+pub fn wait_reclaimed(ns: &Namespace<'_>, volume: &Value) -> Result<()> {
     let get = format!("get pv {} --ignore-not-found", text(volume, "name"));
     eventually("the volume to go", || {
         same(ns.kubectl(get.as_str()).ok()?.as_str(), "")

@@ -7,3 +7,4 @@ mod csi;
 mod local;
 mod nfs;
 mod quiesce;
+mod volume_snapshots;

@@ -153,6 +153,18 @@ impl<T: Object> Cache<T> {
         let _ = synced.wait_for(|s| *s).await;
     }
 
+    pub fn is_synced(&self) -> bool {
+        *self.synced.borrow()
+    }
+
+    /// Empties the cache of a kind that is no longer served.
+    pub fn clear(&self) {
+        self.synced.send_replace(false);
+        for (uid, key) in self.uids() {
+            self.forget(&key, &uid);
+        }
+    }
+
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<T>> {
         self.get_key(&Key::new(namespace, name))
     }
@@ -429,7 +441,7 @@ impl<T: Object> Cache<T> {
                 for skipped in batch.into_iter().filter_map(|event| self.take(event)) {
                     report_undecodable(api, skipped);
                 }
-                if !*self.synced.borrow() {
+                if !self.is_synced() {
                     // The batches of a list are always ready, so the loop must yield to other tasks.
                     tokio::task::yield_now().await;
                 } else if !self.coalesce_delay.is_zero() {

@@ -21,11 +21,13 @@ use skiff_protocol::volume::NODE_VERSION;
 use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
+pub use self::plan::{source_volume, volume_name};
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},
     storage::{
         record::{self, COPIES_FINALIZER},
+        snapshot::{self, VolumeSnapshot},
         volume::matching::{self, SELECTED_NODE},
     },
 };
@@ -71,6 +73,10 @@ impl Controller {
         });
         listen::related::<PersistentVolume>(caches, &queue, |_, old, _| {
             Vec::from_iter(old.and_then(plan::needed_source).map(|name| Key::new("", name)))
+        });
+        listen::related::<VolumeSnapshot>(caches, &queue, |caches, _, new| {
+            let ready = new.filter(|new| new.status.ready_to_use == Some(true));
+            ready.map_or_else(Vec::new, |ready| snapshot::pending_restores(caches, ready))
         });
         listen::related::<StorageClass>(caches, &queue, |caches, _, _| all_keys(caches));
         listen::related::<Node>(caches, &queue, |caches, old, new| {
@@ -147,7 +153,7 @@ impl Controller {
                     return Err(error);
                 }
             },
-            Err(Refusal::NoNodeYet) => return Ok(plan::source_name(claim).map(|_| BUSY_SOURCE_RETRY)),
+            Err(Refusal::NoNodeYet) => return Ok(plan::data_source(claim).map(|_| BUSY_SOURCE_RETRY)),
             Err(refusal @ Refusal::Source(..)) => {
                 failed(refusal.to_string());
                 return Ok(Some(SOURCE_RETRY));

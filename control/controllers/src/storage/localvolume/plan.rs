@@ -16,6 +16,7 @@ use crate::{
     machinery::{Caches, Object},
     storage::{
         record::{self, Notes, is_ours},
+        snapshot::{self, SNAPSHOT_CONTENT, SOURCE_FINALIZER},
         volume::matching::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER},
     },
 };
@@ -32,7 +33,7 @@ pub enum Refusal {
     NodeGone(String),
     #[error("node {0:?} has no annotation {1}; upgrade its agent")]
     OldAgent(String, &'static str),
-    #[error("the source claim {0:?} {1}")]
+    #[error("the source {0} {1}")]
     Source(String, &'static str),
     #[error("{RESTORE_FROM} must be CLAIM or CLAIM@ID, on a claim without a dataSource")]
     InvalidRestore,
@@ -60,10 +61,36 @@ fn is_snapshot(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns the name in a claim's data source, if that is a claim.
-pub fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     let source = claim.spec.as_ref()?.data_source.as_ref()?;
     (source.kind == "PersistentVolumeClaim" && source.api_group.as_deref().is_none_or(str::is_empty))
         .then_some(&source.name)
+}
+
+/// Describes a claim's data source for messages, if that is a claim or a VolumeSnapshot.
+pub fn data_source(claim: &PersistentVolumeClaim) -> Option<String> {
+    let snapshot = snapshot::source_name(claim).map(|name| format!("VolumeSnapshot {name:?}"));
+    snapshot.or_else(|| source_name(claim).map(|name| format!("claim {name:?}")))
+}
+
+/// Returns the volume of a claim that is to be copied, or a clause that says why it cannot be.
+pub fn source_volume(
+    caches: &Caches,
+    namespace: &str,
+    name: &str,
+) -> Result<Arc<PersistentVolume>, &'static str> {
+    let source = caches.claims.get(namespace, name).ok_or("does not exist")?;
+    let is_leaving = source.is_terminating() && !source.has_finalizer(SOURCE_FINALIZER);
+    // Any tenant can write a `volumeName`; only the volume's `claimRef` shows whose data it is.
+    let volume = caches.volumes.get("", matching::volume_name(&source));
+    match volume
+        .filter(|volume| matching::claim_ref(volume).is_some_and(|bound| bound.uid == source.metadata.uid))
+    {
+        None => Err("is not bound"),
+        Some(volume) if is_leaving || volume.is_terminating() => Err("is being deleted"),
+        Some(volume) if !is_ours(&volume) => Err("has a volume of another provisioner"),
+        Some(volume) => Ok(volume),
+    }
 }
 
 /// Returns the volume that a clone or snapshot starts from.
@@ -71,27 +98,18 @@ pub fn source(
     claim: &PersistentVolumeClaim,
     caches: &Caches,
 ) -> Result<Option<Arc<PersistentVolume>>, Refusal> {
-    let Some(name) = source_name(claim) else {
-        return Ok(None);
+    let volume = match (source_name(claim), snapshot::source_name(claim)) {
+        (Some(name), _) => source_volume(caches, claim.namespace(), name),
+        (_, Some(name)) => snapshot::restorable(caches, claim.namespace(), name),
+        _ => return Ok(None),
     };
-    let refuse = |why| Refusal::Source(name.into(), why);
-    let source = caches
-        .claims
-        .get(claim.namespace(), name)
-        .ok_or_else(|| refuse("does not exist"))?;
-    // Any tenant can write a `volumeName`; only the volume's `claimRef` shows whose data it is.
-    let volume = caches.volumes.get("", matching::volume_name(&source));
-    match volume
-        .filter(|volume| matching::claim_ref(volume).is_some_and(|bound| bound.uid == source.metadata.uid))
-    {
-        None => Err(refuse("is not bound")),
-        Some(volume) if source.is_terminating() || volume.is_terminating() => Err(refuse("is being deleted")),
-        Some(volume) if !is_ours(&volume) => Err(refuse("has a volume of another provisioner")),
-        Some(volume) if matching::requested(claim) < matching::capacity(&volume) => {
+    let refuse = |why| Refusal::Source(data_source(claim).unwrap_or_default(), why);
+    match volume.map_err(refuse)? {
+        volume if matching::requested(claim) < matching::capacity(&volume) => {
             Err(refuse("is larger than this claim"))
         }
-        Some(volume) if !record::admits_pods(&volume) => Err(Refusal::NoNodeYet),
-        volume => Ok(volume),
+        volume if !record::admits_pods(&volume) => Err(Refusal::NoNodeYet),
+        volume => Ok(Some(volume)),
     }
 }
 
@@ -134,8 +152,8 @@ pub fn volume(
         return Err(Refusal::Parameter(key.clone()));
     }
     let selected = node_name(claim, source).ok_or(Refusal::NoNodeYet)?;
-    let node = node.ok_or_else(|| match source_name(claim) {
-        Some(name) => Refusal::Source(name.into(), "is on a node that does not exist"),
+    let node = node.ok_or_else(|| match data_source(claim) {
+        Some(source) => Refusal::Source(source, "is on a node that does not exist"),
         None => Refusal::NodeGone(selected.into()),
     })?;
     let wanted = claim.spec.clone().unwrap_or_default();
@@ -255,8 +273,8 @@ fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'
         (spec.volume_mode.as_deref() == Some("Block"), "volumeMode Block"),
         (spec.selector.is_some(), "claims with a selector"),
         (
-            (spec.data_source.is_some() || spec.data_source_ref.is_some()) && source_name(claim).is_none(),
-            "a dataSource other than a claim; `skiff volume snapshot` makes a snapshot that is one",
+            (spec.data_source.is_some() || spec.data_source_ref.is_some()) && data_source(claim).is_none(),
+            "a dataSource other than a claim or a VolumeSnapshot",
         ),
     ];
     features
@@ -309,7 +327,12 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
     let (phase, is_due) = (matching::volume_phase(volume), record::is_due(volume));
     if !volume.is_terminating() {
-        return if is_due { Reclaim::Delete } else { Reclaim::Wait };
+        let is_held = volume.annotations().contains_key(SNAPSHOT_CONTENT);
+        return if is_due && !is_held {
+            Reclaim::Delete
+        } else {
+            Reclaim::Wait
+        };
     }
     if !volume.has_finalizer(FINALIZER) || phase == "Bound" || (is_due && has_node) {
         Reclaim::Wait

@@ -50,23 +50,12 @@ fn delete_claim(cluster: &Cluster) {
         .remove::<PersistentVolumeClaim>("default", "data", &DeleteOptions::default());
 }
 
-/// Makes a change, lets the controllers die after some writes, and starts them again. Returns whether they had finished.
-async fn killed(cluster: &mut Cluster, writes: i64, change: impl FnOnce(&Cluster)) -> bool {
-    cluster.api.die_after(Some(writes));
-    change(cluster);
-    cluster.settle(SETTLE).await;
-    let survived = !cluster.api.is_dead();
-    cluster.restart().await;
-    cluster.settle(SETTLE).await;
-    survived
-}
-
 #[tokio::test(start_paused = true)]
 async fn killed_at_any_write_a_claim_gets_one_volume_that_grows_and_is_handed_to_its_node() {
     for writes in 0.. {
         let mut cluster = running("Delete").await;
         let create = |cluster: &Cluster| drop(cluster.api.put::<PersistentVolumeClaim>(claim("n1")));
-        let mut survived = killed(&mut cluster, writes, create).await;
+        let mut survived = cluster.killed(writes, create).await;
         let volume = only_volume(&cluster);
         assert_eq!(matching::volume_name(&stored_claim(&cluster)), volume.name());
         let path = &volume.spec.as_ref().unwrap().local.as_ref().unwrap().path;
@@ -78,7 +67,7 @@ async fn killed_at_any_write_a_claim_gets_one_volume_that_grows_and_is_handed_to
                 .api
                 .change::<PersistentVolumeClaim>("default", "data", grow)
         };
-        survived &= killed(&mut cluster, writes, grow).await;
+        survived &= cluster.killed(writes, grow).await;
         let shown = matching::storage(stored_claim(&cluster).status.unwrap().capacity.as_ref());
         let sizes = [shown, matching::capacity(&only_volume(&cluster))];
         assert_eq!(
@@ -87,7 +76,7 @@ async fn killed_at_any_write_a_claim_gets_one_volume_that_grows_and_is_handed_to
             "killed after {writes} writes"
         );
 
-        survived &= killed(&mut cluster, writes, delete_claim).await;
+        survived &= cluster.killed(writes, delete_claim).await;
         let volume = only_volume(&cluster);
         assert!(volume.is_terminating(), "killed after {writes} writes");
         assert_eq!(matching::volume_phase(&volume), "Released");
@@ -136,7 +125,7 @@ fn what_a_directory_cannot_give_is_refused() {
         ("claim.spec.selector", json!({}), "selector"),
         (
             "claim.spec.dataSource",
-            json!({"kind": "VolumeSnapshot", "name": "a"}),
+            json!({"apiGroup": "example.com", "kind": "VolumeSnapshot", "name": "a"}),
             "dataSource",
         ),
         (
