@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource, validate::MAX_ERRORS};
 use skiff_schema::PatchError;
@@ -49,30 +50,40 @@ pub struct Status {
 }
 
 /// `Status.details`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Details {
     /// Object name.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub name: String,
     /// API group.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub group: String,
     /// Plural, or for `Invalid` the kind.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub kind: String,
     /// Uid.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub uid: String,
     /// The individual errors.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "first_causes")]
     pub causes: Vec<Cause>,
     /// The seconds to wait before a retry; 0: unspecified.
+    #[serde(skip_serializing_if = "is_unset")]
     pub retry_after_seconds: u32,
 }
 
 /// One entry of `Status.details.causes`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Cause {
     /// `FieldValueInvalid`, `FieldManagerConflict`, …
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub reason: String,
     /// Text.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub message: String,
     /// Path of the field.
+    #[serde(skip_serializing_if = "is_unset", serialize_with = "clipped")]
     pub field: String,
 }
 
@@ -353,97 +364,105 @@ impl Status {
         }
     }
 
+    fn wire(&self) -> Wire<'_> {
+        let mut wire = Wire {
+            message: clip(&self.message, MAX_MESSAGE),
+            reason: self.reason,
+            details: self.details.as_deref(),
+            code: Some(self.code),
+            ..Wire::new("Failure")
+        };
+        if let Some(token) = &self.continue_token {
+            wire.metadata["continue"] = json!(token);
+        }
+        wire
+    }
+
     /// The `Status` object.
     pub fn to_value(&self) -> Value {
-        let mut metadata = json!({});
-        if let Some(token) = &self.continue_token {
-            metadata["continue"] = json!(token);
-        }
-        let mut out = json!({
-            "kind": "Status",
-            "apiVersion": "v1",
-            "metadata": metadata,
-            "status": "Failure",
-            "message": clip(&self.message, MAX_MESSAGE),
-            "code": self.code,
-        });
-        if !self.reason.is_empty() {
-            out["reason"] = json!(self.reason);
-        }
-        if let Some(details) = &self.details {
-            out["details"] = details.to_value();
-        }
-        out
+        json!(self.wire())
     }
 
-    /// The `Status` object as bytes.
+    /// The `Status` object as a line of JSON.
     pub fn to_bytes(&self) -> Bytes {
-        Bytes::from(self.to_value().to_string())
+        self.wire().to_bytes()
     }
 }
 
-impl Details {
-    fn to_value(&self) -> Value {
-        let mut out = serde_json::Map::new();
-        for (key, value) in [
-            ("name", &self.name),
-            ("group", &self.group),
-            ("kind", &self.kind),
-            ("uid", &self.uid),
-        ] {
-            if !value.is_empty() {
-                out.insert(key.into(), json!(clip(value, MAX_DETAIL)));
+/// A `Status` object. Some clients compare it as text, so its members, and those of [`Details`] and [`Cause`], are declared in
+/// Kubernetes' order.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Wire<'a> {
+    kind: &'a str,
+    api_version: &'a str,
+    metadata: Value,
+    status: &'a str,
+    #[serde(skip_serializing_if = "is_unset")]
+    message: Cow<'a, str>,
+    #[serde(skip_serializing_if = "is_unset")]
+    reason: &'a str,
+    #[serde(skip_serializing_if = "is_unset")]
+    details: Option<&'a Details>,
+    #[serde(skip_serializing_if = "is_unset")]
+    code: Option<u16>,
+}
+
+impl Wire<'_> {
+    fn new(status: &'static str) -> Self {
+        Self {
+            kind: "Status",
+            api_version: "v1",
+            metadata: json!({}),
+            status,
+            ..Self::default()
+        }
+    }
+
+    /// Encodes the object as Go does, which escapes the characters that are special in HTML and JavaScript, and ends the line.
+    fn to_bytes(&self) -> Bytes {
+        let mut text = serde_json::to_string(self).unwrap_or_default();
+        for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
+            if text.contains(special) {
+                text = text.replace(special, &format!("\\u{:04x}", u32::from(special)));
             }
         }
-        if !self.causes.is_empty() {
-            let causes = self.causes.iter().take(MAX_ERRORS).map(Cause::to_value).collect();
-            out.insert("causes".into(), Value::Array(causes));
-        }
-        if self.retry_after_seconds > 0 {
-            out.insert("retryAfterSeconds".into(), json!(self.retry_after_seconds));
-        }
-        Value::Object(out)
+        text.push('\n');
+        text.into()
     }
 }
 
-impl Cause {
-    fn to_value(&self) -> Value {
-        let mut out = serde_json::Map::new();
-        for (key, value) in [
-            ("reason", &self.reason),
-            ("message", &self.message),
-            ("field", &self.field),
-        ] {
-            if !value.is_empty() {
-                out.insert(key.into(), json!(clip(value, MAX_DETAIL)));
-            }
-        }
-        Value::Object(out)
-    }
+fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
-/// `{"kind":"Status","status":"Success",…}` for calls that return no object.
-pub fn success(code: u16, details: Option<(&Resource, &str, &str)>) -> Value {
-    let mut out = json!({
-        "kind": "Status",
-        "apiVersion": "v1",
-        "metadata": {},
-        "status": "Success",
-    });
-    match details {
-        Some((resource, name, uid)) => {
-            let details = Details {
-                name: name.into(),
-                group: resource.group.to_string(),
-                kind: resource.plural.to_string(),
-                uid: uid.into(),
-                ..Details::default()
-            };
-            out["details"] = details.to_value();
-        }
-        None => out["code"] = json!(code),
-    }
-    out
+fn clipped<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&clip(text, MAX_DETAIL))
+}
+
+fn first_causes<S: Serializer>(causes: &[Cause], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(causes.iter().take(MAX_ERRORS))
+}
+
+/// Returns the `Status` that answers a Binding or an Eviction.
+pub(crate) fn created() -> Bytes {
+    let mut wire = Wire::new("Success");
+    wire.code = Some(201);
+    wire.to_bytes()
+}
+
+/// Returns the `Status` that answers the removal of an object.
+pub(crate) fn deleted(resource: &Resource, name: &str, uid: &str) -> Bytes {
+    let details = Details {
+        name: name.into(),
+        group: resource.group.to_string(),
+        kind: resource.plural.to_string(),
+        uid: uid.into(),
+        ..Details::default()
+    };
+    let mut wire = Wire::new("Success");
+    wire.details = Some(&details);
+    wire.to_bytes()
 }
 
 impl From<skiff_resources::DefaultsTooLarge> for Status {

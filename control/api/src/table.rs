@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
-use skiff_resources::Resource;
+use skiff_resources::{Resource, age};
 
 use crate::{
     redact,
@@ -99,7 +99,10 @@ fn columns(resource: &Resource) -> Vec<Value> {
 }
 
 fn row(resource: &Resource, bytes: &[u8], value: &Value, include: Include, beta: bool, now: i64) -> String {
-    let cells = Value::Array(resource.strategy.cells(value, now));
+    row_of_cells(&resource.strategy.cells(value, now).into(), bytes, include, beta)
+}
+
+fn row_of_cells(cells: &Value, bytes: &[u8], include: Include, beta: bool) -> String {
     let object = match include {
         Include::None => "null".to_owned(),
         Include::Metadata => partial(bytes, beta),
@@ -160,6 +163,37 @@ impl View {
                 table(beta, &metadata, columns, &[row])
             }
         }
+    }
+
+    /// The Scale of an object of `resource` in this view.
+    pub(crate) fn scale(&self, resource: &Resource, scale: &Value) -> Bytes {
+        let bytes = Bytes::from(scale.to_string());
+        let Shape::Table { beta } = self.shape else {
+            return self.shaped(resource, &bytes, || scale.clone(), Columns::Defined);
+        };
+        // Kubernetes prints a custom resource's Scale with printer columns, which find no value for zero replicas.
+        let (name_format, age_type, zero) = match resource.custom {
+            Some(_) => ("name", "date", Value::Null),
+            None => ("", "string", json!(0)),
+        };
+        let columns = [
+            ("Name", "string", name_format, "Name of the scaled object."),
+            ("Desired", "integer", "", "How many replicas it should have."),
+            ("Available", "integer", "", "How many replicas it has."),
+            ("Age", age_type, "", "How long ago it was created."),
+        ]
+        .map(|(name, kind, format, description)| {
+            json!({"name": name, "type": kind, "format": format, "description": description, "priority": 0})
+        });
+        let cells = json!([
+            meta::name(scale),
+            scale["spec"].get("replicas").unwrap_or(&zero),
+            scale["status"]["replicas"],
+            age::since(meta::text(scale, "metadata.creationTimestamp"), meta::now()),
+        ]);
+        let metadata = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
+        let row = row_of_cells(&cells, &bytes, self.include, beta);
+        table(beta, &metadata, columns.into(), &[row])
     }
 
     /// Objects are shown as they are stored.

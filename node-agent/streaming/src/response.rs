@@ -59,9 +59,13 @@ pub fn status(error: &NodeError) -> Response<Body> {
         403 => "Forbidden",
         _ => "InternalError",
     };
-    let value = json!({
-        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": error.message, "reason": reason, "code": code.as_u16(),
-    });
-    json_response(code, &value)
+    // The members are in Kubernetes' order, because some clients compare the text.
+    let text = format!(
+        r#"{{"kind":"Status","apiVersion":"v1","metadata":{{}},"status":"Failure","message":{},"reason":"{reason}","code":{}}}"#,
+        json!(error.message),
+        code.as_u16()
+    );
+    let mut response = typed("application/json", full(text + "\n"));
+    *response.status_mut() = code;
+    response
 }

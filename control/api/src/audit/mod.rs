@@ -252,19 +252,24 @@ impl Trail {
         let mut event = self.event(known, stage);
         let code = response.status().as_u16();
         event["responseStatus"] = json!({"metadata": {}, "code": code});
+        let may_be_status = code >= 400
+            || self.info.verb == "delete"
+            || matches!(&*self.info.subresource, "binding" | "eviction");
         let answer = match response.body() {
-            _ if code < 400 && known.verdict.level < Level::RequestResponse => None,
+            _ if !may_be_status && known.verdict.level < Level::RequestResponse => None,
             Body::Full(Some(bytes)) if response.headers().contains_key(header::CONTENT_ENCODING) => {
                 let mut plain = Vec::new();
                 std::io::copy(&mut flate2::read::GzDecoder::new(&bytes[..]), &mut plain)
                     .ok()
                     .and_then(|_| parse_encoded(&plain))
             }
+            Body::Full(Some(bytes)) if code >= 400 => parse(bytes),
             Body::Full(Some(bytes)) => parse_encoded(bytes),
             _ => None,
         };
-        if code >= 400
-            && let Some(answer) = &answer
+        if let Some(answer) = &answer
+            && answer["kind"] == "Status"
+            && answer["apiVersion"] == "v1"
         {
             for field in ["status", "message", "reason", "details"] {
                 if !answer[field].is_null() {
@@ -352,7 +357,7 @@ fn parse_encoded(body: &[u8]) -> Option<Value> {
     Some(object)
 }
 
-/// Parses the body of a request, which may also be YAML.
+/// Parses the body of a request or a failure, which may also be YAML.
 fn parse(body: &Bytes) -> Option<Value> {
     parse_encoded(body)
         .or_else(|| {
@@ -417,6 +422,23 @@ rules:
         drop(trail.ended(Response::new(Body::empty())));
         assert_eq!(events.next().unwrap()["responseStatus"]["code"], 200);
         assert!(events.next().is_none());
+    }
+
+    #[test]
+    fn a_status_is_logged_whether_it_is_a_success_or_yaml() {
+        let failure = Bytes::from("apiVersion: v1\nkind: Status\nstatus: Failure\n");
+        for (code, body, status) in [
+            (201, crate::status::created(), "Success"),
+            (404, failure, "Failure"),
+        ] {
+            let (trail, mut events) = begin("/api/v1/namespaces/a/pods/b/eviction");
+            trail.identified(&User::authenticated("mary", &[]));
+            drop(trail.ended(Response::builder().status(code).body(Body::full(body)).unwrap()));
+            assert_eq!(
+                events.next().unwrap()["responseStatus"],
+                json!({"metadata": {}, "status": status, "code": code})
+            );
+        }
     }
 
     #[test]

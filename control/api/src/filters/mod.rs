@@ -75,7 +75,10 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
     let begun = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
-    let accept = request.headers().get(header::ACCEPT).cloned();
+    // The query and these headers choose the format of a failure.
+    let uri = request.uri().clone();
+    let format_headers = [header::ACCEPT, header::USER_AGENT]
+        .map(|name| request.headers().get(&name).cloned().map(|value| (name, value)));
     let is_head = request.method() == Method::HEAD;
     let row = app
         .registry
@@ -141,10 +144,11 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
     let mut response = match answered.await {
         Ok(response) => response,
         Err(status) => {
-            let headers = accept.into_iter().map(|value| (header::ACCEPT, value));
+            let headers = format_headers.into_iter().flatten().collect();
+            let query = Query::parse(uri.query().unwrap_or_default());
             let mut response = match images::is_distribution(&info.path) {
                 true => images::failure(&status),
-                false => response::failure(&status, &headers.collect()),
+                false => response::failure(&status, &headers, &query),
             };
             // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
             if has_http1_body && !is_read.load(Ordering::Relaxed) {

@@ -18,7 +18,7 @@ use crate::{
     admission::Attributes,
     request::query::ListOptions,
     selector::Selector,
-    status::{Status, success},
+    status::{self, Status},
     storage::{
         unreadable::{self, Location},
         wire,
@@ -303,7 +303,7 @@ impl Registry {
 
 fn answer(resource: &Resource, old: &Value, bytes: Bytes, gone: bool) -> Deleted {
     let bytes = if gone && !resource.rules.delete_returns_object {
-        Bytes::from(success(200, Some((resource, meta::name(old), meta::uid(old)))).to_string())
+        status::deleted(resource, meta::name(old), meta::uid(old))
     } else {
         bytes
     };

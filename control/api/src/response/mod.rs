@@ -57,7 +57,7 @@ impl Answer {
             Format::Json => (self.bytes, "application/json"),
             Format::Protobuf => match to_protobuf(&self.bytes) {
                 Ok(bytes) => (bytes, protobuf::MEDIA_TYPE),
-                Err(status) => return failure(&status, headers),
+                Err(status) => return with_type(status.code, status.to_bytes(), "application/json", headers),
             },
         };
         warned(with_type(self.code, bytes, content_type, headers), &self.warnings)
@@ -209,25 +209,21 @@ fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
     if query.get("pretty").is_some() {
         return query.flag("pretty");
     }
-    // As Kubernetes does for people with a plain HTTP client.
+    // As Kubernetes does for people with a browser or a plain HTTP client.
     let agent = header_text(headers, header::USER_AGENT).unwrap_or_default();
-    agent.starts_with("curl") || agent.starts_with("Wget")
+    ["curl", "Wget", "Mozilla/5.0"]
+        .iter()
+        .any(|name| agent.starts_with(name))
 }
 
 /// The response of a failure.
-pub(crate) fn failure(status: &Status, headers: &HeaderMap) -> Response<Body> {
+pub(crate) fn failure(status: &Status, headers: &HeaderMap, query: &Query) -> Response<Body> {
     let offer = Offer {
         transforms: true,
         protobuf: true,
     };
-    let wanted = accept::negotiate(headers, offer).unwrap_or_default().format;
-    let encoded = (wanted == Format::Protobuf)
-        .then(|| protobuf::encode(&status.to_value()).ok())
-        .flatten();
-    let mut response = match encoded {
-        Some(bytes) => with_type(status.code, bytes.into(), protobuf::MEDIA_TYPE, headers),
-        None => with_type(status.code, status.to_bytes(), "application/json", headers),
-    };
+    let accepted = accept::negotiate(headers, offer).unwrap_or_default();
+    let mut response = Answer::new(status.code, status.to_bytes(), accepted).into_response(headers, query);
     let seconds = status.details.as_ref().map_or(0, |d| d.retry_after_seconds);
     if seconds > 0 {
         response

@@ -175,7 +175,7 @@ impl Form {
 
     /// Builds the last frame of a failed watch.
     pub(super) fn error(&self, status: &Status) -> Bytes {
-        frame(self.protobuf, "ERROR", &status.to_bytes())
+        frame(self.protobuf, "ERROR", status.to_bytes().trim_ascii_end())
     }
 
     fn frame(&self, out: &mut BytesMut, kind: &str, object: &[u8]) {

@@ -10,6 +10,7 @@ mod operators;
 mod recorded;
 mod rules;
 mod safety;
+mod status;
 #[path = "../support/mod.rs"]
 mod support;
 mod watches;

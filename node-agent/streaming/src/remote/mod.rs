@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::mpsc,
@@ -60,7 +60,7 @@ pub(crate) trait Output: Send {
     /// Sends some output.
     async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
     /// Sends the exit `Status` and closes.
-    async fn finish(&mut self, status: &Value) -> io::Result<()>;
+    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()>;
     /// Sends a frame that clients neither show nor answer.
     async fn probe(&mut self) -> io::Result<()> {
         Ok(())
@@ -76,7 +76,7 @@ impl Output for Discard {
         Ok(())
     }
 
-    async fn finish(&mut self, _: &Value) -> io::Result<()> {
+    async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
         Ok(())
     }
 }
@@ -282,18 +282,37 @@ async fn read(source: &mut Source, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// Formats the exit result as clients expect it on the error channel.
-fn outcome(exit: &Result<i32, NodeError>) -> Value {
+/// The end of a process, as clients expect it on the error channel.
+pub(crate) struct Outcome {
+    /// A `Status` in JSON. Its members are in Kubernetes' order, because some clients compare the text.
+    status: String,
+    /// The message of a failure, for protocols that know no `Status`.
+    message: Option<String>,
+}
+
+fn outcome(exit: &Result<i32, NodeError>) -> Outcome {
+    let failure = |message: String, rest: String| Outcome {
+        status: format!(
+            r#"{{"metadata":{{}},"status":"Failure","message":{},{rest}}}"#,
+            json!(message)
+        ),
+        message: Some(message),
+    };
     match exit {
-        Ok(0) => json!({"metadata": {}, "status": "Success"}),
-        Ok(code) => json!({
-            "metadata": {}, "status": "Failure", "reason": "NonZeroExitCode",
-            "message": format!("command terminated with non-zero exit code: exit status {code}"),
-            "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
-        }),
-        Err(error) => json!({
-            "metadata": {}, "status": "Failure", "reason": "InternalError", "message": error.message, "code": error.code,
-        }),
+        Ok(0) => Outcome {
+            status: r#"{"metadata":{},"status":"Success"}"#.into(),
+            message: None,
+        },
+        Ok(code) => failure(
+            format!("command terminated with non-zero exit code: exit status {code}"),
+            format!(
+                r#""reason":"NonZeroExitCode","details":{{"causes":[{{"reason":"ExitCode","message":"{code}"}}]}}"#
+            ),
+        ),
+        Err(error) => failure(
+            error.message.clone(),
+            format!(r#""reason":"InternalError","code":{}"#, error.code),
+        ),
     }
 }
 
@@ -308,11 +327,6 @@ pub(crate) fn size(bytes: &[u8]) -> Option<Input> {
     }
     let size: Size = serde_json::from_slice(bytes).ok()?;
     Some(Input::Resize(size.width, size.height))
-}
-
-/// A `Status` as one line for protocols that know no Status.
-pub(crate) fn plain_text(status: &Value) -> Option<String> {
-    (status["status"] != "Success").then(|| status["message"].as_str().unwrap_or("failed").to_owned())
 }
 
 #[cfg(test)]

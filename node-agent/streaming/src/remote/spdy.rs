@@ -5,10 +5,9 @@ use std::{collections::HashMap, io, time::Duration};
 
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, Response, header};
-use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::{Channel, Input, Output, plain_text, run, size, switching};
+use super::{Channel, Input, Outcome, Output, run, size, switching};
 use crate::{
     ExecRequest, NodeError, Session,
     response::{Body, bad_request},
@@ -152,15 +151,15 @@ impl Output for Streams {
         }
     }
 
-    async fn finish(&mut self, status: &Value) -> io::Result<()> {
+    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
         for writer in [&self.stdout, &self.stderr].into_iter().flatten() {
             writer.send_last(&[]).await?;
         }
         if let Some(error) = &self.error {
             let text = if self.has_status {
-                Some(status.to_string())
+                Some(outcome.status.clone())
             } else {
-                plain_text(status)
+                outcome.message.clone()
             };
             error.send_last(text.unwrap_or_default().as_bytes()).await?;
             error.close_connection().await?;

@@ -30,7 +30,7 @@ impl SessionControl for Arc<Process> {
 }
 
 /// The data that the client has received: stdout, stderr, the final status.
-type Received = (Vec<u8>, Vec<u8>, Option<Value>);
+type Received = (Vec<u8>, Vec<u8>, Option<String>);
 
 #[derive(Clone, Default)]
 struct Client(Arc<Mutex<Received>>, Duration);
@@ -47,8 +47,8 @@ impl Output for Client {
         Ok(())
     }
 
-    async fn finish(&mut self, status: &Value) -> io::Result<()> {
-        self.0.lock().unwrap().2 = Some(status.clone());
+    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
+        self.0.lock().unwrap().2 = Some(outcome.status.clone());
         Ok(())
     }
 }
@@ -86,7 +86,11 @@ async fn all_output_arrives_before_the_exit_code() {
     running.await.unwrap();
     let seen = client.0.lock().unwrap();
     assert_eq!((seen.0.len(), &seen.1[..]), (100_000, &b"err"[..]));
-    assert_eq!(seen.2.as_ref().unwrap()["details"]["causes"][0]["message"], "3");
+    let status = concat!(
+        r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code: exit status 3","#,
+        r#""reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#
+    );
+    assert_eq!(seen.2.as_deref(), Some(status));
     assert_eq!(*process.sizes.lock().unwrap(), [(80, 24)]);
 }
 
@@ -119,7 +123,7 @@ async fn errors_overtake_output_that_is_there_as_well() {
             Ok(())
         }
 
-        async fn finish(&mut self, _: &Value) -> io::Result<()> {
+        async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
             Ok(())
         }
     }
@@ -181,7 +185,7 @@ impl Output for Closed {
         Err(io::ErrorKind::BrokenPipe.into())
     }
 
-    async fn finish(&mut self, _: &Value) -> io::Result<()> {
+    async fn finish(&mut self, _: &Outcome) -> io::Result<()> {
         Err(io::ErrorKind::BrokenPipe.into())
     }
 }

@@ -12,7 +12,6 @@ use futures::{SinkExt, StreamExt, stream::SplitSink};
 use http::{HeaderMap, Request, Response, header};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tokio_tungstenite::{
     WebSocketStream,
@@ -23,7 +22,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{Channel, Input, Output, plain_text, run, size, switching};
+use super::{Channel, Input, Outcome, Output, run, size, switching};
 use crate::{
     ExecRequest, NodeError, Session,
     response::{Body, bad_request},
@@ -230,10 +229,10 @@ impl Output for Sender {
             .map_err(io::Error::other)
     }
 
-    async fn finish(&mut self, status: &Value) -> io::Result<()> {
+    async fn finish(&mut self, outcome: &Outcome) -> io::Result<()> {
         if self.protocol.has_status() {
-            self.send(3, status.to_string().as_bytes()).await?;
-        } else if let Some(text) = plain_text(status) {
+            self.send(3, outcome.status.as_bytes()).await?;
+        } else if let Some(text) = &outcome.message {
             self.send(3, text.as_bytes()).await?;
         }
         // Without a code, kubectl takes the end for a broken connection.

@@ -111,15 +111,15 @@ pub(super) struct Parts {
     pub(super) headers: http::HeaderMap,
     pub(super) query: Query,
     pub(super) accepted: Accepted,
-    view: View,
+    pub(super) view: View,
     tap: Option<audit::Tap>,
     _reservation: Reservation,
 }
 
 impl Parts {
-    /// Responds with an object in the accepted format.
-    pub(super) fn respond_with(&self, code: u16, object: &Value) -> Response<Body> {
-        Answer::new(code, object.to_string(), self.accepted).into_response(&self.headers, &self.query)
+    /// Responds with a JSON text, converted to the accepted format.
+    pub(super) fn respond_with(&self, code: u16, json: impl Into<Bytes>) -> Response<Body> {
+        Answer::new(code, json, self.accepted).into_response(&self.headers, &self.query)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     registry::{self, Binding, DeleteOptions},
     request::Call,
     response::Body,
-    status::{Status, success},
+    status::{self, Status},
 };
 
 const UNSAFE_DELETE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
@@ -71,7 +71,7 @@ async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
             app.registry.patch_scale(&ctx, &target, &patch).await?
         }
     };
-    Ok(parts.respond_with(200, &scale))
+    Ok(parts.respond_with(200, parts.view.scale(resource, &scale)))
 }
 
 pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -114,7 +114,7 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
         node: node.to_owned(),
     };
     app.registry.bind(&ctx, &binding, &object).await?;
-    Ok(parts.respond_with(201, &success(201, None)))
+    Ok(parts.respond_with(201, status::created()))
 }
 
 async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -147,7 +147,7 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         .admit_payload(&ctx, &target, operation, &mut object, None)
         .await?;
     app.registry.evict(&ctx, &target, &options).await?;
-    Ok(parts.respond_with(201, &success(201, None)))
+    Ok(parts.respond_with(201, status::created()))
 }
 
 async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -161,5 +161,5 @@ async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         .admit_payload(&ctx, &target, operation, &mut object, None)
         .await?;
     let value = review::token::request(&app.registry, &ctx.user, &target, object)?;
-    Ok(parts.respond_with(201, &value))
+    Ok(parts.respond_with(201, value.to_string()))
 }

@@ -138,5 +138,5 @@ pub(super) async fn review_answer(
     let (parts, bytes) = split(call, resource).await?;
     let object = parse(&ctx, resource, &parts, &bytes)?;
     let value = review::answer(app, &ctx, resource, &namespace, object).await?;
-    Ok(parts.respond_with(201, &value))
+    Ok(parts.respond_with(201, value.to_string()))
 }
