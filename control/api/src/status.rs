@@ -112,7 +112,7 @@ impl Status {
         }
     }
 
-    fn about(mut self, name: &str, group: &str, kind: &str) -> Self {
+    pub(crate) fn about(mut self, name: &str, group: &str, kind: &str) -> Self {
         self.details = Some(Box::new(Details {
             name: name.to_owned(),
             group: group.to_owned(),

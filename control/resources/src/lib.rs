@@ -127,6 +127,17 @@ pub trait Strategy: Send + Sync + 'static {
         })
     }
 
+    /// Returns a new object as mutating admission sees it, if that differs. It replaces the object only if admission changes it.
+    fn mutating_form(&self, _object: &Value) -> Option<Value> {
+        None
+    }
+
+    /// Returns a new object as validating webhooks and policies see it, if that differs: without the defaults that Kubernetes adds
+    /// only when it reads the stored object.
+    fn validating_form(&self, _object: &Value) -> Option<Value> {
+        None
+    }
+
     /// Fills in what Kubernetes defaults and puts quantities into canonical form. Idempotent.
     fn default(&self, _object: &mut Value) {}
 

@@ -62,6 +62,7 @@ def main():
     parser.add_argument("folders", type=pathlib.Path, nargs=2, help="of the reference and of skiff, each with kubeconfig and audit.log")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9))
     parser.add_argument("--requests", type=int, default=50_000)
+    parser.add_argument("--observed", type=int, default=600, help="requests of the second run, with webhooks and the audit log")
     parser.add_argument("--kinds", nargs="+", help="default: all")
     parser.add_argument("--record", type=pathlib.Path, help="where to write answers for control/api/tests/api/recorded.rs")
     options = parser.parse_args()
@@ -75,16 +76,19 @@ def main():
     for server in servers:
         for request in set_up:
             server.send(request)
-    report, same = compare(kinds, options.seed, options.requests, *servers)
-    report.print()
-    if options.record:
-        record(options.record, set_up, same)
-    if observed:
+    differs = False
+    if options.requests:
+        report, same = compare(kinds, options.seed, options.requests, *servers)
+        report.print()
+        differs = report.percent("verdict") >= 0.1 or report.percent("stored") >= 0.5
+        if options.record:
+            record(options.record, set_up, same)
+    if observed and options.observed:
         print("\nWith webhooks and the audit log:", flush=True)
         pki = options.folders[0] / "pki"
         servers = [views.ObservedServer(side, pki, folder / "audit.log") for side, folder in zip(sides, options.folders, strict=True)]
-        compare(observed, options.seed, min(options.requests, 600), *servers)[0].print()
-    return int(report.percent("verdict") >= 0.1 or report.percent("stored") >= 0.5)
+        compare(observed, options.seed, options.observed, *servers)[0].print()
+    return int(differs)
 
 
 if __name__ == "__main__":

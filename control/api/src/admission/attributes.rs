@@ -57,8 +57,8 @@ pub(crate) struct Attributes<'a> {
     pub(crate) payload: Option<Payload<'a>>,
     /// The options of a delete.
     pub(crate) options: Option<&'a Value>,
-    /// Metadata fields that the server has filled in. Kubernetes does so only after mutating admission.
-    pub(crate) filled_metadata: &'a [&'a str],
+    /// The client's values of metadata fields that the server has overwritten. Kubernetes does so only after mutating admission.
+    pub(crate) sent_metadata: &'a [(&'a str, Value)],
 }
 
 impl<'a> Attributes<'a> {
@@ -77,7 +77,7 @@ impl<'a> Attributes<'a> {
             namespace,
             payload: None,
             options: None,
-            filled_metadata: &["uid", "creationTimestamp"],
+            sent_metadata: &[("uid", Value::Null), ("creationTimestamp", Value::Null)],
         }
     }
 
@@ -91,7 +91,7 @@ impl<'a> Attributes<'a> {
         Self {
             operation: Operation::Update(part),
             old: Some(old),
-            filled_metadata: &[],
+            sent_metadata: &[],
             ..Self::create(storage, ctx, resource, meta::namespace(old))
         }
     }

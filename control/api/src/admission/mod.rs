@@ -100,10 +100,18 @@ impl Chain {
             let check = || builtin::validate(attributes, object);
             warnings = attributes.storage.retry_if_stale(check).await?;
         }
-        if attributes.is_extensible() && attributes.storage.runs(Plugin::ValidatingAdmissionPolicy) {
+        if !attributes.is_extensible() {
+            return Ok(warnings);
+        }
+        let shown = match (attributes.operation, attributes.payload) {
+            (Operation::Create, None) => attributes.resource.strategy.validating_form(object),
+            _ => None,
+        };
+        let object = shown.as_ref().unwrap_or(object);
+        if attributes.storage.runs(Plugin::ValidatingAdmissionPolicy) {
             self.validating_policies.validate(attributes, object).await?;
         }
-        if attributes.is_extensible() && attributes.storage.runs(Plugin::ValidatingAdmissionWebhook) {
+        if attributes.storage.runs(Plugin::ValidatingAdmissionWebhook) {
             self.webhooks.validate(attributes, object).await?;
         }
         Ok(warnings)

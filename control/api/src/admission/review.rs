@@ -100,8 +100,16 @@ pub(super) async fn mutating_request(
     object: &Value,
 ) -> Result<Value, Status> {
     let mut request = request(attributes, matched, object).await?;
-    for field in attributes.filled_metadata {
-        meta::metadata(&mut request["object"]).remove(*field);
+    let shown = &mut request["object"];
+    if attributes.payload.is_none() && shown.is_object() {
+        let metadata = meta::metadata(shown);
+        for (field, value) in attributes.sent_metadata {
+            metadata.insert((*field).to_owned(), value.clone());
+        }
+        meta::omit_empty(metadata);
+        if let Some(ty) = matched.schema.ty() {
+            skiff_schema::canonicalize(shown, ty);
+        }
     }
     Ok(request)
 }

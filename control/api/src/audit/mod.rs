@@ -252,9 +252,10 @@ impl Trail {
         let mut event = self.event(known, stage);
         let code = response.status().as_u16();
         event["responseStatus"] = json!({"metadata": {}, "code": code});
-        let may_be_status = code >= 400
-            || self.info.verb == "delete"
-            || matches!(&*self.info.subresource, "binding" | "eviction");
+        // The `Status` of a success is short, so a deleted object need not be parsed to find one.
+        let is_short = matches!(response.body(), Body::Full(Some(bytes)) if bytes.len() <= 1024)
+            && !response.headers().contains_key(header::CONTENT_ENCODING);
+        let may_be_status = code >= 400 || (is_short && matches!(self.info.verb, "create" | "delete"));
         let answer = match response.body() {
             _ if !may_be_status && known.verdict.level < Level::RequestResponse => None,
             Body::Full(Some(bytes)) if response.headers().contains_key(header::CONTENT_ENCODING) => {

@@ -68,7 +68,15 @@ impl Registry {
             track(ctx, resource, "", None, &mut object);
         }
         let attributes = Attributes::create(self, ctx, resource, namespace);
-        self.admission.mutate(&attributes, &mut object).await?;
+        if let Some(shown) = strategy.mutating_form(&object) {
+            let mut mutated = shown.clone();
+            self.admission.mutate(&attributes, &mut mutated).await?;
+            if mutated != shown {
+                object = mutated;
+            }
+        } else {
+            self.admission.mutate(&attributes, &mut object).await?;
+        }
         owners::deduplicate(ctx, &mut object, Stage::Admitted);
         admission::certificate::fill_requester(resource, &ctx.user, &mut object);
         let early_warnings = strategy.warnings_before_create(&object);

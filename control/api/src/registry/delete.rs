@@ -43,10 +43,12 @@ pub struct DeleteOptions {
     pub grace_seconds: Option<i64>,
     /// `propagationPolicy` (or the older `orphanDependents`).
     pub propagation: Option<Propagation>,
-    /// `orphanDependents: false`, the legacy way to delete dependents.
-    pub asks_dependents_deleted: bool,
+    /// `orphanDependents`, the legacy way to choose the propagation.
+    pub orphan_dependents: Option<bool>,
     /// `preconditions`.
     pub preconditions: Preconditions,
+    /// Whether the client sent `preconditions`. Webhooks see even empty ones.
+    pub has_preconditions: bool,
 }
 
 impl DeleteOptions {
@@ -61,10 +63,15 @@ impl DeleteOptions {
     fn to_value(&self) -> Value {
         let mut value = json!({});
         if let Some(seconds) = self.grace_seconds {
-            value["gracePeriodSeconds"] = json!(seconds);
+            value["gracePeriodSeconds"] = json!(if seconds < 0 { 1 } else { seconds });
         }
-        if let Some(policy) = self.propagation {
+        if let Some(orphan) = self.orphan_dependents {
+            value["orphanDependents"] = json!(orphan);
+        } else if let Some(policy) = self.propagation {
             value["propagationPolicy"] = json!(format!("{policy:?}"));
+        }
+        if self.has_preconditions {
+            value["preconditions"] = json!({});
         }
         let Preconditions {
             uid,
@@ -112,7 +119,8 @@ impl DeleteOptions {
         Ok(Self {
             grace_seconds: value["gracePeriodSeconds"].as_i64(),
             propagation,
-            asks_dependents_deleted: value["orphanDependents"] == false,
+            orphan_dependents: value["orphanDependents"].as_bool(),
+            has_preconditions: value["preconditions"].is_object(),
             preconditions: Preconditions {
                 uid: text("preconditions.uid"),
                 resource_version: text("preconditions.resourceVersion"),

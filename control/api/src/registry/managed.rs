@@ -11,9 +11,7 @@ use crate::{request::RequestContext, storage::meta};
 pub(super) enum Tracking {
     /// The managed fields need updating.
     Needed,
-    /// The managed fields need updating, under the name of a subresource that changes the object itself.
-    Under(&'static str),
-    /// Server-side apply has done it.
+    /// The caller has updated them, or the write is not tracked.
     Done,
 }
 
@@ -47,6 +45,22 @@ pub(crate) fn track(
     let converted = old.and_then(|old| resource.strategy.tracked_form(old));
     skiff_schema::track(converted.as_ref().or(old), &mut tracked, ty, &writer);
     skiff_formats::json::carry("metadata.managedFields", &tracked, new);
+}
+
+/// Does the same as [`track`] in the body of a subresource that has a kind of its own.
+pub(super) fn track_payload(ctx: &RequestContext, subresource: &str, old: Option<&Value>, new: &mut Value) {
+    let api_version = meta::text(new, "apiVersion").to_owned();
+    let Some(ty) = skiff_schema::lookup(&api_version, meta::text(new, "kind")) else {
+        return;
+    };
+    let writer = Writer {
+        manager: ctx.manager(),
+        subresource,
+        api_version: &api_version,
+        time: &meta::rfc3339(meta::now()),
+        ignored: &[],
+    };
+    skiff_schema::track(old, new, ty, &writer);
 }
 
 /// Whether an update changed nothing: the times of managed fields don't count (Kubernetes, `SkipNonApplied`).

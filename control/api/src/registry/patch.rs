@@ -87,6 +87,15 @@ fn invalid_option(reason: &'static str, field: &str, message: &str) -> Status {
     Status::invalid_option("PatchOptions", reason, field, message.to_owned())
 }
 
+/// Returns the field manager of a server-side apply, which the client must name.
+pub(super) fn applier(ctx: &RequestContext) -> Result<&str, Status> {
+    if ctx.field_manager.is_empty() {
+        let message = "Required value: is required for apply patch";
+        return Err(invalid_option("FieldValueRequired", "fieldManager", message));
+    }
+    Ok(&ctx.field_manager)
+}
+
 /// Refuses a patch of the `apiVersion` or `kind` of a built-in object. A strategic merge patch ignores them.
 pub(super) fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> Result<(), Status> {
     for field in ["apiVersion", "kind"] {
@@ -236,8 +245,7 @@ impl Registry {
         }
         self.declared(target, &mut applied)?;
 
-        self.apply_value(ctx, target, part, part.name(), applied, patch.force)
-            .await
+        self.apply_value(ctx, target, part, applied, patch.force).await
     }
 
     /// Refuses undeclared fields in an apply configuration, regardless of `fieldValidation`: an unknown field cannot be owned.
@@ -269,27 +277,23 @@ impl Registry {
         )))
     }
 
-    /// Applies an object that was checked; its fields are managed under the name of a sub-resource.
-    pub(super) async fn apply_value(
+    /// Applies an object that was checked.
+    async fn apply_value(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
         part: Part,
-        subresource: &str,
         applied: Value,
         force: bool,
     ) -> Result<Written, Status> {
         let resource = target.resource;
-        if ctx.field_manager.is_empty() {
-            let message = "Required value: is required for apply patch";
-            return Err(invalid_option("FieldValueRequired", "fieldManager", message));
-        }
+        let (manager, subresource) = (applier(ctx)?, part.name());
         let api_version = api_version_of(resource);
         let Some(ty) = resource.schema.layout() else {
             return Err(Status::unsupported_media_type(ACCEPTED));
         };
         let metadata = &applied["metadata"];
-        let creates = part == Part::Main && subresource.is_empty();
+        let creates = part == Part::Main;
         let uid = metadata
             .get("uid")
             .and_then(Value::as_str)
@@ -298,7 +302,7 @@ impl Registry {
         loop {
             let time = meta::rfc3339(meta::now());
             let writer = Writer {
-                manager: ctx.manager(),
+                manager,
                 subresource,
                 api_version: &api_version,
                 time: &time,

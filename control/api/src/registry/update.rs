@@ -186,14 +186,13 @@ impl Registry {
             .preconditions
             .check(update.target, &old, entry.mod_revision)?;
         let mut new = change(&old)?;
-        let filled = meta::SERVER_FIELDS
+        let sent: Vec<_> = meta::SERVER_FIELDS
             .into_iter()
-            .filter(|field| new["metadata"][field].is_null());
-        let filled: Vec<_> = filled.collect();
+            .filter(|field| new["metadata"][field] != old["metadata"][field])
+            .map(|field| (field, new["metadata"][field].clone()))
+            .collect();
         check_metadata(update.target, update.part, &old, &entry, &mut new)?;
-        let (warnings, mut allocation) = self
-            .admit_update(update, &filled, &stored, &old, &mut new)
-            .await?;
+        let (warnings, mut allocation) = self.admit_update(update, &sent, &stored, &old, &mut new).await?;
         // Kubernetes clears `selfLink` only when it stores the object.
         if !update.ctx.dry_run {
             meta::metadata(&mut new).remove("selfLink");
@@ -241,7 +240,7 @@ impl Registry {
     async fn admit_update(
         &self,
         update: &Update<'_>,
-        filled_metadata: &[&str],
+        sent_metadata: &[(&str, Value)],
         stored: &Value,
         old: &Value,
         new: &mut Value,
@@ -256,13 +255,11 @@ impl Registry {
         resource.keep_former_defaults(new, old);
         strategy.default_within_limit(new)?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
-        match update.tracking {
-            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new),
-            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new),
-            Tracking::Done => {}
+        if update.tracking == Tracking::Needed {
+            track(ctx, resource, part.name(), Some(old), new);
         }
         let attributes = Attributes {
-            filled_metadata,
+            sent_metadata,
             ..Attributes::update(self, ctx, resource, part, old)
         };
         self.admission.mutate(&attributes, new).await?;

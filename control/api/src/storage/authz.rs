@@ -125,7 +125,7 @@ fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Status {
             "forbidden: User \"{}\" cannot {} path \"{}\"{tail}",
             user.name, what.verb, what.path
         );
-        return Status::denied(text);
+        return Status::denied(text).about("", "", "");
     }
     let resource = if what.subresource.is_empty() {
         what.resource.to_owned()

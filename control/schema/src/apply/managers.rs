@@ -41,18 +41,19 @@ impl Entry {
             operation,
             api_version: writer.api_version.to_owned(),
             subresource: writer.subresource.to_owned(),
-            // Kubernetes loses the time when it maps a Scale's entries back to the object.
-            time: (writer.subresource != "scale").then(|| writer.time.to_owned()),
+            time: Some(writer.time.to_owned()),
             set: set.into(),
         }
     }
 
-    /// Whether two entries have the same owner. The API version does not distinguish appliers.
+    /// Identifies the owner. The API version does not distinguish appliers.
+    fn identity(&self) -> (&str, &str, Option<&str>) {
+        let version = (self.operation == Operation::Update).then_some(&*self.api_version);
+        (&self.manager, &self.subresource, version)
+    }
+
     pub(super) fn same_owner(&self, other: &Entry) -> bool {
-        self.manager == other.manager
-            && self.operation == other.operation
-            && self.subresource == other.subresource
-            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+        self.identity() == other.identity()
     }
 
     /// Whether the entry's API version may belong to the same kind as `api_version`. Only Events are in two groups, and `extensions` is the
@@ -144,9 +145,27 @@ impl Entry {
 pub(super) fn parse(managed: Option<Value>) -> Option<Vec<Entry>> {
     match managed {
         None | Some(Value::Null) => Some(Vec::new()),
-        Some(Value::Array(entries)) => entries.into_iter().map(Entry::parse).collect(),
+        Some(Value::Array(entries)) => entries
+            .into_iter()
+            .map(Entry::parse)
+            .collect::<Option<_>>()
+            .map(last_of_each_owner),
         Some(_) => None,
     }
+}
+
+/// Drops the entries whose owner has a later one. Source: `DecodeManagedFields` in Kubernetes.
+fn last_of_each_owner(mut entries: Vec<Entry>) -> Vec<Entry> {
+    if entries.len() > 1 {
+        let mut seen = HashSet::new();
+        let mut is_last: Vec<_> = entries
+            .iter()
+            .rev()
+            .map(|entry| seen.insert(entry.identity()))
+            .collect();
+        entries.retain(|_| is_last.pop() == Some(true));
+    }
+    entries
 }
 
 /// A client asks for a reset with one empty entry.

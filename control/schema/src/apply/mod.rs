@@ -278,7 +278,7 @@ impl<'a> Scope<'a> {
     fn new(layout: Layout<'a>, writer: &Writer<'a>) -> Self {
         let foreign = match (writer.subresource, layout) {
             ("status", _) => Some("spec"),
-            ("approval" | "ephemeralcontainers" | "resize", _) => None,
+            ("approval" | "ephemeralcontainers" | "resize" | "scale", _) => None,
             (_, Layout::Custom(schema)) if !schema.has_status => None,
             _ => Some("status"),
         };

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use http::{Method, Response};
+use serde_json::json;
+use skiff_formats::json::{has, set};
 use skiff_resources::{FieldError, Part, Resource};
 
 use super::{
@@ -140,26 +142,43 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         return Err(Status::invalid_kind("policy", "Eviction", target.name, &[error]));
     }
     ctx.dry_run |= asks_dry_run(options)?;
-    let options = DeleteOptions::from_value(options)?;
+    registry::meta::remove_system_fields(&mut object);
     let operation = (Operation::Create, "eviction");
-    let ctx = app
+    let mutated = app
         .registry
-        .admit_payload(&ctx, &target, operation, &mut object, None)
+        .mutate_payload(&ctx, &target, operation, &mut object, None)
         .await?;
+    let options = DeleteOptions::from_value(&object["deleteOptions"])?;
+    if ctx.dry_run && has(&object, "deleteOptions") {
+        set(&mut object, "deleteOptions.dryRun", json!(["All"]));
+    }
+    let ctx = mutated.validate(&object, None).await?;
     app.registry.evict(&ctx, &target, &options).await?;
     Ok(parts.respond_with(201, status::created()))
 }
 
 async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
-    let ctx = call.context();
+    let ctx = context(&call)?;
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let mut object = parse_as(&ctx, "authentication.k8s.io/v1", "TokenRequest", &parts, &bytes)?;
+    if !has(&object, "spec.expirationSeconds") {
+        set(
+            &mut object,
+            "spec.expirationSeconds",
+            review::token::DEFAULT_SECONDS,
+        );
+    }
     let operation = (Operation::Create, "token");
-    app.registry
-        .admit_payload(&ctx, &target, operation, &mut object, None)
+    let mutated = app
+        .registry
+        .mutate_payload(&ctx, &target, operation, &mut object, None)
         .await?;
     let value = review::token::request(&app.registry, &ctx.user, &target, object)?;
+    // The validating phase sees the completed request, but never the token.
+    let mut shown = value.clone();
+    shown["status"] = json!({"token": "", "expirationTimestamp": null});
+    mutated.validate(&shown, None).await?;
     Ok(parts.respond_with(201, value.to_string()))
 }

@@ -89,7 +89,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     ctx.dry_run |= dry;
     let deleted = app.registry.delete(&ctx, &target, &options).await?;
     // As in Kubernetes, only clients that use the legacy option `orphanDependents` get a 202.
-    let code = if options.asks_dependents_deleted && !deleted.gone {
+    let code = if options.orphan_dependents == Some(false) && !deleted.gone {
         202
     } else {
         200

@@ -12,7 +12,7 @@ use crate::{
 
 /// Kubernetes' limits and default.
 const MIN_SECONDS: i64 = 600;
-const DEFAULT: i64 = 3600;
+pub(crate) const DEFAULT_SECONDS: i64 = 3600;
 const MAX_SECONDS: i64 = 1 << 32;
 /// The lifetime that the automatically mounted token asks for. It marks a token for [`EXTENDED`].
 const MOUNTED: i64 = 3607;
@@ -87,7 +87,7 @@ pub(crate) fn request(
             ),
         ));
     }
-    let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT);
+    let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     if seconds < MIN_SECONDS {
         let message = format!("Invalid value: {seconds}: may not specify a duration less than 10 minutes");
         return Err(invalid("spec.expirationSeconds", message));

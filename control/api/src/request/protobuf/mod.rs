@@ -16,7 +16,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 use skiff_schema::MAX_DEPTH;
 
-pub(crate) use encode::{encode, encode_with_items, frame, knows};
+#[cfg(test)]
+pub(crate) use encode::encode;
+pub(crate) use encode::{encode_with_items, frame, knows};
 use generated::MESSAGES;
 
 /// The media type.

@@ -14,6 +14,7 @@ mod oidc;
 mod policies;
 mod route_claims;
 mod signers;
+mod views;
 mod webhook_server;
 mod webhooks;
 

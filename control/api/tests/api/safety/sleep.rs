@@ -182,6 +182,7 @@ async fn writes_to_a_sleeping_workload_keep_restore_or_replace_its_replicas() ->
         assert_eq!(fixture.replicas().await?, json!([3, null]));
         assert!(admin.get(SERVICE).await?.json()["status"]["conditions"].is_null());
     }
+    let scale = |spec: Value| json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": spec});
     for (suffix, format, patch, expected) in [
         ("?fieldManager=first", APPLY, deployment(0), json!([0, null])),
         ("?fieldManager=first", APPLY, deployment(2), json!([2, null])),
@@ -210,6 +211,18 @@ async fn writes_to_a_sleeping_workload_keep_restore_or_replace_its_replicas() ->
             MERGE,
             json!({"spec": {"replicas": 5}}),
             json!([5, null]),
+        ),
+        (
+            "/scale?fieldManager=third",
+            APPLY,
+            scale(json!({"replicas": 3})),
+            json!([3, null]),
+        ),
+        (
+            "/scale?fieldManager=fourth",
+            APPLY,
+            scale(json!({})),
+            json!([0, "3"]),
         ),
         ("/status", MERGE, annotated(SAVED_REPLICAS, "99"), json!([0, "3"])),
     ] {

@@ -77,6 +77,22 @@ impl Strategy for Job {
         })
     }
 
+    /// In Kubernetes a Job without labels shares its template's map, and so gets the generated labels, until a mutation copies it.
+    fn mutating_form(&self, object: &Value) -> Option<Value> {
+        self.tracked_form(object)
+    }
+
+    fn validating_form(&self, object: &Value) -> Option<Value> {
+        let labels = &object["metadata"]["labels"];
+        let is_generated = labels.as_object()?.len() == GENERATED_LABELS.len()
+            && labels[UID_LABEL] == object["metadata"]["uid"];
+        is_generated.then(|| {
+            let mut job = object.clone();
+            remove(&mut job, "metadata.labels");
+            job
+        })
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         if !flag(object, "spec.manualSelector") {
             drop_earlier_name(object);

@@ -49,6 +49,12 @@ impl Strategy for PersistentVolumeClaim {
         }
     }
 
+    fn validating_form(&self, object: &Value) -> Option<Value> {
+        let mut claim = object.clone();
+        set(&mut claim, "status", json!({}));
+        Some(claim)
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         set(object, "status", json!({"phase": "Pending"}));
         drop_foreign_source(object);

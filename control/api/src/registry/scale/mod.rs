@@ -1,23 +1,42 @@
 //! `/scale`: maps the replica fields of a kind to an `autoscaling/v1 Scale`.
 
+mod managers;
+
 use serde_json::{Value, json};
+use skiff_formats::json::{carry, int};
+use skiff_protocol::sleep::SAVED_REPLICAS;
 use skiff_resources::{Part, ScalePaths, selector::LabelSelector};
-use skiff_schema::{FieldConflict, PatchError};
+use skiff_schema::Writer;
 
 use super::{
-    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, commit::RETRIES,
-    managed::Tracking, meta, patch::check_fields,
+    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target,
+    commit::RETRIES,
+    managed::{Tracking, track_payload},
+    meta,
+    patch::check_fields,
 };
 use crate::{
     admission::Operation,
     request::body,
     status::{Status, invalid_value},
+    storage::sleep,
 };
 
+const API_VERSION: &str = "autoscaling/v1";
+/// The pointer to the desired replicas in a Scale.
+const REPLICAS: &str = "/spec/replicas";
 /// The sub-resource's name in managed fields.
 const SCALE: &str = "scale";
 /// The admission operation of a change to a Scale.
 const UPDATE: (Operation, &str) = (Operation::Update(Part::Other(SCALE)), SCALE);
+
+/// Whether a request says how many replicas there should be.
+#[derive(Clone, Copy, PartialEq)]
+enum Replicas {
+    Stated,
+    /// An apply leaves them to other managers.
+    Omitted,
+}
 
 /// The Scale of an object.
 pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
@@ -25,7 +44,7 @@ pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
     let metadata = &object["metadata"];
     let mut scale = json!({
         "kind": "Scale",
-        "apiVersion": "autoscaling/v1",
+        "apiVersion": API_VERSION,
         "metadata": {
             "name": metadata["name"],
             "namespace": metadata["namespace"],
@@ -87,7 +106,10 @@ impl Registry {
         target: &Target<'_>,
         scale: &Value,
     ) -> Result<Value, Status> {
-        self.change_scale(ctx, target, |_| Ok(scale.clone())).await
+        self.change_scale(ctx, target, Replicas::Stated, |_, old| {
+            Ok(tracked(ctx, old, scale.clone()))
+        })
+        .await
     }
 
     /// Patches the Scale of an object.
@@ -104,7 +126,7 @@ impl Registry {
             return self.apply_scale(ctx, target, patch).await;
         }
         let parsed = body::json(&patch.body)?;
-        self.change_scale(ctx, target, |scale| {
+        self.change_scale(ctx, target, Replicas::Stated, |_, scale| {
             let mut new = match patch.format {
                 PatchFormat::Json => skiff_schema::json_patch(scale, &parsed).map_err(Status::patch)?,
                 // Scale has no lists: the strategic patch means the same as the merge patch.
@@ -112,106 +134,104 @@ impl Registry {
             };
             let warnings = check_fields(
                 ctx,
-                skiff_schema::lookup("autoscaling/v1", "Scale").map(Into::into),
+                skiff_schema::lookup(API_VERSION, "Scale").map(Into::into),
                 &mut new,
             )?;
             ctx.warnings.extend(warnings.iter().map(String::as_str));
             super::patch::check_type(patch.format, scale, &mut new)?;
-            Ok(new)
+            Ok(tracked(ctx, scale, new))
         })
         .await
     }
 
-    /// Server-side apply of a Scale: the replicas are applied to the object itself, and its managed fields say so
-    /// under the sub-resource (Kubernetes, `ScaleHandler`).
     async fn apply_scale(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
         patch: &Patch,
     ) -> Result<Value, Status> {
-        let paths = Self::scale_paths(target)?;
         let (applied, warnings) = body::yaml(&patch.body, ctx.field_validation)?;
         ctx.warnings.extend(warnings.iter().map(String::as_str));
-        if applied["apiVersion"] != "autoscaling/v1" || applied["kind"] != "Scale" {
+        if applied["apiVersion"] != API_VERSION || applied["kind"] != "Scale" {
             return Err(Status::bad_request(
                 "the apply patch must be a Scale of autoscaling/v1",
             ));
         }
-        let layout = skiff_schema::lookup("autoscaling/v1", "Scale")
-            .ok_or_else(Status::no_such_path)?
-            .into();
-        let mut own = json!({
-            "apiVersion": super::api_version_of(target.resource),
-            "kind": target.resource.kind,
-            "metadata": {"name": target.name, "namespace": target.namespace},
-        });
-        for path in ["metadata.resourceVersion", "metadata.uid"] {
-            skiff_formats::json::carry(path, &applied, &mut own);
-        }
-        let live = self.get_value(target).await?;
-        let old = of(&live, &paths);
-        let mut merged = skiff_schema::merge_configuration(&old, &applied, layout).map_err(Status::patch)?;
-        if !patch.force
-            && old["spec"]
-                .get("replicas")
-                .is_some_and(|old| *old != merged["spec"]["replicas"])
-        {
-            refuse_unowned(&live, &paths)?;
-        }
-        super::identity::check_identity(target, &merged)?;
-        let ctx = &self
-            .admit_payload(ctx, target, UPDATE, &mut merged, Some(&old))
-            .await?;
-        if let Some(replicas) = applied
-            .pointer("/spec/replicas")
-            .and(merged.pointer("/spec/replicas"))
-        {
-            let replicas = if replicas.is_null() {
-                Some(0)
-            } else {
-                replicas.as_i64()
-            };
-            check(target, replicas)?;
-            set(&mut own, paths.spec_replicas, replicas.into());
-        }
-        let written = self
-            .apply_value(ctx, target, Part::Main, SCALE, own, patch.force)
-            .await?;
-        ctx.warnings.extend(written.warnings.iter().map(String::as_str));
-        Ok(of(&written.value, &paths))
+        let ty = skiff_schema::lookup(API_VERSION, "Scale").ok_or_else(Status::no_such_path)?;
+        let writer = Writer {
+            manager: super::patch::applier(ctx)?,
+            subresource: SCALE,
+            api_version: API_VERSION,
+            time: &meta::rfc3339(meta::now()),
+            ignored: &[],
+        };
+        let replicas = applied
+            .pointer(REPLICAS)
+            .map_or(Replicas::Omitted, |_| Replicas::Stated);
+        self.change_scale(ctx, target, replicas, |live, old| {
+            let mut base = old.clone();
+            // The managers of a sleeping workload have set the saved replicas, so only another number is a conflict.
+            if replicas == Replicas::Stated
+                && let Some(saved) = sleep::replicas_to_restore(target.resource, live)
+            {
+                set(&mut base, REPLICAS, saved.into());
+            }
+            skiff_schema::apply(Some(&base), &applied, ty, &writer, patch.force).map_err(Status::patch)
+        })
+        .await
     }
 
-    /// Changes the Scale and passes it through admission, again if the object changes meanwhile.
+    /// Changes the Scale and passes it through admission, again if the object changes meanwhile. `change` gets the object and its
+    /// Scale, and updates the Scale's managed fields.
     async fn change_scale(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
-        change: impl Fn(&Value) -> Result<Value, Status>,
+        replicas: Replicas,
+        change: impl Fn(&Value, &Value) -> Result<Value, Status>,
     ) -> Result<Value, Status> {
+        let paths = Self::scale_paths(target)?;
         for _ in 0..RETRIES {
-            let (live, paths) = (self.get_value(target).await?, Self::scale_paths(target)?);
-            // A Scale without managed fields is not tracked.
-            let tracking = if has_owner(&live, &paths) {
-                Tracking::Under(SCALE)
-            } else {
-                Tracking::Done
-            };
-            let old = of(&live, &paths);
-            let mut new = change(&old)?;
-            super::identity::check_identity(target, &new)?;
-            super::identity::check_uid(target, meta::uid(&new), Some(&old))?;
+            let live = self.get_value(target).await?;
+            let mut old = of(&live, &paths);
+            managers::to_scale(&live, paths.spec_replicas, &mut old);
+            let requested = change(&live, &old)?;
+            super::identity::check_identity(target, &requested)?;
+            super::identity::check_uid(target, meta::uid(&requested), Some(&old))?;
             let seen = meta::text(&old, "metadata.resourceVersion");
-            if ![seen, "", "0"].contains(&meta::text(&new, "metadata.resourceVersion")) {
+            if ![seen, "", "0"].contains(&meta::text(&requested, "metadata.resourceVersion")) {
                 break;
             }
-            let ctx = self
-                .admit_payload(ctx, target, UPDATE, &mut new, Some(&old))
+            let mut new = requested.clone();
+            let mutated = self
+                .mutate_payload(ctx, target, UPDATE, &mut new, Some(&old))
                 .await?;
-            meta::metadata(&mut new).insert("resourceVersion".into(), seen.into());
-            match self.write_scale(&ctx, target, tracking, &new).await {
+            let count = checked_replicas(target, &new)?;
+            let scaled = |object: &Value| {
+                let mut object = object.clone();
+                if replicas == Replicas::Stated || count != int(&old, "spec.replicas").unwrap_or(0) {
+                    set(&mut object, paths.spec_replicas, count.into());
+                    // Setting the replicas drops the saved ones, so that zero stops a sleeping workload.
+                    sleep::set_annotation(&mut object, SAVED_REPLICAS, None);
+                }
+                managers::to_object(&requested, paths.spec_replicas, &mut object);
+                carry("metadata.resourceVersion", &old, &mut object);
+                object
+            };
+            // The validating phase sees both Scales as a client would read them.
+            let (before, after) = (of(&live, &paths), of(&scaled(&live), &paths));
+            let ctx = mutated.validate(&after, Some(&before)).await?;
+            let none = Preconditions::default();
+            let write = self.modify(&ctx, target, Part::Main, Tracking::Done, &none, |object| {
+                Ok(scaled(object))
+            });
+            match write.await {
                 Err(status) if status.reason == "Conflict" => {}
-                done => return done,
+                Err(status) => return Err(status),
+                Ok(written) => {
+                    ctx.warnings.extend(written.warnings.iter().map(String::as_str));
+                    return Ok(of(&written.value, &paths));
+                }
             }
         }
         Err(Status::modified(target.resource, target.name))
@@ -244,79 +264,27 @@ impl Registry {
             )),
         }
     }
-
-    async fn write_scale(
-        &self,
-        ctx: &RequestContext,
-        target: &Target<'_>,
-        tracking: Tracking,
-        scale: &Value,
-    ) -> Result<Value, Status> {
-        let paths = Self::scale_paths(target)?;
-        let written: Written = self
-            .modify(
-                ctx,
-                target,
-                Part::Main,
-                tracking,
-                &Preconditions::default(),
-                |old| {
-                    let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
-                    check(target, Some(replicas))?;
-                    let mut new = (**old).clone();
-                    set(&mut new, paths.spec_replicas, json!(replicas));
-                    // Setting the replicas drops the saved ones, so that zero stops a sleeping workload.
-                    crate::storage::sleep::set_annotation(
-                        &mut new,
-                        skiff_protocol::sleep::SAVED_REPLICAS,
-                        None,
-                    );
-                    let version = meta::text(scale, "metadata.resourceVersion");
-                    if !version.is_empty() {
-                        new["metadata"]["resourceVersion"] = json!(version);
-                    }
-                    let uid = meta::uid(scale);
-                    if !uid.is_empty() {
-                        new["metadata"]["uid"] = json!(uid);
-                    }
-                    Ok(new)
-                },
-            )
-            .await?;
-        ctx.warnings.extend(written.warnings.iter().map(String::as_str));
-        Ok(of(&written.value, &paths))
-    }
 }
 
-/// Whether a field manager owns the replicas.
-fn has_owner(object: &Value, paths: &ScalePaths) -> bool {
-    let field = paths.spec_replicas.replace('/', "/f:");
-    let entries = skiff_formats::json::list(object, "metadata.managedFields");
-    entries
-        .iter()
-        .any(|entry| entry["fieldsV1"].pointer(&field).is_some())
+/// Returns a replaced or patched Scale with its managed fields updated.
+fn tracked(ctx: &RequestContext, old: &Value, mut new: Value) -> Value {
+    for field in ["apiVersion", "kind"] {
+        carry(field, old, &mut new);
+    }
+    super::canonical::normalize(&mut new);
+    track_payload(ctx, SCALE, Some(old), &mut new);
+    new
 }
 
-/// Refuses to change replicas that have no owner. Their Scale has no managed fields, so Kubernetes gives them to a placeholder.
-fn refuse_unowned(object: &Value, paths: &ScalePaths) -> Result<(), Status> {
-    if has_owner(object, paths) {
-        return Ok(());
+/// Returns the desired replicas of a Scale, and refuses an invalid number.
+fn checked_replicas(target: &Target<'_>, scale: &Value) -> Result<i64, Status> {
+    let replicas = int(scale, "spec.replicas").unwrap_or(0);
+    if replicas >= 0 && i32::try_from(replicas).is_ok() {
+        return Ok(replicas);
     }
-    Err(Status::patch(PatchError::Conflicts(vec![FieldConflict {
-        message: r#"conflict with "before-first-apply" with subresource "scale" using autoscaling/v1"#.into(),
-        field: ".spec.replicas".into(),
-    }])))
-}
-
-/// Refuses an invalid number of replicas.
-fn check(target: &Target<'_>, replicas: Option<i64>) -> Result<(), Status> {
-    if replicas.is_some_and(|r| r >= 0 && i32::try_from(r).is_ok()) {
-        return Ok(());
-    }
-    let shown = replicas.map_or_else(|| "null".to_owned(), |r| r.to_string());
     let error = invalid_value(
         "spec.replicas",
-        format!("{shown}: must be greater than or equal to 0"),
+        format!("{replicas}: must be greater than or equal to 0"),
     );
     Err(Status::invalid_kind(
         "autoscaling",
