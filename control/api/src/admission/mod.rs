@@ -127,7 +127,9 @@ impl Chain {
 }
 
 async fn mutate_built_in(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
-    topology::copy_labels(attributes, object);
+    if attributes.storage.runs(Plugin::PodTopologyLabels) {
+        topology::copy_labels(attributes, object);
+    }
     if attributes.payload.is_some() {
         return Ok(());
     }
