@@ -164,7 +164,6 @@ fn bind(
 
 fn status(caches: &Caches, snapshot: &VolumeSnapshot, content: &VolumeSnapshotContent) -> SnapshotStatus {
     let old = snapshot.status.clone();
-    // VolSync may delete the source once the snapshot is bound. So the binding waits for the volume, which keeps the source's data.
     if content.status.ready_to_use.is_none() {
         return old;
     }
@@ -177,11 +176,13 @@ fn status(caches: &Caches, snapshot: &VolumeSnapshot, content: &VolumeSnapshotCo
         let volume = content::volume(caches, content, content.handle()?).ok()?;
         Some(matching::capacity(&volume).to_string().into())
     };
+    // VolSync may delete the source once the snapshot is bound. So the binding waits for the volume, which keeps the source's data.
+    let bound = content::volume_name(caches, content).map(|_| content.name().to_owned());
     SnapshotStatus {
-        bound_volume_snapshot_content_name: Some(content.name().into()),
+        bound_volume_snapshot_content_name: bound.or(old.bound_volume_snapshot_content_name),
         creation_time: old.creation_time.or_else(time),
         ready_to_use: content.status.ready_to_use,
-        restore_size: old.restore_size.or_else(size),
+        restore_size: size().or(old.restore_size),
         error: content.status.error.clone(),
     }
 }

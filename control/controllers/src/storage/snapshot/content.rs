@@ -64,7 +64,7 @@ pub async fn reconcile(client: &Client, content: &VolumeSnapshotContent) -> Outc
     report(
         client,
         content,
-        volume.and_then(|volume| status(content, &volume)),
+        volume.and_then(|volume| status(caches, content, &volume)),
     )
     .await?;
     Ok(None)
@@ -90,7 +90,7 @@ fn ordered_claim(caches: &Caches, content: &VolumeSnapshotContent) -> Option<Arc
     (is_ours && content.handle().is_none()).then_some(claim)
 }
 
-fn volume_name(caches: &Caches, content: &VolumeSnapshotContent) -> Option<String> {
+pub fn volume_name(caches: &Caches, content: &VolumeSnapshotContent) -> Option<String> {
     let ordered = ordered_claim(caches, content).map(|claim| localvolume::volume_name(&claim));
     ordered
         .filter(|name| caches.volumes.get("", name).is_some())
@@ -213,9 +213,8 @@ fn held(caches: &Caches, content: &VolumeSnapshotContent, volume: &PersistentVol
     if caches.snapshot_contents.get("", holder).is_none() {
         *holder = content.name().into();
     }
-    if !content.deletes_data() {
-        set_policy(&mut new, "Retain");
-    }
+    // A leader of release 0.3.0 ignores the annotation, but heeds the policy.
+    set_policy(&mut new, "Retain");
     new
 }
 
@@ -226,9 +225,19 @@ fn set_policy(volume: &mut PersistentVolume, policy: &str) {
         .persistent_volume_reclaim_policy = Some(policy.into());
 }
 
-fn status(content: &VolumeSnapshotContent, volume: &PersistentVolume) -> Result<ContentStatus, Problem> {
+fn status(
+    caches: &Caches,
+    content: &VolumeSnapshotContent,
+    volume: &PersistentVolume,
+) -> Result<ContentStatus, Problem> {
     let state = Status::of_volume(record::owner(volume), volume.annotations())
         .map_err(|_| Problem::Volume(volume.name().into(), "has an invalid placement"))?;
+    if caches.nodes.get("", &state.owner).is_none() {
+        return Err(Problem::Volume(
+            volume.name().into(),
+            "is on a node that does not exist",
+        ));
+    }
     if let Some(failure) = failures(&state, Task::Fill).next() {
         return Err(Problem::Copy(failure.message.clone()));
     }
@@ -239,6 +248,9 @@ fn status(content: &VolumeSnapshotContent, volume: &PersistentVolume) -> Result<
             error: None,
             ..content.status.clone()
         });
+    }
+    if state.reports_copies(&state.owner) && !state.candidates().iter().any(|copy| state.is_volume(copy)) {
+        return Err(Problem::Volume(volume.name().into(), "has lost its data"));
     }
     // After a move, the seal has the time of that move.
     let installed = state
@@ -280,10 +292,14 @@ async fn report(
 async fn finalize(client: &Client, content: &VolumeSnapshotContent) -> Result<(), Error> {
     let caches = &client.caches;
     let deletes = content.deletes_data() && content.snapshot_uid().is_some();
+    // Of two contents that are deleted together, the one that retains the data decides.
+    let prevails = |other: &VolumeSnapshotContent| {
+        !is_due(caches, other) || (content.deletes_data() && !other.deletes_data())
+    };
     let is_shared = |name: &str| {
         let keys = contents_of(caches, name).into_iter();
         keys.filter_map(|key| caches.snapshot_contents.get_key(&key))
-            .any(|other| !is_due(caches, &other) && volume(caches, &other, name).is_ok())
+            .any(|other| prevails(&other) && volume(caches, &other, name).is_ok())
     };
     let mut claim = ordered_claim(caches, content);
     if let Some(name) = volume_name(caches, content).filter(|name| !is_shared(name))

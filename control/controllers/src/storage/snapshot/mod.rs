@@ -19,7 +19,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::{
     Resource as _,
-    api::core::v1::{PersistentVolume, PersistentVolumeClaim},
+    api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
 };
 use skiff_protocol::names::local_volume::PROVISIONER;
 
@@ -100,6 +100,10 @@ impl Controller {
             let mut keys = contents_of(caches, volume.name());
             keys.extend(claim.and_then(|name| Some(caches.snapshot_contents.get("", name)?.key())));
             keys
+        });
+        listen::related::<Node>(caches, &queue, |caches, old, new| match (old, new) {
+            (Some(_), Some(_)) => Vec::new(),
+            _ => caches.snapshot_contents.keys(),
         });
         listen::related::<PersistentVolumeClaim>(caches, &queue, |caches, old, new| {
             let state =

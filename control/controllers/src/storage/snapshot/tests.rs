@@ -187,6 +187,8 @@ async fn a_snapshot_outlives_its_claim_and_spares_another_of_that_name() {
     let (cluster, name, handle) = taken().await;
     delete::<PersistentVolumeClaim>(&cluster, NS, "data").await;
     delete::<PersistentVolumeClaim>(&cluster, NS, &name).await;
+    let released: PersistentVolume = cluster.api.one("", &handle).unwrap();
+    assert!(!record::is_due(&released), "release 0.3.0 would delete it");
     put_claim(&cluster, NS, &name, Some("monday"));
     settle(&cluster).await;
     assert_eq!(origin(&cluster, &name), handle);
@@ -323,4 +325,26 @@ async fn an_error_names_its_cause_until_that_is_removed() {
     settle(&cluster).await;
     assert_fails(&cluster, NS, "a", "has parameters");
     assert_eq!(status(&cluster, NS, "b").error, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_promises_no_data_that_is_absent() {
+    let (cluster, _, handle) = taken().await;
+    let namesake = put_snapshot(&cluster, "late", "data", None).content_key().name;
+    put_claim(&cluster, NS, &namesake, None);
+    annotate(
+        &cluster,
+        &handle,
+        "report.volume.skiff.dev/n1",
+        r#"{"copies": []}"#,
+    );
+    settle(&cluster).await;
+    assert_fails(&cluster, NS, "late", "is not this snapshot's");
+    assert_eq!(
+        status(&cluster, NS, "late").bound_volume_snapshot_content_name,
+        None
+    );
+    assert_fails(&cluster, NS, "monday", "has lost its data");
+    delete::<Node>(&cluster, "", "n1").await;
+    assert_fails(&cluster, NS, "monday", "node that does not exist");
 }
