@@ -3,7 +3,7 @@
 mod managers;
 
 use serde_json::{Value, json};
-use skiff_formats::json::{carry, int};
+use skiff_formats::json::{carry, int, remove};
 use skiff_protocol::sleep::SAVED_REPLICAS;
 use skiff_resources::{Part, ScalePaths, selector::LabelSelector};
 use skiff_schema::Writer;
@@ -150,7 +150,7 @@ impl Registry {
         target: &Target<'_>,
         patch: &Patch,
     ) -> Result<Value, Status> {
-        let (applied, warnings) = body::yaml(&patch.body, ctx.field_validation)?;
+        let (mut applied, warnings) = body::yaml(&patch.body, ctx.field_validation)?;
         ctx.warnings.extend(warnings.iter().map(String::as_str));
         if applied["apiVersion"] != API_VERSION || applied["kind"] != "Scale" {
             return Err(Status::bad_request(
@@ -165,6 +165,9 @@ impl Registry {
             time: &meta::rfc3339(meta::now()),
             ignored: &[],
         };
+        if applied["spec"]["replicas"].is_null() {
+            remove(&mut applied, "spec.replicas");
+        }
         let replicas = applied
             .pointer(REPLICAS)
             .map_or(Replicas::Omitted, |_| Replicas::Stated);
@@ -209,7 +212,11 @@ impl Registry {
             let count = checked_replicas(target, &new)?;
             let scaled = |object: &Value| {
                 let mut object = object.clone();
-                if replicas == Replicas::Stated || count != int(&old, "spec.replicas").unwrap_or(0) {
+                let is_changed = count != int(&old, "spec.replicas").unwrap_or(0);
+                if replicas == Replicas::Omitted && is_changed && count == 0 {
+                    // Replicas that their last manager gives up get their default. Kubernetes would stop the workload.
+                    remove(&mut object, &paths.spec_replicas[1..].replace('/', "."));
+                } else if replicas == Replicas::Stated || is_changed {
                     set(&mut object, paths.spec_replicas, count.into());
                     // Setting the replicas drops the saved ones, so that zero stops a sleeping workload.
                     sleep::set_annotation(&mut object, SAVED_REPLICAS, None);

@@ -246,3 +246,28 @@ async fn each_phase_sees_only_what_the_server_has_filled_in_before_it() -> Resul
     cluster.stop().await;
     Ok(())
 }
+
+/// This is an intentional difference: kube-apiserver scales to zero.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applied_scale_without_replicas_stops_no_workload() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    let object = workload(json!({"matchLabels": {"a": "b"}}));
+    create(&admin, &format!("{APPS}/deployments"), object).await?;
+    let path = format!("{APPS}/deployments/a/scale?fieldManager=scaler&force=true");
+    for (spec, replicas) in [
+        (json!({"replicas": null}), 2),
+        (json!({"replicas": 4}), 4),
+        (json!({}), 1),
+    ] {
+        let scale =
+            json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": spec});
+        let answer = admin
+            .patch(&path, "application/apply-patch+yaml", &scale)
+            .await?
+            .json();
+        assert_eq!(answer["spec"]["replicas"], replicas, "{spec}: {answer}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
