@@ -40,7 +40,8 @@ fn check_round_trip(object: &serde_json::Value) {
     }
     skiff_schema::canonicalize(&mut object, ty);
     if skiff_schema::verify(object.to_string().as_bytes(), Some(ty)).is_ok() {
-        let bytes = protobuf::encode(&object).unwrap_or_else(|error| panic!("{error}: {object}"));
+        let bytes = protobuf::encode_with_items(&object, std::iter::empty())
+            .unwrap_or_else(|error| panic!("{error}: {object}"));
         assert_eq!(protobuf::decode(&bytes, "", ""), Ok(object));
     }
 }
