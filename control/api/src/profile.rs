@@ -14,8 +14,9 @@ pub struct Profile {
     pub has_node_authorizer: bool,
     /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and kube-apiserver lacks.
     pub has_additions: bool,
-    /// Whether a write of a role or binding is answered only once it is in force. A cluster instead applies many such writes together.
-    pub awaits_roles: bool,
+    /// Whether writes keep the timing that tests rely on: a role or binding is in force once it is written, and a pod is visibly
+    /// terminating before it goes. A cluster saves that work.
+    pub has_test_timing: bool,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
     pub client_ca: String,
 }
@@ -26,7 +27,7 @@ impl Default for Profile {
             disabled_plugins: Vec::new(),
             has_node_authorizer: true,
             has_additions: true,
-            awaits_roles: false,
+            has_test_timing: false,
             client_ca: String::new(),
         }
     }

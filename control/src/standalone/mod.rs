@@ -88,7 +88,7 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
             disabled_plugins: config.disabled_plugins,
             has_node_authorizer: config.has_node_authorizer,
             has_additions: config.scope == Scope::Simulation,
-            awaits_roles: true,
+            has_test_timing: true,
             client_ca: tls::public_part(&config.tls.client_ca.unwrap_or_default()),
         },
     })

@@ -1,7 +1,7 @@
 //! Delete: grace periods, finalizers, propagation, preconditions. Source: apiserver `registry/rest/delete.go`,
 //! `registry/generic/registry/store.go`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -144,6 +144,8 @@ struct Change {
     /// The new state, which a dry run or a removal does not store.
     new: Value,
     gone: bool,
+    /// Whether the object is only marked, although nothing holds it.
+    is_staged: bool,
 }
 
 const ORPHAN: &str = "orphan";
@@ -152,6 +154,9 @@ const FOREGROUND: &str = "foregroundDeletion";
 const DELETE_CONCURRENCY: usize = 32;
 /// The size above which the objects of a collection are deleted one at a time, because each is held in its parsed form.
 const LARGE_OBJECT: usize = 64 << 10;
+/// Kubernetes marks and removes a pod without a grace period in two writes, and operators' tests need their controller to read the pod
+/// in between. This pause stands for the second write's trip to etcd.
+const TERMINATING_PAUSE: Duration = Duration::from_millis(20);
 
 impl Registry {
     /// Deletes an object, or starts its deletion.
@@ -164,13 +169,39 @@ impl Registry {
         target: &Target<'_>,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
+        let (deleted, uid) = self.delete_step(ctx, target, options).await?;
+        if uid.is_none() {
+            return Ok(deleted);
+        }
+        tokio::time::sleep(TERMINATING_PAUSE).await;
+        let ctx = RequestContext {
+            is_nested: true,
+            ..ctx.clone()
+        };
+        let mut options = DeleteOptions::default();
+        options.preconditions.uid = uid;
+        match self.delete_step(&ctx, target, &options).await {
+            Ok((removed, _)) => Ok(removed),
+            // Another request has removed the pod meanwhile.
+            Err(status) if matches!(status.code, 404 | 409) => Ok(deleted),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Makes one write of a delete. Also returns the UID of a pod that is only marked, and that a second step must remove.
+    async fn delete_step(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+        options: &DeleteOptions,
+    ) -> Result<(Deleted, Option<String>), Status> {
         let resource = target.resource;
         let mut attempts = Attempts::new(self, target);
         let (committed, change) = loop {
             let plan = self.plan_delete(ctx, target, options, attempts.entry()).await;
             match attempts.commit(plan).await? {
                 None => {}
-                Some(Outcome::Nothing(deleted)) => return Ok(deleted),
+                Some(Outcome::Nothing(deleted)) => return Ok((deleted, None)),
                 Some(Outcome::Written(committed, change)) => break (committed, change),
             }
         };
@@ -183,8 +214,9 @@ impl Registry {
             }
             None => None,
         };
+        let remaining = change.is_staged.then(|| meta::uid(&change.old).to_owned());
         let bytes = bytes.unwrap_or_else(|| wire(resource, change.new));
-        Ok(answer(resource, &change.old, bytes, change.gone))
+        Ok((answer(resource, &change.old, bytes, change.gone), remaining))
     }
 
     /// Plans a delete from this member's state.
@@ -204,7 +236,15 @@ impl Registry {
             if ctx.dry_run {
                 return Ok(Plan::Nothing(answer(resource, &old, wire(resource, new), gone)));
             }
-            return Ok(Plan::Write(txn, Change { old, new, gone }));
+            return Ok(Plan::Write(
+                txn,
+                Change {
+                    old,
+                    new,
+                    gone,
+                    is_staged: false,
+                },
+            ));
         };
         options.preconditions.check(target, &old, entry.mod_revision)?;
         // A custom object is marked in the version in which it is stored, and shown in that of the request.
@@ -239,6 +279,8 @@ impl Registry {
             let bytes = wire(resource, shown);
             return Ok(Plan::Nothing(answer(resource, &old, bytes, gone)));
         }
+        let is_staged = gone && is_marked && !meta::deleting(&old) && self.profile().has_test_timing;
+        let gone = gone && !is_staged;
         let mut txn = Txn {
             compare: vec![Compare::At(object_key.clone(), entry.mod_revision)],
             ops: Vec::new(),
@@ -254,7 +296,15 @@ impl Registry {
             let value = codec.encode(resource, &object_key, &new)?;
             txn.ops.push(Op::Put(object_key, value));
         }
-        Ok(Plan::Write(txn, Change { old, new, gone }))
+        Ok(Plan::Write(
+            txn,
+            Change {
+                old,
+                new,
+                gone,
+                is_staged,
+            },
+        ))
     }
 
     /// Deletes everything that is selected; returns it, as it was, in a list, and a warning about unreadable objects

@@ -27,7 +27,7 @@ pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>,
     let resource = resource.ok_or_else(Status::no_such_path)?;
     let _stored = exchange::reserve_stored(&app.registry, &call, &resource).await?;
     call.warnings.extend(resource.deprecation());
-    let awaits_roles = app.registry.profile().awaits_roles
+    let awaits_roles = app.registry.profile().has_test_timing
         && resource.group == "rbac.authorization.k8s.io"
         && !call.request.method().is_safe();
     let response = dispatch(app, call, &resource).await?;
