@@ -14,8 +14,8 @@ pub struct Profile {
     pub has_node_authorizer: bool,
     /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and kube-apiserver lacks.
     pub has_additions: bool,
-    /// Whether writes keep the timing that tests rely on: a role or binding is in force once it is written, and a pod is visibly
-    /// terminating before it goes. A cluster saves that work.
+    /// Whether writes keep the timing that tests rely on: watchers learn of a write first, a role or binding is in force once it is
+    /// written, and a pod is visibly terminating before it goes. A cluster saves that time.
     pub has_test_timing: bool,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
     pub client_ca: String,

@@ -6,7 +6,7 @@ mod read;
 mod subresource;
 mod write;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use http::Response;
 use skiff_resources::{Part, Resource};
@@ -18,6 +18,10 @@ use write::{create, delete, delete_collection, patch, review_answer, update};
 use super::review;
 use crate::{app::App, request::Call, response::Body, status::Status};
 
+/// The time by which watchers learn of a write before its author, under envtest. Operators' tests often expect an informer to have an
+/// object by the time of their next request, which a server that is faster than kube-apiserver would defeat.
+const WATCHERS_LEAD: Duration = Duration::from_millis(3);
+
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let info = &call.info;
     let resource = match call.row.clone().filter(|row| row.custom.is_none()) {
@@ -27,12 +31,13 @@ pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>,
     let resource = resource.ok_or_else(Status::no_such_path)?;
     let _stored = exchange::reserve_stored(&app.registry, &call, &resource).await?;
     call.warnings.extend(resource.deprecation());
-    let awaits_roles = app.registry.profile().has_test_timing
-        && resource.group == "rbac.authorization.k8s.io"
-        && !call.request.method().is_safe();
+    let has_test_timing = app.registry.profile().has_test_timing && !call.request.method().is_safe();
     let response = dispatch(app, call, &resource).await?;
-    if awaits_roles {
-        app.registry.rebuild_policy()?;
+    if has_test_timing {
+        if resource.group == "rbac.authorization.k8s.io" {
+            app.registry.rebuild_policy()?;
+        }
+        tokio::time::sleep(WATCHERS_LEAD).await;
     }
     Ok(response)
 }
