@@ -42,7 +42,7 @@ pub fn print_path() -> Result<()> {
     let binary = std::env::current_exe().context("find skiff's binary")?;
     let cache = paths::xdg_dir("XDG_CACHE_HOME", ".cache").context("set HOME or XDG_CACHE_HOME")?;
     let id = hex::encode(&Sha256::digest(binary.as_os_str().as_bytes())[..8]);
-    let dir = std::path::absolute(cache.join("skiff/envtest").join(id))?;
+    let dir = std::path::absolute(cache.join("skiff").join("envtest").join(id))?;
     fs::create_dir_all(&dir)
         .with_context(|| format!("create {dir:?} (XDG_CACHE_HOME chooses another place)"))?;
     for path in PROGRAMS.map(|name| dir.join(name)) {

@@ -262,10 +262,7 @@ async fn an_applied_scale_without_replicas_stops_no_workload() -> Result<()> {
     ] {
         let scale =
             json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": spec});
-        let answer = admin
-            .patch(&path, "application/apply-patch+yaml", &scale)
-            .await?
-            .json();
+        let answer = admin.patch(&path, "apply-patch+yaml", &scale).await?.json();
         assert_eq!(answer["spec"]["replicas"], replicas, "{spec}: {answer}");
     }
     cluster.stop().await;
