@@ -18,7 +18,7 @@ use bytes::Bytes;
 use skiff_raft::{Position, core::members_of_one};
 
 use crate::{
-    Entry, Event, Revision,
+    Event, Revision, StoredEntry,
     codec::{self, DecodeError},
     history::{self, History},
     map::Map,
@@ -69,7 +69,7 @@ impl Image {
         self.revision
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = &StoredEntry> {
         self.map.iter()
     }
 
@@ -80,7 +80,7 @@ impl Image {
 
     fn live_bytes(&self) -> usize {
         self.entries()
-            .map(|entry| entry.key.len() + entry.value.len())
+            .map(|entry| entry.key.len() + entry.value_len())
             .sum()
     }
 
@@ -103,7 +103,7 @@ impl Image {
         }
         write_block(out, &mut block)?;
         for entry in self.map.iter() {
-            codec::put_entry(&mut block, entry);
+            codec::put_entry(&mut block, &entry.to_entry());
             if block.len() >= BLOCK {
                 write_block(out, &mut block)?;
             }
@@ -171,7 +171,7 @@ impl Image {
             events: Vec::new(),
         };
         for _ in 0..entries {
-            image.map.insert(blocks.take(codec::entry)?);
+            image.map.insert(StoredEntry::compact(blocks.take(codec::entry)?));
         }
         for _ in 0..events {
             image.events.push(blocks.take(codec::event)?);

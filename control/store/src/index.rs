@@ -54,7 +54,7 @@ impl Index {
             .from(&prefix)
             .take_while(|entry| entry.key.starts_with(&prefix))
         {
-            for term in index.definition.terms_of(entry) {
+            for term in index.definition.terms_of(&entry.to_entry()) {
                 index.add(term, &entry.key);
             }
         }

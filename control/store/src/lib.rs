@@ -31,6 +31,7 @@ mod simulation;
 pub mod snapshot;
 mod state;
 mod store;
+mod stored;
 mod throttle;
 mod topic;
 mod watch;
@@ -39,6 +40,7 @@ pub use directory::OpenError;
 pub use index::IndexDefinition;
 pub use skiff_raft::{FirstStart, Leadership, Members, Progress, Stats as LogStats};
 pub use store::{Store, StoreStats};
+pub use stored::StoredEntry;
 pub use topic::Filter;
 pub use watch::Watch;
 
@@ -185,13 +187,24 @@ pub struct Range {
 
 /// A page of a range.
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct Page<E = Entry> {
     /// The revision the page shows; pass it on for the next page and for a watch.
     pub revision: Revision,
     /// The entries in key order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<E>,
     /// How many more keys follow the last one.
     pub remaining: usize,
+}
+
+impl<E> Page<E> {
+    /// Converts each entry.
+    pub fn map<T>(self, convert: impl FnMut(E) -> T) -> Page<T> {
+        Page {
+            revision: self.revision,
+            entries: self.entries.into_iter().map(convert).collect(),
+            remaining: self.remaining,
+        }
+    }
 }
 
 /// One change, as watchers see it.

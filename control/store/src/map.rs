@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::Entry;
+use crate::StoredEntry;
 
 /// The most entries in a leaf.
 const LEAF: usize = 64;
 
-/// An ordered map from [`Entry::key`] to the entry.
+/// An ordered map from a key to its entry.
 #[derive(Clone, Default)]
 pub(crate) struct Map {
     leaves: Arc<Vec<Leaf>>,
@@ -28,12 +28,12 @@ struct Leaf {
     /// A key that is greater than all keys of the previous leaf, and not greater than any of this one. It is stored inline so that a search
     /// dereferences only one leaf: each is a separate allocation.
     first: Bytes,
-    entries: Arc<Vec<Entry>>,
+    entries: Arc<Vec<StoredEntry>>,
 }
 
 impl Leaf {
     /// Creates a leaf from at least one entry.
-    fn of(entries: Vec<Entry>) -> Self {
+    fn of(entries: Vec<StoredEntry>) -> Self {
         Self {
             first: entries[0].key.clone(),
             entries: Arc::new(entries),
@@ -69,13 +69,13 @@ impl Map {
         Slot { leaf, at, found }
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub fn get(&self, key: &[u8]) -> Option<&StoredEntry> {
         let place = self.place(key);
         place.found.then(|| &self.leaves[place.leaf].entries[place.at])
     }
 
     /// Inserts or replaces an entry, and returns the previous one.
-    pub fn insert(&mut self, entry: Entry) -> Option<Entry> {
+    pub fn insert(&mut self, entry: StoredEntry) -> Option<StoredEntry> {
         let place = self.place(&entry.key);
         let leaves = Arc::make_mut(&mut self.leaves);
         if leaves.is_empty() {
@@ -109,7 +109,7 @@ impl Map {
         None
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<StoredEntry> {
         let place = self.place(key);
         if !place.found {
             return None;
@@ -136,7 +136,7 @@ impl Map {
     }
 
     /// The entries with keys `>= key`, ascending.
-    pub fn from(&self, key: &[u8]) -> impl Iterator<Item = &Entry> {
+    pub fn from(&self, key: &[u8]) -> impl Iterator<Item = &StoredEntry> {
         let place = self.place(key);
         let first = self
             .leaves
@@ -148,7 +148,7 @@ impl Map {
             .chain(rest.iter().flat_map(|leaf| leaf.entries.iter()))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub fn iter(&self) -> impl Iterator<Item = &StoredEntry> {
         self.leaves.iter().flat_map(|leaf| leaf.entries.iter())
     }
 
@@ -191,13 +191,14 @@ mod tests {
 
     use super::*;
 
-    fn entry(key: &[u8], mod_revision: u64) -> Entry {
-        Entry {
+    fn entry(key: &[u8], mod_revision: u64) -> StoredEntry {
+        crate::Entry {
             key: Bytes::copy_from_slice(key),
             value: Bytes::new(),
             create_revision: mod_revision,
             mod_revision,
         }
+        .into()
     }
 
     fn check(map: &Map, model: &BTreeMap<Vec<u8>, u64>) {

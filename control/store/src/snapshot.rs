@@ -74,7 +74,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn of<'a>(revision: Revision, entries: impl Iterator<Item = &'a crate::Entry>) -> Self {
+    fn of<'a>(revision: Revision, entries: impl Iterator<Item = &'a crate::StoredEntry>) -> Self {
         let mut summary = Self {
             revision,
             keys: 0,
@@ -83,7 +83,7 @@ impl Summary {
         };
         for entry in entries {
             summary.keys += 1;
-            summary.bytes += entry.key.len() + entry.value.len();
+            summary.bytes += entry.key.len() + entry.value_len();
             *summary.kinds.entry(kind(&entry.key)).or_default() += 1;
         }
         summary

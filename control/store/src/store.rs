@@ -10,7 +10,7 @@ use skiff_raft::{
 use tokio::sync::watch;
 
 use crate::{
-    Committed, Config, Entry, Error, Op, OpenError, Page, Range, Revision, Txn,
+    Committed, Config, Entry, Error, Op, OpenError, Page, Range, Revision, StoredEntry, Txn,
     codec::encode_txn,
     directory::{Directory, check_not_gone, log_failed},
     index::{Index, IndexDefinition},
@@ -177,7 +177,7 @@ impl Store {
         let grows = txn.ops.iter().any(|op| match op {
             Op::Put(key, value) => match state.map.get(key) {
                 None => true,
-                Some(now) => bytes >= max_bytes && value.bytes.len() > now.value.len(),
+                Some(now) => bytes >= max_bytes && value.bytes.len() > now.value_len(),
             },
             Op::Delete(..) => false,
         });
@@ -219,7 +219,13 @@ impl Store {
 
     /// The entry under `key`, as applied here.
     pub fn get(&self, key: &[u8]) -> Option<Entry> {
-        self.inner.watched.state.read().map.get(key).cloned()
+        self.inner
+            .watched
+            .state
+            .read()
+            .map
+            .get(key)
+            .map(StoredEntry::to_entry)
     }
 
     /// Reads a range, as applied here or as of an older retained revision.
@@ -227,6 +233,15 @@ impl Store {
     /// # Errors
     /// `Compacted` or `Future` for a revision that is not retained.
     pub fn range(&self, range: &Range) -> Result<Page, Error> {
+        Ok(self.stored_range(range)?.map(StoredEntry::into_entry))
+    }
+
+    /// Reads a range as [`range`](Self::range) does, but leaves compressed values as they are. A reader of many Events can then expand
+    /// them one at a time.
+    ///
+    /// # Errors
+    /// As [`range`](Self::range).
+    pub fn stored_range(&self, range: &Range) -> Result<Page<StoredEntry>, Error> {
         if let Some(revision) = range.revision {
             self.inner.watched.unpack(revision, &range.prefix);
         }
@@ -269,7 +284,9 @@ impl Store {
         let keys = state.index.iter().flat_map(|index| index.keys(term, prefix));
         Page {
             revision: state.revision,
-            entries: keys.filter_map(|key| state.map.get(key).cloned()).collect(),
+            entries: keys
+                .filter_map(|key| state.map.get(key).map(StoredEntry::to_entry))
+                .collect(),
             remaining: 0,
         }
     }
@@ -286,7 +303,7 @@ impl Store {
                 .first_key(term, start.as_ref())
                 .filter(|key| key.starts_with(&prefix))?;
             start = Bound::Excluded(key.clone());
-            state.map.get(key).cloned()
+            state.map.get(key).map(StoredEntry::to_entry)
         })
     }
 

@@ -7,7 +7,7 @@ use std::{time::Duration, vec};
 
 use bytes::Bytes;
 use skiff_resources::Resource;
-use skiff_store::{Entry, Event, Revision, Watch};
+use skiff_store::{Entry, Event, Revision, StoredEntry, Watch};
 
 use super::{Storage, prefix, seal::Seal};
 use crate::status::Status;
@@ -31,7 +31,7 @@ pub struct Follower {
     resource: Resource,
     wanted: fn(&str) -> bool,
     /// The rest of the current list.
-    listed: vec::IntoIter<Entry>,
+    listed: vec::IntoIter<StoredEntry>,
     watch: Option<Watch>,
 }
 
@@ -96,7 +96,7 @@ impl Follower {
     /// Lists the objects, and starts a watch at the revision of that list.
     fn list(&mut self) -> Result<(), Status> {
         let (store, prefix) = (self.storage.store(), prefix(&self.resource, ""));
-        let page = self.storage.scan(prefix.clone())?;
+        let page = self.storage.scan_stored(prefix.clone())?;
         self.watch = Some(store.watch(&prefix, page.revision)?);
         self.listed = page.entries.into_iter();
         Ok(())
@@ -105,7 +105,11 @@ impl Follower {
     /// Appends the next batch of the list, and its end marker.
     fn listing(&mut self, mut changes: Vec<Change>) -> Vec<Change> {
         let wanted = self.wanted;
-        let listed = self.listed.by_ref().filter(|entry| is_told(entry, wanted));
+        let listed = self
+            .listed
+            .by_ref()
+            .map(StoredEntry::into_entry)
+            .filter(|entry| is_told(entry, wanted));
         let next: Vec<_> = listed.take(LIST_BATCH).collect();
         let json = next
             .iter()

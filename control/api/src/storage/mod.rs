@@ -44,8 +44,8 @@ pub use key::Target;
 pub(crate) use key::{api_version_of, key, prefix};
 pub(crate) use outline::Selection;
 pub(crate) use pod_index::selected_node;
+pub(crate) use read::narrowed;
 pub use read::{List, Object};
-pub(crate) use read::{narrowed, reserve_copies};
 pub(crate) use seal::plain;
 
 use crate::{

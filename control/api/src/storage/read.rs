@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skiff_resources::Resource;
-use skiff_store::{Entry, Range, Revision};
+use skiff_store::{Entry, Page, Range, Revision, StoredEntry};
 
 use super::{
     Storage, Target, key, prefix, selected_node,
@@ -162,18 +162,13 @@ impl Storage {
         read: impl Fn(&Entry) -> Option<Arc<Value>>,
     ) -> Result<Vec<Arc<Value>>, Status> {
         self.fresh(None).await?;
-        let page = self.scan(prefix(resource, namespace))?;
+        let page = self.scan_stored(prefix(resource, namespace))?;
         let mut values = Vec::with_capacity(page.entries.len());
-        for (index, entries) in page.entries.chunks(YIELD_EVERY).enumerate() {
-            if index > 0 {
+        for (index, entry) in page.entries.into_iter().map(StoredEntry::into_entry).enumerate() {
+            if (index + 1) % YIELD_EVERY == 0 {
                 tokio::task::yield_now().await;
             }
-            let placeholder = |entry| unreadable::placeholder(resource, entry).map(Arc::new);
-            values.extend(
-                entries
-                    .iter()
-                    .filter_map(|entry| read(entry).or_else(|| placeholder(entry))),
-            );
+            values.extend(read(&entry).or_else(|| unreadable::placeholder(resource, &entry).map(Arc::new)));
         }
         Ok(values)
     }
@@ -213,7 +208,8 @@ impl Storage {
             .await
     }
 
-    /// Lists objects as [`list`](Self::list) does, but first reserves the memory for the objects that have to be converted or decrypted.
+    /// Lists objects as [`list`](Self::list) does, but first reserves the memory for the objects that have to be converted, decrypted or
+    /// expanded.
     pub(crate) async fn list_within(
         &self,
         resource: &Resource,
@@ -251,7 +247,7 @@ impl Storage {
             }
         }
         let mut unreadable = Vec::new();
-        let mut items = Vec::new();
+        let mut items: Vec<Object> = Vec::new();
         let limit = options.limit;
         loop {
             // With a selector a page is filled from as many pages of the store as it takes.
@@ -263,23 +259,25 @@ impl Storage {
             // The index covers only the current revision.
             let mut page = match selected_node(resource, &selector) {
                 Some(node) if range.revision.is_none() && range.after.is_none() => {
-                    self.store().indexed(&range.prefix, node)
+                    self.store().indexed(&range.prefix, node).map(StoredEntry::from)
                 }
                 _ => {
-                    let page = self.store().range(&range);
+                    let page = self.store().stored_range(&range);
                     page.map_err(|error| expired_page(error, &range, &prefix, options))?
                 }
             };
             if resource.custom.is_some() || super::is_secret(resource) {
-                reserve_copies(reservation, &page.entries).await?;
+                page = self.copied(resource, page, reservation).await?;
             }
-            if resource.custom.is_some() {
-                self.present(resource, page.entries.iter_mut().collect()).await?;
+            let expansion: usize = page.entries.iter().map(StoredEntry::expansion).sum();
+            if expansion >= SMALL {
+                let held: usize = items.iter().map(|item| item.bytes.len()).sum();
+                reservation.reserve(held + expansion).await?;
             }
             let revision = page.revision;
             let more = page.remaining;
             let total = page.entries.len();
-            for (index, entry) in page.entries.into_iter().enumerate() {
+            for (index, entry) in page.entries.into_iter().map(StoredEntry::into_entry).enumerate() {
                 if (index + 1) % YIELD_EVERY == 0 {
                     tokio::task::yield_now().await;
                 }
@@ -323,9 +321,32 @@ impl Storage {
         }
     }
 
+    /// Adds the memory for a copy of each entry to a reservation, and converts custom objects to the version of `resource`.
+    pub(crate) async fn copied(
+        &self,
+        resource: &Resource,
+        page: Page<StoredEntry>,
+        reservation: &mut Reservation,
+    ) -> Result<Page<StoredEntry>, Status> {
+        let mut page = page.map(StoredEntry::into_entry);
+        let size: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
+        if size >= SMALL {
+            reservation.reserve(reservation.amount() + size).await?;
+        }
+        if resource.custom.is_some() {
+            self.present(resource, page.entries.iter_mut().collect()).await?;
+        }
+        Ok(page.map(StoredEntry::from))
+    }
+
     /// Returns all entries below a key prefix, as this member has applied them.
-    pub(crate) fn scan(&self, prefix: Bytes) -> Result<skiff_store::Page, skiff_store::Error> {
-        self.store().range(&Range {
+    pub(crate) fn scan(&self, prefix: Bytes) -> Result<Page, skiff_store::Error> {
+        Ok(self.scan_stored(prefix)?.map(StoredEntry::into_entry))
+    }
+
+    /// Returns the entries of [`scan`](Self::scan) as they are stored. A reader that may meet Events must not expand them all at once.
+    pub(crate) fn scan_stored(&self, prefix: Bytes) -> Result<Page<StoredEntry>, skiff_store::Error> {
+        self.store().stored_range(&Range {
             prefix,
             ..Range::default()
         })
@@ -356,15 +377,6 @@ pub(crate) fn narrowed(resource: &Resource, namespace: &str, selector: &Selector
         Some(name) if !namespace.is_empty() || !resource.namespaced => key(resource, namespace, name),
         _ => prefix(resource, namespace),
     }
-}
-
-/// Adds the size of some entries to a reservation, unless that is small.
-pub(crate) async fn reserve_copies(reservation: &mut Reservation, entries: &[Entry]) -> Result<(), Status> {
-    let size: usize = entries.iter().map(|entry| entry.value.len()).sum();
-    if size >= SMALL {
-        reservation.reserve(reservation.amount() + size).await?;
-    }
-    Ok(())
 }
 
 fn next_token(prefix: &[u8], key: &[u8], revision: Revision, since: i64) -> String {

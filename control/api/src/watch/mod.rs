@@ -12,7 +12,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, future::BoxFuture};
 use skiff_resources::Resource;
-use skiff_store::{Entry, Revision};
+use skiff_store::{Revision, StoredEntry};
 use tokio::{
     task::{coop::consume_budget, yield_now},
     time::{Instant, Sleep, sleep_until},
@@ -30,7 +30,7 @@ use crate::{
     response::unsent::Unsent,
     selector::Selector,
     status::Status,
-    storage::{Storage, is_secret, narrowed, reserve_copies, selected_node},
+    storage::{Storage, is_secret, narrowed, selected_node},
     table::{Bookmark, View},
 };
 
@@ -76,7 +76,7 @@ struct Running {
     compressed: Option<gzip::Stream>,
     bookmarks: bool,
     /// The initial state, until it is sent.
-    initial: Option<Unsent<(std::vec::IntoIter<Entry>, Reservation)>>,
+    initial: Option<Unsent<(std::vec::IntoIter<StoredEntry>, Reservation)>>,
     /// Bookmark to send after `initial`.
     initial_end: Option<Revision>,
     watch: Result<skiff_store::Watch, Status>,
@@ -119,16 +119,15 @@ pub(crate) async fn start(
     let node = selected_node(resource, &selector).map(<[u8]>::to_vec);
     let (mut initial, mut reservation) = (Vec::new(), Reservation::default());
     let after = if send_all {
-        let page = match &node {
-            Some(node) => storage.store().indexed(&prefix, node),
-            None => storage.scan(prefix.clone())?,
+        let mut page = match &node {
+            Some(node) => storage.store().indexed(&prefix, node).map(StoredEntry::from),
+            None => storage.scan_stored(prefix.clone())?,
         };
-        initial = page.entries;
         if resource.custom.is_some() {
             reservation = budget.reservation(Pool::Lists);
-            reserve_copies(&mut reservation, &initial).await?;
-            storage.present(resource, initial.iter_mut().collect()).await?;
+            page = storage.copied(resource, page, &mut reservation).await?;
         }
+        initial = page.entries;
         page.revision
     } else {
         match options.resource_version {
@@ -272,7 +271,7 @@ impl Running {
         if let Some(initial) = &self.initial {
             let left = initial.take(|(entries, _)| {
                 for entry in entries.take(SCAN_BATCH) {
-                    self.form.initial(&mut out, &entry);
+                    self.form.initial(&mut out, &entry.into_entry());
                     if out.len() >= CHUNK_BYTES {
                         break;
                     }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{Event, Revision, codec, key::folder};
+use crate::{Event, Revision, codec, key::folder, stored::is_compressible};
 
 /// The largest weight of a block that is packed. It is limited because a block is unpacked under the lock on the state.
 const MAX_PACKED_BYTES: usize = 4 << 20;
@@ -46,8 +46,15 @@ impl Packed {
             codec::put_event(&mut plain, event);
         }
         let replaced = events.iter().flat_map(|event| &event.previous);
-        let freed =
-            replaced.map(|entry| entry.value.len()).sum::<usize>() + events.len() * size_of::<Event>();
+        // The map has a compressed copy of an Event, so only the history keeps the plain value alive.
+        let copied = events
+            .iter()
+            .filter(|event| !event.deleted && is_compressible(&event.entry));
+        let freed = replaced
+            .chain(copied.map(|event| &event.entry))
+            .map(|entry| entry.value.len())
+            .sum::<usize>()
+            + events.len() * size_of::<Event>();
         match zstd::bulk::compress(&plain, 1) {
             Ok(bytes) if bytes.len() < freed => Self::Zstd {
                 bytes: bytes.as_slice().into(),

@@ -98,7 +98,13 @@ impl Client {
         random: &mut StdRng,
     ) -> In {
         let one = key(random);
-        let seen = run.watched.state.read().map.get(&one).cloned();
+        let seen = run
+            .watched
+            .state
+            .read()
+            .map
+            .get(&one)
+            .map(crate::StoredEntry::to_entry);
         let expect = match &seen {
             Some(entry) => Compare::At(one.clone(), entry.mod_revision),
             None => Compare::Absent(one.clone()),
@@ -196,7 +202,7 @@ fn check_read(key: &Bytes, low: Revision, run: &Run, truth: &mut Truth) {
         state.revision
     );
     assert_eq!(
-        state.map.get(key),
+        state.map.get(key).map(crate::StoredEntry::to_entry).as_ref(),
         truth.version(key, state.revision),
         "read at {}",
         state.revision
@@ -328,7 +334,7 @@ impl Watcher {
                 prefix: Bytes::from_static(self.prefix),
                 ..Range::default()
             };
-            let page = page(&state.map, &range, state.revision);
+            let page = page(&state.map, &range, state.revision).map(crate::StoredEntry::into_entry);
             for entry in &page.entries {
                 assert_eq!(truth.version(&entry.key, page.revision), Some(entry));
             }

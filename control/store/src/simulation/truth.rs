@@ -113,7 +113,7 @@ impl Truth {
         for key in self.keys.keys() {
             let expected = self.version(key, revision);
             assert_eq!(
-                state.map.get(key),
+                state.map.get(key).map(crate::StoredEntry::to_entry).as_ref(),
                 expected,
                 "member {member}, {key:?} at {revision}"
             );
@@ -127,7 +127,7 @@ impl Truth {
         let bytes: usize = state
             .map
             .iter()
-            .map(|entry| entry.key.len() + entry.value.len())
+            .map(|entry| entry.key.len() + entry.value_len())
             .sum();
         assert_eq!(state.live_bytes, bytes, "member {member} counts its bytes wrong");
     }

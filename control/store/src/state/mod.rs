@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 
 use crate::{
-    Committed, Compare, Config, Entry, Error, Event, Op, Page, Range, Revision, Txn, Value,
+    Committed, Compare, Config, Entry, Error, Event, Op, Page, Range, Revision, StoredEntry, Txn, Value,
     history::History,
     index::{Index, IndexDefinition},
     map::{Map, prefix_end},
@@ -20,7 +20,7 @@ pub(crate) struct Note<'a> {
 
 pub(crate) struct State {
     pub map: Map,
-    /// Bytes of keys and values in the map.
+    /// Bytes of keys and plain values in the map.
     pub live_bytes: usize,
     pub revision: Revision,
     pub history: History,
@@ -63,7 +63,7 @@ impl State {
             if !holds {
                 return Err(Error::Conflict {
                     key: key.clone(),
-                    current: self.map.get(key).cloned(),
+                    current: self.map.get(key).map(StoredEntry::to_entry),
                 });
             }
         }
@@ -126,7 +126,10 @@ impl State {
             mod_revision: revision,
         };
         self.live_bytes += entry.key.len() + entry.value.len();
-        let previous = self.map.insert(entry.clone());
+        let previous = self
+            .map
+            .insert(StoredEntry::compact(entry.clone()))
+            .map(StoredEntry::into_entry);
         if let Some(previous) = &previous {
             self.live_bytes -= previous.key.len() + previous.value.len();
         }
@@ -139,7 +142,7 @@ impl State {
     }
 
     fn delete(&mut self, key: &[u8], last: Option<&Value>, revision: Revision) -> Option<Event> {
-        let previous = self.map.remove(key)?;
+        let previous = self.map.remove(key)?.into_entry();
         self.live_bytes -= previous.key.len() + previous.value.len();
         let value = last.map_or_else(|| previous.value.clone(), |last| splice(last, revision));
         let entry = Entry {
@@ -172,7 +175,7 @@ impl State {
         Ok(())
     }
 
-    pub fn range(&self, range: &Range) -> Result<Page, Error> {
+    pub fn range(&self, range: &Range) -> Result<Page<StoredEntry>, Error> {
         let revision = range.revision.unwrap_or(self.revision);
         self.check(revision)?;
         if revision == self.revision {
@@ -182,7 +185,7 @@ impl State {
         let mut map = self.map.clone();
         for (key, then) in self.history.undo(revision, &range.prefix) {
             match then {
-                Some(entry) => map.insert(entry.clone()),
+                Some(entry) => map.insert(entry.clone().into()),
                 None => map.remove(key),
             };
         }
@@ -191,7 +194,7 @@ impl State {
 }
 
 /// Reads a page of `map`.
-pub(crate) fn page(map: &Map, range: &Range, revision: Revision) -> Page {
+pub(crate) fn page(map: &Map, range: &Range, revision: Revision) -> Page<StoredEntry> {
     let start = match &range.after {
         // The first key after `after` is `after` and a zero byte.
         Some(after) if *after >= range.prefix => [after.as_ref(), &[0]].concat().into(),

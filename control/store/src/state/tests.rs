@@ -21,12 +21,13 @@ fn config(revisions: u64, bytes: usize) -> Config {
     }
 }
 
+/// Generates keys of three kinds. The map compresses the longer values of one of them.
 fn some_key() -> impl Strategy<Value = Bytes> {
-    (0u8..3, 0u8..12).prop_map(|(kind, name)| Bytes::from(format!("/r/{kind}/{name}")))
+    ("a|events|z", 0u8..12).prop_map(|(kind, name)| Bytes::from(format!("/registry/core/{kind}/{name}")))
 }
 
 fn some_value() -> impl Strategy<Value = Value> {
-    ("[a-z]{0,6}", any::<bool>()).prop_map(|(text, spliced)| {
+    ("[a-z]{0,6}(x{60})?", any::<bool>()).prop_map(|(text, spliced)| {
         let revision_at = spliced.then_some(text.len() as u32 / 2);
         Value {
             bytes: Bytes::from(text),
@@ -107,7 +108,10 @@ fn paged(state: &State, prefix: &'static [u8], revision: Revision, limit: usize)
     };
     let mut all = Vec::new();
     loop {
-        let page = state.range(&range).expect("a retained revision");
+        let page = state
+            .range(&range)
+            .expect("a retained revision")
+            .map(StoredEntry::into_entry);
         assert!(page.entries.len() <= limit && page.revision == revision);
         range.after = page.entries.last().map(|entry| entry.key.clone());
         all.extend(page.entries);
@@ -130,13 +134,19 @@ fn check(state: &State, thens: &BTreeMap<Revision, ModelState>) {
             continue;
         }
         assert_eq!(
-            &as_model(&state.range(&range).expect("retained").entries),
+            &as_model(
+                &state
+                    .range(&range)
+                    .expect("retained")
+                    .map(StoredEntry::into_entry)
+                    .entries
+            ),
             then,
             "at {revision}"
         );
         assert_eq!(
-            paged(state, b"/r/1/", revision, 3),
-            with_prefix(then, b"/r/1/"),
+            paged(state, b"/registry/core/events/", revision, 3),
+            with_prefix(then, b"/registry/core/events/"),
             "at {revision}"
         );
 
@@ -162,7 +172,7 @@ fn check(state: &State, thens: &BTreeMap<Revision, ModelState>) {
         }
         assert_eq!(
             mirror,
-            as_model(&state.map.iter().cloned().collect::<Vec<_>>()),
+            as_model(&state.map.iter().map(StoredEntry::to_entry).collect::<Vec<_>>()),
             "from {revision}"
         );
     }
@@ -198,14 +208,14 @@ proptest! {
                 }
                 Err(Error::Conflict { key, current }) => {
                     prop_assert!(!held);
-                    prop_assert_eq!(current, state.map.get(&key).cloned());
+                    prop_assert_eq!(current, state.map.get(&key).map(StoredEntry::to_entry));
                 }
                 Err(other) => prop_assert!(false, "{}", other),
             }
             prop_assert_eq!(state.revision, revision);
             prop_assert!(state.revision - state.history.floor <= revisions);
             prop_assert!(state.history.bytes() <= history_bytes);
-            let live: usize = state.map.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+            let live: usize = state.map.iter().map(StoredEntry::to_entry).map(|entry| entry.key.len() + entry.value.len()).sum();
             prop_assert_eq!(state.live_bytes, live);
             thens.insert(revision, now.clone());
             if step == checkpoint_at {
@@ -254,10 +264,10 @@ proptest! {
         let config = config(revisions, 1 << 20);
         let watched = Arc::new(Watched::default());
         // Each letter of a value is a term.
-        let definition = IndexDefinition { prefix: "/r/".into(), terms: |value| value.chunks(1).collect() };
+        let definition = IndexDefinition { prefix: "/registry/core/".into(), terms: |value| value.chunks(1).collect() };
         watched.state.write().index = Some(Index::build(definition, &Map::default()));
         let has_term = |entry: &Entry| entry.value.contains(&b'e');
-        let prefixes: [&[u8]; 4] = [b"/r/", b"/r/1/", b"/r/1/3", b""];
+        let prefixes: [&[u8]; 4] = [b"/registry/core/", b"/registry/core/events/", b"/registry/core/events/3", b""];
         let mut watches: Vec<(Watch, _, Revision, Vec<Event>)> = Vec::new();
         let mut everything: Vec<Event> = Vec::new();
         let mut starts = starts.into_iter();
@@ -268,8 +278,8 @@ proptest! {
                 let before = state.revision;
                 state.apply(txn, &config, |note| watched.topics.note(&note, &mut topics)).ok();
                 everything.extend(state.history.after(before).cloned());
-                let (prefix, index) = (Bytes::from("/r/1/"), state.index.as_ref().expect("it was set"));
-                let scanned = state.map.iter().filter(|entry| entry.key.starts_with(&prefix) && has_term(entry));
+                let (prefix, index) = (Bytes::from("/registry/core/events/"), state.index.as_ref().expect("it was set"));
+                let scanned = state.map.iter().filter(|entry| entry.key.starts_with(&prefix) && has_term(&entry.to_entry()));
                 let scanned: Vec<_> = scanned.map(|entry| &entry.key).collect();
                 let rebuilt = Index::build(index.definition.clone(), &state.map);
                 for index in [index, &rebuilt] {
