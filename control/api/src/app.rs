@@ -43,6 +43,7 @@ pub(crate) struct App {
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) usage: Arc<Usage>,
     pub(crate) watches: Arc<watch::Shared>,
+    pub(crate) shared_lists: Arc<crate::redact::SharedLists>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
     pub(crate) endpoints: endpoints::Hub,

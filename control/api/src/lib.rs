@@ -37,6 +37,7 @@ pub mod oidc;
 mod openapi;
 mod profile;
 mod range;
+mod recent;
 mod redact;
 pub mod registry;
 mod request;

@@ -132,6 +132,7 @@ impl Server {
             aggregator: aggregator.clone(),
             usage,
             watches: Arc::default(),
+            shared_lists: Arc::default(),
             discovery: PerCatalog::default(),
             openapi: PerCatalog::default(),
             join: config.join,

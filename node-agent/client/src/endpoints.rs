@@ -81,8 +81,6 @@ pub struct Update<S = EndpointSlice> {
     pub added: Vec<Arc<S>>,
     /// The selection that is complete once the update is applied.
     pub covers: Interest,
-    /// The update's size on the wire, or zero if it came from the watch.
-    pub bytes: usize,
 }
 
 /// Yields updates forever. While no server answers it yields none, so the slices stay.
@@ -133,7 +131,6 @@ struct Batch<S> {
     changes: Vec<(Id, Option<S>)>,
     /// The revision that a stream committed. A watch has none.
     revision: Option<u64>,
-    bytes: usize,
 }
 
 impl<S: Slice> Follower<S> {
@@ -274,7 +271,6 @@ impl<S: Slice> Follower<S> {
             removed,
             added,
             covers,
-            bytes: batch.bytes,
         }
     }
 }
@@ -302,7 +298,6 @@ async fn read<S: Slice>(lines: &mut Lines) -> io::Result<Batch<S>> {
         let line = timeout(HEARTBEAT * 2, lines.next())
             .await?
             .ok_or(io::ErrorKind::UnexpectedEof)??;
-        batch.bytes += line.len() + 1;
         match serde_json::from_str::<Message<S>>(&line)? {
             Message::Add(id, mut slice) => {
                 slice.trim();

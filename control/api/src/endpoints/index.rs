@@ -13,6 +13,8 @@ use serde::Deserialize;
 use skiff_protocol::endpoints::{SliceId, Subscription, address_key, node_key};
 use tokio::sync::watch;
 
+use super::line::Line;
+
 /// The most streams of one node. An agent needs one. A stream beyond the limit ends the oldest, which bounds the memory that a node can
 /// take.
 const MAX_STREAMS_PER_NODE: usize = 2;
@@ -23,8 +25,8 @@ type Term = u64;
 /// The hash of the node's name, and a serial number.
 pub(super) type StreamId = (u64, u64);
 
-/// Slices to add, with their JSON, and slices to remove.
-pub(super) type Batch = HashMap<SliceId, Option<Bytes>>;
+/// Slices to add, with their lines, and slices to remove.
+pub(super) type Batch = HashMap<SliceId, Option<Arc<Line>>>;
 
 #[derive(Default)]
 pub(super) struct Index {
@@ -38,8 +40,7 @@ pub(super) struct Index {
 }
 
 struct Slice {
-    /// The slice's JSON, which shares its memory with the store.
-    json: Bytes,
+    line: Arc<Line>,
     terms: Box<[Term]>,
 }
 
@@ -67,7 +68,7 @@ impl Inbox {
 impl Index {
     /// Replaces or removes the slice under a store key.
     pub fn set(&mut self, key: &Bytes, json: Option<Bytes>) {
-        let mut changes = BTreeMap::<StreamId, [Option<(SliceId, Option<Bytes>)>; 2]>::new();
+        let mut changes = BTreeMap::<StreamId, [Option<(SliceId, Option<Arc<Line>>)>; 2]>::new();
         let streams = |term| {
             self.streams_by_term
                 .range((term, (0, 0))..=(term, (u64::MAX, u64::MAX)))
@@ -85,14 +86,15 @@ impl Index {
         {
             // The ID is a hash of the content, so that it also tells slices apart after a restore has reused revisions.
             let id = hash(&json);
+            let line = Arc::new(Line::new(id, json));
             for &term in &terms {
                 self.slices_by_term.insert((term, id));
                 for (_, stream) in streams(term) {
-                    changes.entry(*stream).or_default()[1] = Some((id, Some(json.clone())));
+                    changes.entry(*stream).or_default()[1] = Some((id, Some(line.clone())));
                 }
             }
             self.ids.insert(key.clone(), id);
-            self.slices.insert(id, Slice { json, terms });
+            self.slices.insert(id, Slice { line, terms });
         }
         for (stream, changes) in changes {
             self.streams[&stream].post(changes.into_iter().flatten());
@@ -128,7 +130,7 @@ impl Index {
         outbox.post(
             selected
                 .into_iter()
-                .filter_map(|slice| Some((slice, Some(self.slices.get(&slice)?.json.clone())))),
+                .filter_map(|slice| Some((slice, Some(self.slices.get(&slice)?.line.clone())))),
         );
         self.streams.insert(id, outbox);
         Inbox { id, unsent, signal }
@@ -146,15 +148,15 @@ impl Index {
 
 impl Outbox {
     /// Adds changes to one batch. The addition and the removal of an id cancel out.
-    fn post(&self, changes: impl Iterator<Item = (SliceId, Option<Bytes>)>) {
+    fn post(&self, changes: impl Iterator<Item = (SliceId, Option<Arc<Line>>)>) {
         let mut unsent = self.unsent.lock();
-        for (id, json) in changes {
+        for (id, line) in changes {
             match unsent.entry(id) {
                 Entry::Occupied(opposite) => {
                     opposite.remove();
                 }
                 Entry::Vacant(entry) => {
-                    entry.insert(json);
+                    entry.insert(line);
                 }
             }
         }

@@ -6,21 +6,23 @@
 
 mod hub;
 mod index;
+mod line;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use http::{Method, Response};
-use skiff_protocol::endpoints::{HEARTBEAT, SliceId, Subscription};
+use skiff_protocol::endpoints::{HEARTBEAT, Subscription};
 use tokio::time::timeout;
 
 pub(crate) use self::hub::Hub;
+use self::{index::Batch, line::Line};
 use crate::{
     request::{Call, body},
-    response::{self, Body},
+    response::{self, Body, gzip},
     status::Status,
 };
 
@@ -37,6 +39,7 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
     if call.request.method() != Method::POST {
         return Err(Status::method_not_allowed());
     }
+    let is_compressed = response::takes_gzip(call.request.headers());
     let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
     let (store, barrier) = (hub.storage.store().clone(), hub.storage.fresh(None));
@@ -54,34 +57,67 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
             .unwrap_or_else(|_| Some(Default::default()))?;
         Some((batch, subscriber))
     });
-    let lines = batches.flat_map(move |batch| stream::iter(chunks(batch.into_iter(), store.revision())));
     let end = tokio::time::sleep(response::stream_lifetime());
-    Ok(response::json_lines(lines.take_until(end)))
+    let chunks = batches.flat_map(move |batch| stream::iter(chunks(batch, store.revision())));
+    let body = encode(chunks.take_until(end), is_compressed.then(gzip::Stream::default));
+    Ok(response::stream(body, "application/json", is_compressed))
 }
 
-/// Encodes a batch and its commit, without parsing the slices.
-fn chunks(
-    changes: impl Iterator<Item = (SliceId, Option<Bytes>)>,
-    revision: u64,
-) -> impl Iterator<Item = Bytes> {
-    let mut rest = Some(changes);
+/// The lines that are sent together.
+#[derive(Default)]
+struct Chunk {
+    /// The additions, which other streams share.
+    added: Vec<Arc<Line>>,
+    /// The removals, and the commit if the batch ends here.
+    own: String,
+}
+
+/// Cuts a batch and its commit into chunks.
+fn chunks(batch: Batch, revision: u64) -> impl Iterator<Item = Chunk> {
+    let mut rest = Some(batch.into_iter());
     std::iter::from_fn(move || {
-        let mut out = Vec::new();
-        for (id, json) in rest.as_mut()? {
-            match json {
-                Some(json) => {
-                    for part in [format!(r#"{{"add":[{id},"#).as_bytes(), &json, b"]}\n"] {
-                        out.extend_from_slice(part);
-                    }
+        let (mut chunk, mut added_bytes) = (Chunk::default(), 0);
+        for (id, line) in rest.as_mut()? {
+            match line {
+                Some(line) => {
+                    added_bytes += line.slice_bytes();
+                    chunk.added.push(line);
                 }
-                None => out.extend_from_slice(format!("{{\"remove\":{id}}}\n").as_bytes()),
+                None => chunk.own += &format!("{{\"remove\":{id}}}\n"),
             }
-            if out.len() >= CHUNK_BYTES {
-                return Some(out.into());
+            if added_bytes + chunk.own.len() >= CHUNK_BYTES {
+                return Some(chunk);
             }
         }
         rest = None;
-        out.extend_from_slice(format!("{{\"commit\":{revision}}}\n").as_bytes());
-        Some(out.into())
+        chunk.own += &format!("{{\"commit\":{revision}}}\n");
+        Some(chunk)
+    })
+}
+
+impl Chunk {
+    fn encode(&self, gzip: Option<&mut gzip::Stream>) -> Bytes {
+        let mut out = Vec::new();
+        if let Some(gzip) = gzip {
+            for line in &self.added {
+                out.extend_from_slice(&gzip.add(line.compressed()));
+            }
+            out.extend_from_slice(&gzip.add_plain(self.own.as_bytes()));
+        } else {
+            for line in &self.added {
+                out.extend_from_slice(&line.plain());
+            }
+            out.extend_from_slice(self.own.as_bytes());
+        }
+        out.into()
+    }
+}
+
+/// Returns the body of a response, which is compressed if `gzip` is given.
+fn encode(chunks: impl Stream<Item = Chunk>, mut gzip: Option<gzip::Stream>) -> impl Stream<Item = Bytes> {
+    let chunks_and_end = chunks.map(Some).chain(stream::iter([None]));
+    chunks_and_end.map(move |chunk| match chunk {
+        Some(chunk) => chunk.encode(gzip.as_mut()),
+        None => gzip.take().map(gzip::Stream::end).unwrap_or_default(),
     })
 }

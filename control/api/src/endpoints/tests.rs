@@ -1,11 +1,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use serde_json::{Value, json};
 use skiff_protocol::endpoints::{Message, SliceId, Subscription};
 
 use super::{
-    chunks,
+    chunks, encode,
     index::{Inbox, Index},
 };
 
@@ -40,8 +40,8 @@ impl Node {
 
     /// Applies the batch that is ready, if any, and describes it.
     fn read(&mut self, inbox: &mut Inbox) -> Option<String> {
-        let bytes: Vec<u8> = chunks(inbox.next().now_or_never()?.unwrap().into_iter(), 1)
-            .flatten()
+        let bytes: Vec<u8> = chunks(inbox.next().now_or_never()?.unwrap(), 1)
+            .flat_map(|chunk| chunk.encode(None))
             .collect();
         let lines = str::from_utf8(&bytes).unwrap().lines();
         let mut seen: Vec<_> = lines
@@ -101,7 +101,36 @@ fn a_new_stream_gets_only_the_difference_and_displaces_the_oldest() {
         inbox
     });
     assert_eq!(
-        inboxes.each_mut().map(|inbox| inbox.next().now_or_never()),
+        inboxes.each_mut().map(|inbox| inbox
+            .next()
+            .now_or_never()
+            .map(|batch| batch.map(|batch| batch.len()))),
         [Some(None), None, None]
+    );
+}
+
+#[tokio::test]
+async fn a_compressed_stream_is_whole_and_lacks_only_what_no_agent_reads() {
+    let needed = json!({"addressType": "IPv4", "ports": [{"port": 80}],
+        "metadata": {"name": "a", "namespace": "n", "labels": {"kubernetes.io/service-name": "web"}, "annotations": {"a": "b"}},
+        "endpoints": [{"addresses": ["10.0.0.1"], "hostname": "h", "conditions": {"ready": false}, "targetRef": {"name": "p"}}]});
+    let index = &mut Index::default();
+    for number in 0..300 {
+        let mut stored = needed.clone();
+        stored["metadata"]["managedFields"] = json!([{}]);
+        stored["endpoints"][0]["targetRef"]["uid"] = number.to_string().into();
+        index.set(&number.to_string().into(), Some(stored.to_string().into()));
+    }
+    let batch = Node::default().join(index, &["n/web"]).next().await.unwrap();
+    let body: Vec<_> = encode(stream::iter(chunks(batch, 7)), Some(Default::default()))
+        .collect()
+        .await;
+    assert!(body.len() > 2, "the batch takes several chunks");
+    let text = std::io::read_to_string(flate2::read::GzDecoder::new(&body.concat()[..])).unwrap();
+    let mut lines: Vec<Value> = text.lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(lines.pop(), Some(json!({"commit": 7})));
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|line| &line["add"][1])),
+        [&needed; 300]
     );
 }

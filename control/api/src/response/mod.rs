@@ -2,6 +2,7 @@
 
 mod body;
 mod convert;
+pub(crate) mod gzip;
 mod pretty;
 pub(crate) mod unsent;
 

@@ -12,6 +12,7 @@ mod derived;
 mod file_key;
 mod follow;
 mod key;
+mod list;
 pub(crate) mod meta;
 mod outline;
 mod parsed;
@@ -42,10 +43,10 @@ pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
 pub use follow::{Change, Follower};
 pub use key::Target;
 pub(crate) use key::{api_version_of, key, prefix};
+pub use list::{List, Object};
 pub(crate) use outline::Selection;
 pub(crate) use pod_index::selected_node;
 pub(crate) use read::narrowed;
-pub use read::{List, Object};
 pub(crate) use seal::plain;
 
 use crate::{

@@ -4,7 +4,6 @@
 //! and the chunk in flight, even if its client is slow.
 
 mod form;
-mod gzip;
 mod shared;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -20,14 +19,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use form::Form;
-use gzip::Part;
 pub(crate) use shared::Shared;
 use shared::{Feed, Span};
 
 use crate::{
     budget::{Budget, Pool, Reservation},
     request::query::ListOptions,
-    response::unsent::Unsent,
+    response::{
+        gzip::{self, Part},
+        unsent::Unsent,
+    },
     selector::Selector,
     status::Status,
     storage::{Storage, is_secret, narrowed, selected_node},

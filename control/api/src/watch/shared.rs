@@ -8,7 +8,7 @@
 //! until it has caught up, and its unshared work would delay the others too.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::HashMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -19,15 +19,16 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use skiff_store::Revision;
 
-use super::gzip::{Compressor, Part};
+use crate::{
+    recent::Recent,
+    response::gzip::{Compressor, Part},
+};
 
 /// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second, that holds a quarter of a second
 /// of plain spans and about seven seconds of compressed ones. A watcher that lags further builds its own.
 const SPANS: usize = 1 << 20;
 /// The cache size for protobuf frames, which several feeds may need for one change.
 const FRAMES: usize = 256 << 10;
-/// The weight of an item in addition to its bytes.
-const OVERHEAD: usize = 128;
 /// The number of watchers in a feed at which compressing costs less than sending plain frames. Earlier watchers stay uncompressed, and at
 /// a thousand changes per second each of them is sent as much as some thirty compressed ones.
 const MIN_GZIP_WATCHERS: usize = 16;
@@ -120,7 +121,7 @@ impl Shared {
     pub(super) fn next_span(&self, feed: &Arc<Feed>, from: Revision, compressed: bool) -> Option<Revision> {
         let later = (feed.0, from + 1)..(feed.0 + 1, 0);
         let spans = self.spans(compressed).lock();
-        spans.known.range(later).next().map(|((_, from), _)| *from)
+        spans.first_key(later).map(|(_, from)| *from)
     }
 
     fn spans(&self, compressed: bool) -> &Spans {
@@ -151,45 +152,6 @@ impl Shared {
         let frame = make();
         self.frames.lock().put(key, frame.clone(), frame.len());
         frame
-    }
-}
-
-/// A cache of the most recent items, bounded by weight.
-struct Recent<K, V> {
-    known: BTreeMap<K, (V, usize)>,
-    order: VecDeque<K>,
-    weight: usize,
-    most: usize,
-}
-
-impl<K: Clone + Ord, V: Clone> Recent<K, V> {
-    fn new(most: usize) -> Self {
-        Self {
-            known: BTreeMap::new(),
-            order: VecDeque::new(),
-            weight: 0,
-            most,
-        }
-    }
-
-    fn get(&self, key: &K) -> Option<V> {
-        self.known.get(key).map(|(value, _)| value.clone())
-    }
-
-    /// Adds an item that weighs `bytes` plus the overhead. An existing item is kept.
-    fn put(&mut self, key: K, value: V, bytes: usize) {
-        if self.known.contains_key(&key) {
-            return;
-        }
-        let weight = bytes + OVERHEAD;
-        self.weight += weight;
-        self.known.insert(key.clone(), (value, weight));
-        self.order.push_back(key);
-        while self.weight > self.most
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.weight -= self.known.remove(&oldest).map_or(0, |(_, weight)| weight);
-        }
     }
 }
 
@@ -263,21 +225,9 @@ mod tests {
         shared.keep(feed, 20, true, &span(30, 10));
         shared.keep(other, 25, true, &span(30, 10));
         // Plain spans do not evict compressed ones.
-        shared.keep(feed, 5, false, &span(30, SPANS - OVERHEAD));
+        shared.keep(feed, 5, false, &span(30, SPANS - crate::recent::OVERHEAD));
         let next = [3, 12, 22].map(|from| shared.next_span(feed, from, true));
         assert_eq!(next, [Some(10), Some(20), None]);
-    }
-
-    #[test]
-    fn the_youngest_are_kept_up_to_a_weight() {
-        let mut recent = Recent::new(10 << 10);
-        for number in 0..100 {
-            recent.put(number, number, 1 << 10);
-            assert_eq!(recent.get(&number), Some(number));
-        }
-        assert!(recent.weight <= 10 << 10 && recent.known.len() == recent.order.len());
-        assert_eq!(recent.weight, recent.known.len() * ((1 << 10) + OVERHEAD));
-        assert_eq!((recent.get(&99), recent.get(&0)), (Some(99), None));
     }
 
     #[test]

@@ -3,15 +3,24 @@
 //! `http2.rs` keeps requests from delaying each other. Upgraded streams, such as the tunnel and image transfers, have their own
 //! connections, so no bulk data queues ahead of a heartbeat.
 
+mod gzip;
 mod http2;
 #[cfg(test)]
 mod tests;
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
-use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
-use http::{Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
+use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
+use hyper::body::Frame;
 use kube::{
     Client,
     client::{Body, retry::RetryPolicy},
@@ -32,7 +41,7 @@ const MAX_REQUESTS: usize = 16;
 pub(crate) const RENEW_PATH: &str = "/skiff/v1/renew";
 
 type Dialing = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
-type ResponseBody = UnsyncBoxBody<bytes::Bytes, hyper::Error>;
+type ResponseBody = UnsyncBoxBody<bytes::Bytes, BoxError>;
 
 /// A node's connection to the API, which is opened on demand. There is a second one only while the first has no stream left.
 pub struct Transport {
@@ -72,8 +81,21 @@ impl Transport {
 
     /// Returns a client that repeats a request after 429, 503 and 504. Needs a running tokio runtime.
     pub fn client(self: &Arc<Self>) -> Client {
+        self.metered_client(|_| None)
+    }
+
+    /// Returns a [client](Self::client) that adds the size of each response's body on the wire to the counter that `meter` chooses for it.
+    pub fn metered_client(
+        self: &Arc<Self>,
+        meter: impl Fn(&Uri) -> Option<Arc<AtomicUsize>> + Send + 'static,
+    ) -> Client {
         let transport = Arc::clone(self);
-        let service = service_fn(move |request| Arc::clone(&transport).call(request));
+        let service = service_fn(move |request: Request<Body>| {
+            let counter = meter(request.uri());
+            Arc::clone(&transport)
+                .call(request)
+                .map_ok(|response| decoded(counted(response, counter)))
+        });
         Client::new(service, "default")
     }
 
@@ -87,6 +109,11 @@ impl Transport {
             true => None,
             false => Some(self.permits.acquire(namespace(request.uri())).await),
         };
+        if may_be_shared(request.uri()) {
+            request
+                .headers_mut()
+                .insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).try_into()?;
         let transport = Arc::clone(&self);
         let once = service_fn(move |request| Arc::clone(&transport).send(request));
@@ -110,7 +137,11 @@ impl Transport {
             let _moved_in = &slot;
             frame
         };
-        Ok(response.map(|body| body.map_frame(holding_slot).boxed_unsync()))
+        Ok(response.map(|body| {
+            body.map_frame(holding_slot)
+                .map_err(BoxError::from)
+                .boxed_unsync()
+        }))
     }
 
     /// Reserves a stream on the oldest connection that has one, so that the others run empty and are closed.
@@ -148,5 +179,39 @@ fn is_urgent(uri: &Uri) -> bool {
     path.starts_with("/apis/coordination.k8s.io/")
         || path.starts_with("/api/v1/nodes/")
         || [RENEW_PATH, skiff_protocol::sleep::WAKE_PATH].contains(&path)
-        || uri.query().is_some_and(|query| query.contains("watch=true"))
+        || is_watch(uri)
+}
+
+fn is_watch(uri: &Uri) -> bool {
+    uri.query().is_some_and(|query| query.contains("watch=true"))
+}
+
+/// Whether the server may compress the response once for many nodes. Compressing any other would cost it more than sending it.
+fn may_be_shared(uri: &Uri) -> bool {
+    is_watch(uri) || ["/api/v1/nodes", "/api/v1/services"].contains(&uri.path())
+}
+
+fn counted(response: Response<ResponseBody>, counter: Option<Arc<AtomicUsize>>) -> Response<ResponseBody> {
+    let Some(counter) = counter else { return response };
+    let count = move |frame: Frame<bytes::Bytes>| {
+        counter.fetch_add(frame.data_ref().map_or(0, |data| data.len()), Ordering::Relaxed);
+        frame
+    };
+    response.map(|body| body.map_frame(count).boxed_unsync())
+}
+
+/// Decompresses a response if the server has compressed it.
+fn decoded(mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    let headers = response.headers_mut();
+    if headers
+        .get(header::CONTENT_ENCODING)
+        .is_none_or(|encoding| encoding != "gzip")
+    {
+        return response;
+    }
+    headers.remove(header::CONTENT_ENCODING);
+    headers.remove(header::CONTENT_LENGTH);
+    response.map(|body| {
+        StreamBody::new(gzip::decompress(body.into_data_stream()).map_ok(Frame::data)).boxed_unsync()
+    })
 }

@@ -145,7 +145,6 @@ mod tests {
             removed,
             added,
             covers: Interest::All,
-            bytes: 0,
         };
         let mut cache = ServiceCache::default();
         assert_eq!(cache.update(update(vec![], slice("a"))), ["n/a"]);

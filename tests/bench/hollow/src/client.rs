@@ -35,8 +35,10 @@ impl Client {
     pub fn new(server: SocketAddr, tls: ClientConfig, stats: Arc<Stats>) -> Self {
         let tls = Arc::new(tls);
         let same = Arc::clone(&tls);
+        let counters = Arc::clone(&stats);
         Self {
-            agent: Transport::new(server, move || dial(server), move || Arc::clone(&same)).client(),
+            agent: Transport::new(server, move || dial(server), move || Arc::clone(&same))
+                .metered_client(move |uri| Some(counters.received(crate::watch::name_of(uri)?))),
             tls,
             stats,
         }

@@ -70,12 +70,10 @@ pub async fn start(node: Arc<Node>) {
     let mut next = updates.next().await;
     tokio::spawn(async move {
         while let Some(update) = next {
-            match update.bytes {
-                0 => node
-                    .fleet
+            if update.covers == Interest::All {
+                node.fleet
                     .stats
-                    .error(NAME, &anyhow::anyhow!("fell back to a watch of all slices")),
-                bytes => node.fleet.stats.received(NAME, bytes),
+                    .error(NAME, &anyhow::anyhow!("fell back to a watch of all slices"));
             }
             node.services.known.send_replace(update.covers);
             next = updates.next().await;

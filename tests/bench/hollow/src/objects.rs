@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use jiff::Timestamp;
+use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::{Value, json};
 
 use crate::{node::Node, pod::Pod};
@@ -132,7 +133,7 @@ pub fn node_status_patch(node: &Node, since: &str) -> Value {
 pub fn tunnel_patch(node: &Node) -> Value {
     let endpoint = format!("{}:51820", node.address());
     json!({"metadata": {"annotations": {
-        "skiff.dev/tunnel-key": format!("{}A=", &digest()[..42]),
+        "skiff.dev/tunnel-key": format!("{}A=", Alphanumeric.sample_string(&mut rand::rng(), 42)),
         "skiff.dev/tunnel-endpoint": endpoint,
         "skiff.dev/relay-endpoint": endpoint,
         "skiff.dev/authority": digest(),

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicI64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -40,8 +43,8 @@ pub struct Stats {
     /// Lists that were repeated because a watch had expired.
     pub relists: Counter,
     errors: Counter,
-    /// Bytes of lists and events, by the name of the watch.
-    watch_bytes: Mutex<BTreeMap<&'static str, usize>>,
+    /// Bytes of lists and events on the wire, by the name of the watch.
+    watch_bytes: Mutex<BTreeMap<&'static str, Arc<AtomicUsize>>>,
     latencies_us: Mutex<Vec<u32>>,
 }
 
@@ -53,9 +56,9 @@ impl Stats {
         }
     }
 
-    /// Counts bytes that a watch has received.
-    pub fn received(&self, watch: &'static str, bytes: usize) {
-        *self.watch_bytes.lock().entry(watch).or_default() += bytes;
+    /// Returns the counter of the bytes that a watch receives.
+    pub fn received(&self, watch: &'static str) -> Arc<AtomicUsize> {
+        Arc::clone(self.watch_bytes.lock().entry(watch).or_default())
     }
 
     /// Records the duration of a single-object call.
@@ -74,6 +77,11 @@ impl Stats {
 
     /// Returns the counters.
     pub fn report(&self) -> Value {
+        let counters = self.watch_bytes.lock();
+        let watch_bytes: BTreeMap<_, _> = counters
+            .iter()
+            .map(|(name, bytes)| (name, bytes.load(Ordering::Relaxed)))
+            .collect();
         json!({
             "registered_nodes": self.registered_nodes.get(),
             "ready_nodes": self.ready_nodes.get(),
@@ -81,7 +89,7 @@ impl Stats {
             "running_pods": self.running_pods.get(),
             "relists": self.relists.get(),
             "errors": self.errors.get(),
-            "watch_bytes": *self.watch_bytes.lock(),
+            "watch_bytes": watch_bytes,
         })
     }
 }

@@ -53,6 +53,16 @@ pub const DISCARDED: [Target; 9] = [
     ),
 ];
 
+/// Returns the name of the watch that a list or watch request belongs to.
+pub fn name_of(uri: &hyper::Uri) -> Option<&'static str> {
+    if uri.path() == "/skiff/v1/endpoints" {
+        return Some(crate::endpoints::NAME);
+    }
+    let url = uri.path_and_query()?.as_str();
+    let is_requested = |target: &&Target| url.starts_with(target.url.trim_end_matches("NODE&"));
+    Some(DISCARDED.iter().chain([&PODS]).find(is_requested)?.name)
+}
+
 /// The watches that the kubelet and kube-proxy have too.
 pub const OF_KUBERNETES: [&str; 3] = ["own-node", "services", crate::endpoints::NAME];
 
@@ -91,7 +101,6 @@ impl Consumer for Discard {
 pub async fn start(node: &Arc<Node>, target: Target, consumer: impl Consumer) {
     let mut watcher = Watcher {
         url: target.url.replace("NODE", &node.name),
-        name: target.name,
         node: Arc::clone(node),
         consumer,
         version: None,
@@ -114,7 +123,6 @@ pub async fn start(node: &Arc<Node>, target: Target, consumer: impl Consumer) {
 
 struct Watcher<C> {
     node: Arc<Node>,
-    name: &'static str,
     url: String,
     consumer: C,
     /// Where the next watch starts; `None` if a list is needed.
@@ -148,7 +156,6 @@ impl<C: Consumer> Watcher<C> {
             let mut page = Vec::new();
             while let Some(frame) = body.frame().await {
                 let chunk = frame?.into_data().unwrap_or_default();
-                self.node.fleet.stats.received(self.name, chunk.len());
                 if C::PARSES || page.len() < LIST_HEAD {
                     page.extend_from_slice(&chunk);
                 }
@@ -177,7 +184,6 @@ impl<C: Consumer> Watcher<C> {
         let mut partial = Vec::new();
         while let Some(frame) = body.frame().await {
             let chunk = frame?.into_data().unwrap_or_default();
-            self.node.fleet.stats.received(self.name, chunk.len());
             if C::PARSES {
                 partial.extend_from_slice(&chunk);
                 let rest = partial.split_off(memchr::memrchr(b'\n', &partial).map_or(0, |end| end + 1));

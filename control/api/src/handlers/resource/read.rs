@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use skiff_resources::Resource;
@@ -13,11 +14,11 @@ use crate::{
     budget::{Pool, Reservation, SMALL, tenant},
     connection::backlog,
     handlers::websocket::{Handshake, watch_events},
-    redact,
+    redact::{self, SharedLists},
     registry::api_version_of,
     request::{
         Call,
-        accept::Format,
+        accept::{Format, Shape},
         query::{ListOptions, parse_version},
     },
     response::{self, Answer, Body},
@@ -103,9 +104,20 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         let response = response::warned(response::pieces(size, pieces), &warnings);
         return Ok(counted(response, reservation));
     }
+    let is_shared = view.redacted
+        && matches!(view.shape, Shape::Object)
+        && accepted.format == Format::Json
+        && response::takes_gzip(headers)
+        && SharedLists::suits(resource, &list);
+    let shared = is_shared.then(|| app.shared_lists.clone());
     let (storage, resource) = ((*app.registry).clone(), resource.clone());
     let (headers, query) = (call.request.into_parts().0.headers, call.query);
     let render = move || {
+        if let Some(shared) = shared {
+            let body = Bytes::from(shared.compress(&storage, &resource, &list).concat());
+            let response = response::stream(stream::iter([body]), "application/json", true);
+            return Ok(counted(response::warned(response, &warnings), reservation));
+        }
         let mut answer = Answer::new(200, view.list(&storage, &resource, list)?, accepted);
         answer.warnings = warnings;
         Ok(counted(answer.into_response(&headers, &query), reservation))

@@ -262,3 +262,43 @@ async fn a_node_asks_for_certificates_only_as_its_pods_do() -> anyhow::Result<()
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compressed_list_shows_a_node_the_current_objects_as_its_watch_does() -> anyhow::Result<()> {
+    const GZIP: &[(&str, &str)] = &[("accept-encoding", "gzip")];
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let kinds = [
+        ("/api/v1/nodes", json!({"unschedulable": true})),
+        (
+            "/api/v1/namespaces/kube-public/services",
+            json!({"ports": [{"port": 80}]}),
+        ),
+    ];
+    for (path, spec) in kinds {
+        for number in 0..40 {
+            let object = json!({"metadata": {"name": format!("o{number}")}, "spec": spec});
+            assert_eq!(admin.post(path, &object).await?.code, 201);
+        }
+        for endpoint in ["first:1", "second:1"] {
+            let patch = json!({"metadata": {"annotations": {"skiff.dev/tunnel-endpoint": endpoint}}});
+            assert_eq!(admin.patch(&format!("{path}/o1"), MERGE, &patch).await?.code, 200);
+            let answer = node.send("GET", &format!("{path}?limit=35"), GZIP, "").await?;
+            assert_eq!(answer.headers["content-encoding"], "gzip");
+            let list: Value = serde_json::from_reader(flate2::read::GzDecoder::new(&answer.body[..]))?;
+            assert!(list["metadata"]["continue"].is_string());
+            let mut watch = Frames::open(&node, &format!("{path}?watch=true")).await?;
+            for index in 0..35 {
+                let mut object = watch.next().await?.unwrap()["object"].take();
+                object
+                    .as_object_mut()
+                    .unwrap()
+                    .retain(|name, _| name != "apiVersion" && name != "kind");
+                assert_eq!(list["items"][index], object);
+            }
+        }
+        let whole = admin.send("GET", path, GZIP, "").await?.json();
+        assert!(whole["items"][1]["metadata"]["managedFields"].is_array());
+    }
+    Ok(())
+}

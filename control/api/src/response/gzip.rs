@@ -1,4 +1,4 @@
-//! Shared gzip compression for watches with many identical watchers.
+//! Shared gzip compression for bytes that many clients receive: the frames of watches, and what nodes list and subscribe to.
 //!
 //! With a thousand watchers the cost is per byte: each is encrypted, copied and sent a thousand times. So their frames are compressed once
 //! for all of them. Each watcher still has its own gzip stream, assembled from independently compressed parts:
@@ -23,28 +23,28 @@ const FLUSH: &[u8] = &[0, 0, 0, 0xff, 0xff];
 /// The empty final block.
 const LAST: &[u8] = &[3, 0];
 
-/// Compresses parts. All watches share one compressor, because its state takes some 200 kB.
-pub(super) struct Compressor(DeflateEncoder<Vec<u8>>);
+/// Compresses parts. Responses share a compressor, because its state takes some 200 kB.
+pub(crate) struct Compressor(DeflateEncoder<Vec<u8>>);
 
 /// A segment of a stream.
 #[derive(Clone)]
-pub(super) struct Part {
-    pub(super) bytes: Bytes,
+pub(crate) struct Part {
+    pub(crate) bytes: Bytes,
     /// The checksum of the part's content, if it is compressed.
     check: Arc<Crc>,
 }
 
 impl Part {
     /// Wraps bytes for watchers without gzip.
-    pub(super) fn plain(bytes: Bytes) -> Self {
+    pub(crate) fn plain(bytes: Bytes) -> Self {
         let check = Arc::default();
         Self { bytes, check }
     }
 }
 
-/// The stream of one watcher.
+/// The stream of one response.
 #[derive(Default)]
-pub(super) struct Stream {
+pub(crate) struct Stream {
     begun: bool,
     check: Crc,
 }
@@ -58,7 +58,7 @@ impl Default for Compressor {
 
 impl Compressor {
     /// Compresses a part. Empty input gives an empty part.
-    pub(super) fn compress(&mut self, plain: &[u8]) -> Part {
+    pub(crate) fn compress(&mut self, plain: &[u8]) -> Part {
         if plain.is_empty() {
             return Part::plain(Bytes::new());
         }
@@ -76,25 +76,27 @@ impl Compressor {
         // The encoder terminates its stream on a reset. The truncation removes that end, because the watcher's stream continues.
         let mut bytes = self.0.reset(Vec::with_capacity(length))?;
         bytes.truncate(length);
+        // Caches weigh a part by its length.
+        bytes.shrink_to_fit();
         Ok(bytes)
     }
 }
 
 impl Stream {
     /// Returns the next chunk of the stream.
-    pub(super) fn add(&mut self, part: &Part) -> Bytes {
+    pub(crate) fn add(&mut self, part: &Part) -> Bytes {
         self.check.combine(&part.check);
         self.begin(part.bytes.clone())
     }
 
     /// Returns the next chunk for unshared frames. They are not compressed, which would cost more than it saves.
-    pub(super) fn add_plain(&mut self, plain: &[u8]) -> Bytes {
+    pub(crate) fn add_plain(&mut self, plain: &[u8]) -> Bytes {
         self.check.update(plain);
         self.begin(stored(plain).into())
     }
 
     /// Returns the last chunk.
-    pub(super) fn end(mut self) -> Bytes {
+    pub(crate) fn end(mut self) -> Bytes {
         let check = [self.check.sum().to_le_bytes(), self.check.amount().to_le_bytes()].concat();
         self.begin([LAST, &check].concat().into())
     }

@@ -6,7 +6,9 @@
 //! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
 //! else: otherwise each status report would be sent to every node.
 //!
-//! A node's watch of Services leaves out the bookkeeping of their writers, which is about half of each Service.
+//! A node's view of Services leaves out the bookkeeping of their writers, which is about half of each Service.
+
+mod lists;
 
 use std::collections::BTreeMap;
 
@@ -16,8 +18,10 @@ use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
 use skiff_store::{Event, Filter};
 
+pub(crate) use self::lists::SharedLists;
 use crate::{
     request::{Call, accept::Shape},
+    response::takes_gzip,
     storage::{Object, Storage},
 };
 
@@ -48,8 +52,10 @@ pub(crate) fn applies(
     field_selector: &str,
 ) -> bool {
     if resource.is("", "services") {
-        // A list of Services is not redacted, because sending the stored bytes is cheaper.
-        return call.info.verb == "watch" && node_without_role(storage, call).is_some();
+        // An uncompressed list is not shared between nodes, so sending the stored bytes is cheaper than redacting them.
+        let is_shared = call.info.verb == "watch"
+            || (matches!(shape, Shape::Object) && takes_gzip(call.request.headers()));
+        return is_shared && node_without_role(storage, call).is_some();
     }
     let own_field = if resource.is("", "pods") {
         "spec.nodeName"
@@ -172,7 +178,6 @@ struct Peer<'a> {
 #[serde(default, rename_all = "camelCase", bound(deserialize = "'de: 'a"))]
 struct PeerMetadata<'a> {
     name: &'a str,
-    uid: &'a str,
     resource_version: &'a str,
     annotations: PeerAnnotations<'a>,
 }
@@ -283,7 +288,8 @@ mod tests {
         );
         assert_ne!(unversioned(&first), unversioned(&node("2", "b:1", json!([]))));
         let shown: Value = serde_json::from_slice(&Peer::parse(first.as_bytes()).to_bytes()).unwrap();
-        let metadata = json!({"name": "n", "uid": "u", "resourceVersion": "1", "annotations": {"skiff.dev/tunnel-endpoint": "a:1"}});
+        let metadata =
+            json!({"name": "n", "resourceVersion": "1", "annotations": {"skiff.dev/tunnel-endpoint": "a:1"}});
         let expected = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"podCIDRs": ["10.0.0.0/24"]}, "status": {}});
         assert_eq!(shown, expected);
     }
