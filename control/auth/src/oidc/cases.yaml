@@ -61,10 +61,10 @@ tokens:
   users:
   - [{roles: [a]}, {username: jane, groups: ["ci:a", "system:authenticated"]}]
   - [{}, null]
-- entry: {claimValidationRules: [{expression: "!('a__dot__b' in claims)"}]}
+- entry: {claimValidationRules: [{expression: "!('a__dot__b' in claims.org)"}]}
   users:
-  - [{}, *jane]
-  - [{a__dot__b: 1}, null]
+  - [{org: {c: 1}}, *jane]
+  - [{org: {a__dot__b: 1}}, null]
 
 # Each pair has the path that the error names, and an entry that is refused.
 faults:
