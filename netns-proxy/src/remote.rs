@@ -23,7 +23,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::relay::{ByteCounts, abort, with_scratch};
+use crate::{
+    batch::Batch,
+    relay::{ByteCounts, abort},
+};
 
 /// A stream to a backend on another node. Shutting it down is a half-close; dropping it before both directions have
 /// ended is a reset, and an end that was no half-close of the other side must be read as an error. Once read, an end is read again.
@@ -59,22 +62,10 @@ pub trait Opener: Send + Sync {
 }
 
 /// Bytes that the destination had no room for yet.
-#[derive(Default)]
 struct PendingBytes {
-    bytes: Box<[u8]>,
-    from: usize,
+    batch: Batch,
     /// The last one is urgent.
     is_urgent: bool,
-}
-
-impl PendingBytes {
-    fn keep(bytes: &[u8], is_urgent: bool) -> Option<Self> {
-        (!bytes.is_empty()).then(|| Self {
-            bytes: bytes.into(),
-            from: 0,
-            is_urgent,
-        })
-    }
 }
 
 /// One direction.
@@ -86,11 +77,24 @@ enum Direction {
     Closed,
 }
 
-/// Size of one socket read: a little under 64 KiB, so that a stream that prepends a header sends no tiny remainder.
-const READ_BYTES: usize = 64 * 1024 - 64;
+impl Direction {
+    /// Returns the state after the destination has taken `written` bytes of `batch`.
+    fn after_write(mut batch: Batch, written: usize, is_urgent: bool) -> Self {
+        batch.consume(written);
+        if batch.is_empty() {
+            Self::Copying
+        } else {
+            Self::PendingBytes(PendingBytes { batch, is_urgent })
+        }
+    }
+}
+
+/// The part of a batch that a socket read leaves free. With the stream's headers, the data then still fits one batch, and leaves no tiny
+/// remainder after the kernel's segments of almost 64 KiB.
+const HEADROOM_BYTES: usize = 2048;
 
 /// Steps of one direction before other tasks of the thread get their turn.
-const TURNS: u32 = 16;
+const TURNS: u32 = 4;
 
 /// Moves bytes both ways until both directions have ended. When either end fails, the stream is reset, and so is the socket when it is closed.
 /// An idle connection holds no buffer.
@@ -150,10 +154,10 @@ fn poll_forward(
                 *state = Direction::Closed;
             }
             Direction::PendingBytes(held) => {
-                let written = write_far(cx, far, &held.bytes[held.from..])?;
+                let written = write_far(cx, far, held.batch.bytes())?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
-                held.from += written;
-                if held.from < held.bytes.len() {
+                held.batch.consume(written);
+                if !held.batch.is_empty() {
                     return Poll::Pending;
                 }
                 *state = Direction::Copying;
@@ -166,22 +170,23 @@ fn poll_forward(
                 ready?;
                 // A read ends before an urgent byte.
                 let is_urgent = is_at_urgent_mark(near.as_fd())?;
-                let most = if is_urgent { 1 } else { READ_BYTES };
-                let next = with_scratch(|scratch| match near.try_read(&mut scratch[..most]) {
-                    Ok(0) => Ok(Direction::Ending),
+                let mut batch = Batch::take();
+                let room = batch.room();
+                let most = if is_urgent { 1 } else { room.len() - HEADROOM_BYTES };
+                match near.try_read(&mut room[..most]) {
+                    Ok(0) => *state = Direction::Ending,
                     Ok(count) => {
+                        batch.commit(count);
                         if is_urgent {
                             far.mark_urgent();
                         }
-                        let written = write_far(cx, far, &scratch[..count])?;
+                        let written = write_far(cx, far, batch.bytes())?;
                         moved.fetch_add(written as u64, Ordering::Relaxed);
-                        let held = PendingBytes::keep(&scratch[written..count], is_urgent);
-                        Ok(held.map_or(Direction::Copying, Direction::PendingBytes))
+                        *state = Direction::after_write(batch, written, is_urgent);
                     }
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Direction::Copying),
-                    Err(error) => Err(error),
-                })?;
-                *state = next;
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                    Err(error) => return Poll::Ready(Err(error)),
+                }
             }
         }
     }
@@ -250,31 +255,30 @@ fn poll_back(
             }
             Direction::PendingBytes(held) => {
                 ready!(near.poll_write_ready(cx))?;
-                let written = write_near(near, &held.bytes[held.from..], held.is_urgent)?;
+                let written = write_near(near, held.batch.bytes(), held.is_urgent)?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
-                held.from += written;
-                if held.from == held.bytes.len() {
+                held.batch.consume(written);
+                if held.batch.is_empty() {
                     *state = Direction::Copying;
                 }
             }
             Direction::Copying => {
-                let next = with_scratch(|scratch| {
-                    let mut buffer = ReadBuf::new(scratch);
-                    let failure = ready!(fill(cx, far, &mut buffer))?;
-                    let bytes = buffer.filled();
-                    if bytes.is_empty() {
-                        return Poll::Ready(Ok(Direction::Ending));
-                    }
-                    let is_urgent = far.is_urgent();
-                    let written = write_near(near, bytes, is_urgent)?;
-                    moved.fetch_add(written as u64, Ordering::Relaxed);
-                    if let Some(failure) = failure {
-                        return Poll::Ready(Err(failure));
-                    }
-                    let held = PendingBytes::keep(&bytes[written..], is_urgent);
-                    Poll::Ready(Ok(held.map_or(Direction::Copying, Direction::PendingBytes)))
-                });
-                *state = ready!(next)?;
+                let mut batch = Batch::take();
+                let mut buffer = ReadBuf::new(batch.room());
+                let failure = ready!(fill(cx, far, &mut buffer))?;
+                let count = buffer.filled().len();
+                if count == 0 {
+                    *state = Direction::Ending;
+                    continue;
+                }
+                batch.commit(count);
+                let is_urgent = far.is_urgent();
+                let written = write_near(near, batch.bytes(), is_urgent)?;
+                moved.fetch_add(written as u64, Ordering::Relaxed);
+                if let Some(failure) = failure {
+                    return Poll::Ready(Err(failure));
+                }
+                *state = Direction::after_write(batch, written, is_urgent);
             }
         }
     }
