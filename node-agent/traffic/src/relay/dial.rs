@@ -27,14 +27,13 @@ use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
-use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{
-    DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT,
+    Connection, DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT,
     version::{self, Version},
-    wire::{self, Connection, Purpose, Request, Stream},
+    wire::{self, Purpose, Request, Stream},
 };
 
 /// Timeouts for a reply on a pooled connection, after which a new one is tried, and for that new connection, after which the tunnel
@@ -68,13 +67,11 @@ impl Agent {
         let dial = async {
             let tcp = self.host.tcp_connect(self.address, None).await?;
             let name = ServerName::IpAddress(self.address.ip().into());
-            let tls = TlsConnector::from(Arc::clone(&self.tls))
-                .connect(name, settle(tcp, DEAD_PEER_TIMEOUT)?)
+            let tls = Connection::connect(Arc::clone(&self.tls), name, settle(tcp, DEAD_PEER_TIMEOUT)?)
                 .await
                 .map_err(version::explain)?;
-            let version = Version::negotiated(tls.get_ref().1.alpn_protocol());
-            *self.version.lock() = Some((version, Instant::now()));
-            io::Result::Ok(TlsStream::from(tls))
+            *self.version.lock() = Some((tls.version(), Instant::now()));
+            io::Result::Ok(tls)
         };
         let connected = timeout(deadline, dial)
             .await
@@ -306,8 +303,7 @@ impl NodeDialer {
 
 /// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
 async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
-    let version = Version::negotiated(connection.get_ref().1.alpn_protocol());
-    if request.purpose == Purpose::Predial && version < Version::V2 {
+    if request.purpose == Purpose::Predial && connection.version() < Version::V2 {
         return Ok(Err(io::ErrorKind::Unsupported.into()));
     }
     wire::ask(connection, request).await
@@ -317,9 +313,6 @@ async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io:
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
-    use base64::{Engine as _, prelude::BASE64_STANDARD};
-    use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
-    use serde_json::json;
     use skiff_netns_proxy::relay::MAX_CONNECT_TIME;
     use socket2::{SockRef, Socket};
     use tokio::{
@@ -349,29 +342,6 @@ mod tests {
             assert_eq!(client, CLIENT.ip());
             None
         }
-    }
-
-    fn identity(node: &str) -> Identity {
-        let mut authority = CertificateParams::default();
-        authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate().unwrap();
-        let ca = authority.self_signed(&authority_key).unwrap();
-        let mut params = CertificateParams::default();
-        let name = format!("system:node:{node}");
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
-        let issuer = Issuer::new(authority, authority_key);
-        let certificate = params.signed_by(&key, &issuer).unwrap();
-        let encode = |pem: String| BASE64_STANDARD.encode(pem);
-        let kubeconfig = json!({
-            "clusters": [{"name": "c", "cluster": {"certificate-authority-data": encode(ca.pem())}}],
-            "users": [{"name": "u", "user": {
-                "client-certificate-data": encode(certificate.pem()),
-                "client-key-data": encode(key.serialize_pem()),
-            }}],
-        });
-        Identity::of(&serde_json::from_value(kubeconfig).unwrap()).unwrap()
     }
 
     async fn end_streams(
@@ -414,7 +384,7 @@ mod tests {
 
         /// Starts with these ALPN protocols at the peer and at the dialer.
         async fn speaking(accepts: Vec<Vec<u8>>, offers: Vec<Vec<u8>>) -> (Self, NodeDialer) {
-            let mut identity = identity("other");
+            let mut identity = Identity::generate("other");
             Arc::make_mut(&mut identity.server).alpn_protocols = accepts;
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
@@ -559,7 +529,7 @@ mod tests {
             let (mut client, accepted) = super::super::testing::pair().await;
             client.write_all(sent).await.unwrap();
             time::pause();
-            let handshake = authenticate(identity("other").server, accepted);
+            let handshake = authenticate(Identity::generate("other").server, accepted);
             let ended = timeout(2 * HANDSHAKE_TIMEOUT, handshake).await.unwrap();
             time::resume();
             assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);

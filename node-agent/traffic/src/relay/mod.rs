@@ -9,6 +9,7 @@ mod datagrams;
 mod dial;
 pub(crate) mod keys;
 mod predial;
+mod records;
 #[cfg(test)]
 #[path = "../../../../lib/socket/src/testing.rs"]
 mod testing;
@@ -46,15 +47,18 @@ use tokio::{
     sync::mpsc,
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, TlsStream};
 use tracing::{debug, warn};
 
 use self::{
     dial::NodeDialer,
     predial::Predials,
+    records::TlsConnection,
     tls::Identity,
-    wire::{Connection, Purpose, Request, Stream},
+    wire::{Purpose, Request, Stream},
 };
+
+/// A connection between two agents.
+type Connection = TlsConnection<BufferedSocket>;
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -263,7 +267,7 @@ impl ClusterDialer {
     async fn serve_agent(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
         let server = Arc::clone(&self.identity().server);
         let (node, mut connection) = authenticate(server, stream).await?;
-        let key = tls::peer_key(connection.get_ref().1);
+        let key = tls::peer_key(connection.peer_certificate());
         if transfer::is_transfer(&connection) {
             return self.serve_transfer(&node, &key, connection).await;
         }
@@ -345,13 +349,13 @@ async fn authenticate(
     server: Arc<rustls::ServerConfig>,
     stream: TcpStream,
 ) -> io::Result<(String, Connection)> {
-    let accept = TlsAcceptor::from(server).accept(settle(stream, DEAD_PEER_TIMEOUT)?);
+    let accept = Connection::accept(server, settle(stream, DEAD_PEER_TIMEOUT)?);
     let accepted = timeout(HANDSHAKE_TIMEOUT, accept)
         .await?
         .map_err(version::explain)?;
-    let certificate = accepted.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = accepted.peer_certificate();
     let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
-    Ok((node, TlsStream::from(accepted)))
+    Ok((node, accepted))
 }
 
 #[async_trait::async_trait]

@@ -72,6 +72,8 @@ impl Identity {
             .with_single_cert(certificates.clone(), key.clone_key())?;
         // Session resumption is off, because connections are pooled instead.
         server.send_tls13_tickets = 0;
+        // The module `records` takes the traffic keys after the handshake.
+        server.enable_secret_extraction = true;
         server.alpn_protocols = Version::protocols();
         server
             .alpn_protocols
@@ -105,6 +107,7 @@ impl Identity {
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.certificates.clone(), self.key.clone_key())?;
         config.alpn_protocols = Version::protocols();
+        config.enable_secret_extraction = true;
         Ok(Arc::new(config))
     }
 }
@@ -116,8 +119,7 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>) -> io::Result<String> {
 }
 
 /// Returns the hex SHA-256 of the peer's public key; empty, which matches no key, if it has shown none.
-pub(super) fn peer_key(connection: &rustls::CommonState) -> String {
-    let certificate = connection.peer_certificates().and_then(<[_]>::first);
+pub(super) fn peer_key(certificate: Option<&CertificateDer<'_>>) -> String {
     certificate.and_then(key_of).unwrap_or_default()
 }
 
@@ -178,5 +180,35 @@ impl ClientCertVerifier for NodesOnly {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+impl Identity {
+    /// Returns the identity of a node in a cluster of its own.
+    pub fn generate(node: &str) -> Self {
+        use base64::{Engine as _, prelude::BASE64_STANDARD};
+        use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+        use serde_json::json;
+        let mut authority = CertificateParams::default();
+        authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let authority_key = KeyPair::generate().unwrap();
+        let ca = authority.self_signed(&authority_key).unwrap();
+        let mut params = CertificateParams::default();
+        let name = format!("system:node:{node}");
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate().unwrap();
+        let issuer = Issuer::new(authority, authority_key);
+        let certificate = params.signed_by(&key, &issuer).unwrap();
+        let encode = |pem: String| BASE64_STANDARD.encode(pem);
+        let kubeconfig = json!({
+            "clusters": [{"name": "c", "cluster": {"certificate-authority-data": encode(ca.pem())}}],
+            "users": [{"name": "u", "user": {
+                "client-certificate-data": encode(certificate.pem()),
+                "client-key-data": encode(key.serialize_pem()),
+            }}],
+        });
+        Self::of(&serde_json::from_value(kubeconfig).unwrap()).unwrap()
     }
 }

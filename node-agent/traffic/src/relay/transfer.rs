@@ -10,16 +10,15 @@ use skiff_streaming::{
     transfer::{Caller, DirectDialer},
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{ClusterDialer, DEAD_PEER_TIMEOUT, wire::Connection};
+use super::{ClusterDialer, Connection, DEAD_PEER_TIMEOUT};
 
 /// The first byte that the acceptor sends. A node that the acceptor does not know yet gets none, and goes through a server.
 const ACCEPTED: u8 = 1;
 
 pub(super) fn is_transfer(connection: &Connection) -> bool {
-    connection.get_ref().1.alpn_protocol() == Some(TRANSFER_PROTOCOL.as_bytes())
+    connection.protocol() == Some(TRANSFER_PROTOCOL.as_bytes())
 }
 
 impl ClusterDialer {
@@ -60,10 +59,7 @@ impl DirectDialer for ClusterDialer {
         Arc::make_mut(&mut tls).alpn_protocols = vec![TRANSFER_PROTOCOL.into()];
         let tcp = self.network.host().tcp_connect(peer.address, None).await?;
         let name = ServerName::IpAddress(peer.address.ip().into());
-        let mut connection: Connection = TlsConnector::from(tls)
-            .connect(name, settle(tcp, DEAD_PEER_TIMEOUT)?)
-            .await?
-            .into();
+        let mut connection = Connection::connect(tls, name, settle(tcp, DEAD_PEER_TIMEOUT)?).await?;
         if !is_transfer(&connection) || connection.read_u8().await? != ACCEPTED {
             return Err(io::ErrorKind::Unsupported.into());
         }

@@ -4,6 +4,8 @@ use std::io;
 
 use rustls::AlertDescription;
 
+use super::{Connection, wire::Wire};
+
 /// A version of the frames in `wire`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Version {
@@ -13,10 +15,13 @@ pub(super) enum Version {
     V2,
     /// Has the same frames, and shows that the node relays datagrams.
     V3,
+    /// Allows data frames of over 64 KiB.
+    V4,
 }
 
 /// The supported versions, preferred first.
-const SUPPORTED: [(Version, &str); 3] = [
+const SUPPORTED: [(Version, &str); 4] = [
+    (Version::V4, "skiff-relay/4"),
     (Version::V3, "skiff-relay/3"),
     (Version::V2, "skiff-relay/2"),
     (Version::V1, "skiff-relay/1"),
@@ -27,13 +32,21 @@ impl Version {
     pub fn protocols() -> Vec<Vec<u8>> {
         SUPPORTED.map(|(_, name)| name.into()).into()
     }
+}
 
-    /// Returns the version of an established connection. rustls rejects a protocol that was not offered.
-    pub fn negotiated(protocol: Option<&[u8]>) -> Self {
+impl Connection {
+    /// Returns the version that both ends speak. rustls rejects a protocol that was not offered.
+    pub fn version(&self) -> Version {
         let known = SUPPORTED
             .iter()
-            .find(|(_, name)| Some(name.as_bytes()) == protocol);
-        known.map_or(Self::V1, |(version, _)| *version)
+            .find(|(_, name)| Some(name.as_bytes()) == self.protocol());
+        known.map_or(Version::V1, |(version, _)| *version)
+    }
+}
+
+impl Wire for Connection {
+    fn has_long_frames(&self) -> bool {
+        self.version() >= Version::V4
     }
 }
 

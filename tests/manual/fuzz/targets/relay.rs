@@ -4,14 +4,18 @@
 #[path = "../../../../node-agent/traffic/src/relay/wire/mod.rs"]
 mod wire;
 /// `wire` names this type only as the default transport.
-type BufferedSocket = tokio::io::DuplexStream;
+type Connection = tokio::io::DuplexStream;
 
 use skiff_netns_proxy::remote::RemoteStream as _;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, join, sink},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Join, duplex, join, sink},
     sync::mpsc,
 };
 use wire::{Purpose, Request, Stream, Wire};
+
+impl Wire for Connection {}
+
+impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire for Join<R, W> {}
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -26,9 +26,8 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     sync::mpsc,
 };
-use tokio_rustls::TlsStream;
 
-use super::BufferedSocket;
+use super::Connection;
 
 const OPEN: u8 = b'O';
 const PREDIAL: u8 = b'P';
@@ -38,18 +37,20 @@ const DATA: u8 = b'D';
 const END: u8 = b'E';
 
 const HEADER_BYTES: usize = 4;
-/// The largest payload of a frame: a multiple of the TLS record size, less the header.
+/// The largest payload of a frame before version 4: a multiple of the TLS record size, less the header.
 const MAX_DATA_BYTES: usize = 64 * 1024 - HEADER_BYTES;
+/// The largest payload of a frame since version 4, which is all that the header can express. No reader buffers a whole frame.
+const MAX_LONG_DATA_BYTES: usize = 0xff_ffff;
 /// The largest payload of a request or a reply, which is a line of text.
 const MAX_LINE_BYTES: usize = 256;
 
-/// A connection between two agents.
-pub(super) type Connection = TlsStream<BufferedSocket>;
-
 /// The transport of frames: a [`Connection`], or any byte stream in tests.
-pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
+pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {
+    /// Whether both ends allow the data frames of version 4.
+    fn has_long_frames(&self) -> bool {
+        false
+    }
+}
 
 /// The kind of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +158,8 @@ pub(super) async fn answer(connection: &mut impl Wire, outcome: Result<(), &io::
 pub(super) struct Stream<C: Wire = Connection> {
     connection: Option<C>,
     recycle: mpsc::WeakUnboundedSender<C>,
+    /// The largest payload of a data frame, in both directions.
+    max_data_bytes: usize,
     /// The header bytes received so far, and their count.
     head: [u8; HEADER_BYTES],
     head_length: usize,
@@ -178,6 +181,11 @@ pub(super) struct Stream<C: Wire = Connection> {
 impl<C: Wire> Stream<C> {
     pub fn new(connection: C, recycle: mpsc::WeakUnboundedSender<C>) -> Self {
         Self {
+            max_data_bytes: if connection.has_long_frames() {
+                MAX_LONG_DATA_BYTES
+            } else {
+                MAX_DATA_BYTES
+            },
             connection: Some(connection),
             recycle,
             head: [0; HEADER_BYTES],
@@ -217,7 +225,7 @@ impl<C: Wire> Stream<C> {
             self.head_length = 0;
             match self.head[0] {
                 DATA if length_of(self.head) == 0 => self.next_is_urgent = true,
-                DATA if length_of(self.head) <= MAX_DATA_BYTES => {
+                DATA if length_of(self.head) <= self.max_data_bytes => {
                     self.to_read = length_of(self.head);
                     self.is_urgent = std::mem::take(&mut self.next_is_urgent);
                 }
@@ -277,7 +285,7 @@ impl<C: Wire> AsyncWrite for Stream<C> {
         }
         loop {
             if this.sent == HEADER_BYTES && this.to_write == 0 {
-                this.begin_frame(DATA, bytes.len().min(MAX_DATA_BYTES));
+                this.begin_frame(DATA, bytes.len().min(this.max_data_bytes));
             }
             // The header of a frame in progress announced this many bytes; the caller never retries with fewer.
             let part = &bytes[..bytes.len().min(this.to_write)];
@@ -350,6 +358,8 @@ impl<C: Wire> Drop for Stream<C> {
 
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod version_tests;
 
 #[cfg(test)]
 mod tests {
@@ -370,6 +380,8 @@ mod tests {
         backend: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2)), 80),
         client: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 9)), 5000),
     };
+
+    impl Wire for DuplexStream {}
 
     fn frame(kind: u8, data: &[u8]) -> Vec<u8> {
         [&header(kind, data.len()), data].concat()
