@@ -67,11 +67,19 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderNa
         ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
     };
     // One scan, which allocates nothing for the usual `Connection: keep-alive`, is cheaper than a lookup per name.
-    let unwanted = headers.keys().filter(|name| is_hop_by_hop(name) || also(name));
-    let mut unwanted: Vec<HeaderName> = unwanted.cloned().collect();
-    let named = tokens(headers, &CONNECTION).filter(|token| !token.eq_ignore_ascii_case(b"keep-alive"));
-    unwanted.extend(named.filter_map(|token| HeaderName::from_bytes(token).ok()));
-    headers.remove(CONNECTION);
+    let (mut unwanted, mut has_connection) = (Vec::new(), false);
+    for name in headers.keys() {
+        if name == CONNECTION {
+            has_connection = true;
+        } else if is_hop_by_hop(name) || also(name) {
+            unwanted.push(name.clone());
+        }
+    }
+    if has_connection {
+        let named = tokens(headers, &CONNECTION).filter(|token| !token.eq_ignore_ascii_case(b"keep-alive"));
+        unwanted.extend(named.filter_map(|token| HeaderName::from_bytes(token).ok()));
+        headers.remove(CONNECTION);
+    }
     for name in unwanted {
         headers.remove(name);
     }

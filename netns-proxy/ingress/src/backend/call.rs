@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    pin::{Pin, pin},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -131,15 +132,18 @@ impl Call<'_> {
     }
 
     /// Sends an [adapted](Self::adapt) request, and waits for the response headers.
+    ///
+    /// `head` and `body` are used up. They are borrowed because each future that owned them would reserve room for them twice.
     pub async fn send(
         &self,
-        mut request: Request<RequestBody>,
+        head: &mut Parts,
+        body: &mut RequestBody,
         mut started: Instant,
         caller: &mut Caller,
     ) -> Result<(Response<Incoming>, Held), Refusal> {
         let balancer = &self.group.balancer;
-        let progress = request.body().progress();
-        let is_replayable = request.body().is_end_stream() && request.method().is_idempotent();
+        let progress = body.progress();
+        let is_replayable = body.is_end_stream() && head.method.is_idempotent();
         let mut tried: Vec<SocketAddr> = Vec::new();
         let mut refusal = Refusal::NoBackends;
         let mut resends = 0;
@@ -147,7 +151,7 @@ impl Call<'_> {
         loop {
             let Some(lease) = self.pick(&tried, now, caller) else {
                 if let Some(socket) = Box::pin(caller.wait(self.group, refusal)).await? {
-                    return Box::pin(self.send_to_successor(socket, request)).await;
+                    return Box::pin(self.send_to_successor(socket, take_request(head, body, false))).await;
                 }
                 tried.clear();
                 (refusal, started) = (Refusal::NoBackends, Instant::now());
@@ -189,12 +193,12 @@ impl Call<'_> {
                 },
             };
             caller.connected();
-            let copy = is_replayable.then(|| copy_head(&request));
-            let response = sender.send(request);
-            request = match self
-                .await_response(response, progress.as_deref(), now, deadline)
-                .await
-            {
+            let outcome = {
+                let response = pin!(sender.send(take_request(head, body, is_replayable)));
+                self.await_response(response, progress.as_deref(), now, deadline)
+                    .await
+            };
+            match outcome {
                 Ok(response) => {
                     balancer.succeeded(&lease);
                     let held = Held {
@@ -216,11 +220,12 @@ impl Call<'_> {
                         tried.push(key.backend);
                     }
                     match error {
-                        SendError::Unsent(request, _) => *request,
-                        _ => copy.ok_or(refusal)?,
+                        SendError::Unsent(request, _) => (*head, *body) = request.into_parts(),
+                        _ if is_replayable => {}
+                        _ => return Err(refusal),
                     }
                 }
-            };
+            }
             resends += 1;
             if resends > MAX_RESENDS {
                 return Err(refusal);
@@ -254,8 +259,10 @@ impl Call<'_> {
             .map_err(|error| Refusal::BadGateway(self.fault_of(&error)))?;
         let (progress, now) = (request.body().progress(), Instant::now());
         let deadline = self.limit.map(|limit| now + limit);
-        let awaiting = self.await_response(sender.send(request), progress.as_deref(), now, deadline);
-        let response = match awaiting.await {
+        let outcome = self
+            .await_response(pin!(sender.send(request)), progress.as_deref(), now, deadline)
+            .await;
+        let response = match outcome {
             Ok(response) => response,
             Err(SendError::Final(refusal)) => return Err(refusal),
             Err(SendError::Unsent(_, fault) | SendError::Lost(fault)) => {
@@ -396,7 +403,7 @@ impl Call<'_> {
     /// Waits for `response` until `end`, or until the current stage of the upload times out.
     async fn await_response(
         &self,
-        response: impl Future<Output = Outcome>,
+        mut response: Pin<&mut impl Future<Output = Outcome>>,
         progress: Option<&Mutex<Progress>>,
         sent: Instant,
         end: Option<Instant>,
@@ -409,7 +416,6 @@ impl Call<'_> {
                 stage: Stage::Complete,
             },
         };
-        let mut response = std::pin::pin!(response);
         let mut now = sent;
         let outcome = loop {
             let Progress { at, stage } = upload();
@@ -466,14 +472,13 @@ pub(crate) async fn within<T>(
     }
 }
 
-/// Copies a request without its body.
-pub(crate) fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
-    let mut copy = Request::default();
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.version_mut() = request.version();
-    *copy.headers_mut() = request.headers().clone();
-    // The extensions hold the case of the header names.
-    *copy.extensions_mut() = request.extensions().clone();
-    copy
+/// Moves a request out of `head` and `body`. If it `is_replayable`, a copy of the head stays behind.
+fn take_request(head: &mut Parts, body: &mut RequestBody, is_replayable: bool) -> Request<RequestBody> {
+    let left = if is_replayable {
+        head.clone()
+    } else {
+        Request::new(()).into_parts().0
+    };
+    // The original is sent, because hyper reuses its larger header table for the response and the next request.
+    Request::from_parts(std::mem::replace(head, left), std::mem::take(body))
 }

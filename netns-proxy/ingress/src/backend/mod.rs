@@ -10,7 +10,7 @@ mod pool;
 pub use self::outside::is_permitted_outside;
 pub(crate) use self::{
     body::RequestBody,
-    call::{Call, Held, StageTimeouts, copy_head, within},
+    call::{Call, Held, StageTimeouts, within},
     caller::Caller,
     group::Group,
     outside::Outside,

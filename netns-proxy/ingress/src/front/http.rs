@@ -38,10 +38,10 @@ pub(super) const MAX_STREAMS: u32 = 200;
 /// Returns the HTTP settings for client connections.
 pub(super) fn builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    // Copying a small response into one buffer is cheaper than a vectored write.
+    // Vectored writes send a body from the buffer that it was read into.
     builder
         .http1()
-        .writev(false)
+        .writev(true)
         .preserve_header_case(true)
         .title_case_headers(true)
         .header_read_timeout(None)
@@ -74,8 +74,7 @@ where
                 *request.method_mut() = Method::HEAD;
             }
         }
-        // The future is boxed because hyper moves it.
-        Box::pin(request::handle(open, request, unread))
+        request::handle(open, request, unread)
     });
     let stream = TokioIo::new(Escaping::new(stream, Arc::clone(client)));
     let mut connection = pin!(client.worker.http.serve_connection_with_upgrades(stream, service));

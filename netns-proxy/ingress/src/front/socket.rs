@@ -8,9 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use skiff_netns_proxy::relay::abort;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
     time::Sleep,
 };
@@ -37,6 +38,25 @@ impl ClientSocket {
             is_blocked: false,
             has_written: false,
             linger: None,
+        }
+    }
+
+    /// Writes with sendmsg(2). tokio would call writev(2), which also passes through the kernel's checks for files.
+    fn poll_send(&self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let send = || {
+            Ok(sendmsg(
+                &self.stream,
+                bufs,
+                &mut SendAncillaryBuffer::default(),
+                SendFlags::NOSIGNAL,
+            )?)
+        };
+        loop {
+            ready!(self.stream.poll_write_ready(cx))?;
+            match self.stream.try_io(Interest::WRITABLE, send) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                outcome => return Poll::Ready(outcome),
+            }
         }
     }
 
@@ -89,11 +109,11 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // rustls always writes vectored, mostly one record, and send(2) is cheaper than writev(2).
+        // rustls always writes vectored, mostly one record, and send(2) is cheaper than sendmsg(2).
         if let [only] = bufs {
             return self.poll_write(cx, only);
         }
-        let outcome = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        let outcome = self.poll_send(cx, bufs);
         self.note_write(outcome)
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tracing::debug;
 
-use super::{rate_limit::Slot, send::BodyTimer};
+use super::{rate_limit::Slot, read_ahead::ReadAhead, send::BodyTimer};
 use crate::{
     Fault, Rule,
     access_log::Entry,
@@ -31,6 +31,7 @@ pub(crate) struct Exchange {
     pub(super) is_turned_away: bool,
     pub(super) slot: Option<Slot>,
     pub(super) timer: Option<BodyTimer>,
+    pub(super) read_ahead: ReadAhead,
     /// The CORS headers for the response.
     pub(super) cors: Vec<(HeaderName, HeaderValue)>,
     /// The cookies that the authentication server has set.
@@ -58,6 +59,7 @@ impl Exchange {
             is_turned_away: false,
             slot: None,
             timer: None,
+            read_ahead: ReadAhead::default(),
             cors: Vec::new(),
             cookies: Vec::new(),
             log,

@@ -173,12 +173,12 @@ async fn send(
 pub(super) async fn fetch(
     call: &Call<'_>,
     mut head: Parts,
-    body: RequestBody,
+    mut body: RequestBody,
     mut caller: Caller,
 ) -> Result<response::Parts, Refusal> {
     call.adapt(&mut head)?;
     let (response, held) = call
-        .send(Request::from_parts(head, body), Instant::now(), &mut caller)
+        .send(&mut head, &mut body, Instant::now(), &mut caller)
         .await?;
     let (head, body) = response.into_parts();
     let _ = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await;

@@ -10,6 +10,7 @@ mod guards;
 mod hashing;
 mod mirror;
 mod rate_limit;
+mod read_ahead;
 mod redirects;
 mod response;
 mod send;
@@ -88,7 +89,7 @@ pub(crate) async fn handle(
     let mut exchange = Exchange::new(open, target, &head.headers, started, log);
     let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {
         Ok(()) => {
-            let sent = send::send(&mut exchange, &facts, head, body).await;
+            let sent = send::send(&mut exchange, &facts, &mut head, &mut body).await;
             exchange.is_turned_away = matches!(sent, Err(Refusal::Asleep));
             sent.map_err(Answer::from)
         }
@@ -112,6 +113,12 @@ pub(crate) async fn handle(
     match rest {
         Rest::Nothing => {}
         Rest::Body(body) => *response.body_mut() = ResponseBody::Backend(body, exchange),
+        Rest::Chunks(mut body) => {
+            if !exchange.request.is_http2() {
+                exchange.read_ahead.start(&mut body).await;
+            }
+            *response.body_mut() = ResponseBody::Backend(body, exchange);
+        }
         Rest::Tunnel(client, backend) => {
             tokio::spawn(stream::tunnel(exchange, client, backend));
         }
@@ -222,6 +229,8 @@ async fn apply_rule(
 enum Rest {
     Nothing,
     Body(Incoming),
+    /// The body of an HTTP/1 backend that has declared no length.
+    Chunks(Incoming),
     /// The client's connection and the backend's.
     Tunnel(OnUpgrade, OnUpgrade),
 }
@@ -232,7 +241,7 @@ fn accept(
     upgrade: Option<OnUpgrade>,
 ) -> Result<(Response<ResponseBody>, Rest), Answer> {
     let (mut head, body) = response.into_parts();
-    head.version = Version::HTTP_11;
+    let is_http1 = std::mem::replace(&mut head.version, Version::HTTP_11) != Version::HTTP_2;
     let rest = if head.status == StatusCode::SWITCHING_PROTOCOLS {
         let parties = upgrade.zip(head.extensions.remove());
         let ((client, backend), protocol) = parties
@@ -243,7 +252,11 @@ fn accept(
         Rest::Tunnel(client, backend)
     } else {
         headers::rewrite_response(&mut head.headers);
-        Rest::Body(body)
+        if is_http1 && body.size_hint().exact().is_none() {
+            Rest::Chunks(body)
+        } else {
+            Rest::Body(body)
+        }
     };
     Ok((Response::from_parts(head, ResponseBody::Local(None)), rest))
 }

@@ -103,7 +103,7 @@ impl Body for ResponseBody {
             Self::Backend(body, exchange) => (body, exchange),
         };
         exchange.request.resumed();
-        let mut polled = Pin::new(body).poll_frame(cx).map_err(BodyError::from);
+        let mut polled = exchange.read_ahead.poll_frame(cx, body).map_err(BodyError::from);
         if exchange
             .timer
             .as_mut()

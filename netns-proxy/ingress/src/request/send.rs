@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{Request, Response, request::Parts};
+use http::{Response, request::Parts};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use tokio::time::{Sleep, sleep};
@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Exchange, Facts, buffering};
 use crate::{
     Limits, Rule, Timeouts,
-    backend::{Call, Caller, Held, RequestBody, StageTimeouts, copy_head, within},
+    backend::{Call, Caller, Held, RequestBody, StageTimeouts, within},
     buffer::Writer,
     headers,
     refusal::Refusal,
@@ -25,8 +25,8 @@ const MAX_RETRIES: u32 = 10;
 pub(super) async fn send(
     exchange: &mut Exchange,
     facts: &Facts,
-    mut head: Parts,
-    mut body: RequestBody,
+    head: &mut Parts,
+    body: &mut RequestBody,
 ) -> Result<Response<Incoming>, Refusal> {
     let is_grpc = !facts.is_upgrade && headers::is_grpc(&head.headers);
     // A request to an HTTP/2 backend may be a stream that waits for the response. An upgrade has no body.
@@ -42,24 +42,23 @@ pub(super) async fn send(
     call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
     call.timeouts = stage_timeouts(&rule.limits, exchange.worker().timeouts(), is_grpc);
     call.limit = finite(rule.limits.attempt);
-    let mut caller = facts.caller(call.group, &head);
+    let mut caller = facts.caller(call.group, head);
     if is_buffered {
         // The future is boxed to keep that of other requests small.
         Box::pin(buffering::buffer(
             exchange,
             facts,
-            &mut head,
-            &mut body,
+            head,
+            body,
             call.timeouts.client,
         ))
         .await?;
     }
-    call.adapt(&mut head)?;
-    let request = Request::from_parts(head, body);
+    call.adapt(head)?;
     let ((response, held), deadline) =
         if rule.retry.is_some() || rule.limits.request.or(rule.limits.attempt).is_some() {
             // The future is boxed to keep that of requests without retries or deadlines small.
-            Box::pin(attempts(&call, rule, request, exchange.started, &mut caller)).await?
+            Box::pin(attempts(&call, rule, head, body, exchange.started, &mut caller)).await?
         } else {
             // The time that authentication and buffering took does not count against the backend.
             let now = if rule.guards.is_some() || is_buffered {
@@ -67,7 +66,7 @@ pub(super) async fn send(
             } else {
                 exchange.started
             };
-            (call.send(request, now, &mut caller).await?, None)
+            (call.send(head, body, now, &mut caller).await?, None)
         };
     exchange.timer = BodyTimer::new(deadline, finite(rule.limits.read));
     exchange.held = Some(held);
@@ -97,7 +96,8 @@ fn stage_timeouts(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> StageT
 async fn attempts(
     call: &Call<'_>,
     rule: &Rule,
-    mut request: Request<RequestBody>,
+    head: &mut Parts,
+    body: &mut RequestBody,
     started: Instant,
     caller: &mut Caller,
 ) -> Result<((Response<Incoming>, Held), Option<Instant>), Refusal> {
@@ -107,16 +107,16 @@ async fn attempts(
         let retry = rule
             .retry
             .as_ref()
-            .filter(|retry| retries < retry.attempts.min(MAX_RETRIES) && request.body().is_end_stream());
-        let next = retry.map(|retry| (retry, copy_head(&request)));
-        let outcome = within(end, call.send(request, Instant::now(), caller))
+            .filter(|retry| retries < retry.attempts.min(MAX_RETRIES) && body.is_end_stream());
+        let next = retry.map(|retry| (retry, head.clone()));
+        let outcome = within(end, call.send(head, body, Instant::now(), caller))
             .await
             .flatten();
         let next = next.filter(|(retry, copy)| {
             let has_failed = match &outcome {
                 Ok((response, _)) => retry.codes.contains(&response.status()),
                 Err(Refusal::Asleep | Refusal::WakeFailed | Refusal::WakeTimeout) => false,
-                Err(_) => copy.method().is_idempotent(),
+                Err(_) => copy.method.is_idempotent(),
             };
             has_failed && end.is_none_or(|end| Instant::now() + retry.backoff < end)
         });
@@ -128,7 +128,7 @@ async fn attempts(
         drop(outcome);
         sleep(retry.backoff).await;
         call.count_retry();
-        (request, retries) = (copy, retries + 1);
+        (*head, retries) = (copy, retries + 1);
     }
 }
 
