@@ -16,7 +16,10 @@ use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
 use tracing::warn;
 
-use crate::{model::View, supervisors};
+use crate::{
+    model::{State, View},
+    supervisors,
+};
 
 const FILE: &str = "pod.json";
 
@@ -119,6 +122,28 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
         .map_err(|source| Error::Corrupt { path, source })
 }
 
+/// Returns whether the next agent needs the file. It can take a pod as new until the node has created a container of it, failed it, or
+/// reported on it.
+pub(crate) fn is_needed(pod: &Pod, view: &View) -> bool {
+    view.containers
+        .values()
+        .any(|instance| instance.state != State::Waiting)
+        || view.failure.is_some()
+        || pod
+            .status
+            .as_ref()
+            .is_some_and(|status| status.start_time.is_some())
+}
+
+/// Returns whether the `saved` version of a pod must be replaced with the `latest`. Of a pod that has ended, only the status and the
+/// deletion matter.
+pub(crate) fn is_outdated(saved: &Pod, latest: &Pod) -> bool {
+    if skiff_pod_spec::pod::ended(saved).is_none() {
+        return saved != latest;
+    }
+    saved.status != latest.status || saved.metadata.deletion_timestamp != latest.metadata.deletion_timestamp
+}
+
 /// Writes the file in the pod's run directory unless the view's hash is `last`, which is `None` after a change of the pod. Returns
 /// the hash of the view that was written. There is no fsync: the processes that it describes do not survive the machine either.
 pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
@@ -158,10 +183,9 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
 mod tests {
     use std::os::unix::net::UnixListener;
 
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::State;
     use skiff_support::chain;
 
     const RUNNING: &str = include_str!("../../tests/golden/v1/pod-running.json");
@@ -210,6 +234,42 @@ mod tests {
         assert!(states.iter().any(|state| matches!(state, State::Running { .. })));
         assert!(states.iter().any(|state| matches!(state, State::Stopping { .. })));
         assert!(states.iter().any(|state| matches!(state, State::Exited(_))));
+    }
+
+    fn pod(metadata: &Value, status: &Value) -> Pod {
+        serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap()
+    }
+
+    #[test]
+    fn a_new_pod_is_saved_with_its_first_container_failure_or_status() {
+        let new = pod(&json!({}), &json!({"phase": "Pending"}));
+        let mut view = View::default();
+        view.containers.entry("c".into()).or_default();
+        assert!(!is_needed(&new, &view));
+        assert!(is_needed(
+            &pod(&json!({}), &json!({"startTime": "2026-01-01T00:00:00Z"})),
+            &view
+        ));
+        let failed = View {
+            failure: Some(Default::default()),
+            ..view.clone()
+        };
+        assert!(is_needed(&new, &failed));
+        view.containers.entry("c".into()).or_default().state = State::Creating;
+        assert!(is_needed(&new, &view));
+    }
+
+    #[test]
+    fn a_pod_that_has_ended_is_saved_again_only_for_its_status_or_deletion() {
+        let (tracked, plain) = (json!({"finalizers": ["f"]}), json!({}));
+        let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let (running, ended) = (json!({"phase": "Running"}), json!({"phase": "Failed"}));
+        let explained = json!({"phase": "Failed", "reason": "r"});
+        assert!(is_outdated(&pod(&tracked, &running), &pod(&plain, &running)));
+        assert!(is_outdated(&pod(&plain, &running), &pod(&plain, &ended)));
+        assert!(!is_outdated(&pod(&tracked, &ended), &pod(&plain, &ended)));
+        assert!(is_outdated(&pod(&plain, &ended), &pod(&deleted, &ended)));
+        assert!(is_outdated(&pod(&plain, &ended), &pod(&plain, &explained)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tracing::{Instrument as _, debug, info, warn};
 
 use super::{Worker, container_name, hold};
 use crate::{
-    cgroup_update, container, instance_files, lifecycle,
+    cgroup_update, container, lifecycle,
     message::Msg,
     model::{self, Ended, Image, Sandbox, State, Step, Unhealthy},
     plan, probe, restore, status,
@@ -500,7 +500,7 @@ impl Worker {
         }
         self.stops.remove(&name);
         self.end_tasks(&name);
-        instance_files::remove(self.handle.clone(), &self.dirs, &name, attempt);
+        self.unremoved.push((name, attempt));
     }
 
     pub(super) fn end_tasks(&mut self, name: &str) {

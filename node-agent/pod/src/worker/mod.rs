@@ -33,6 +33,7 @@ use crate::{
     cleanup, container,
     context::Context,
     handle::Handle,
+    instance_files,
     message::Msg,
     model::{self, Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
@@ -80,6 +81,7 @@ pub(crate) fn start(
         host_ports: None,
         announced: HashMap::new(),
         unprobed: Vec::new(),
+        unremoved: Vec::new(),
         object_cache: Arc::default(),
         leaving: CancellationToken::new(),
         saved: None,
@@ -142,6 +144,8 @@ struct Worker {
     announced: HashMap<String, u32>,
     /// Adopted instances whose probes have not begun.
     unprobed: Vec<(String, u32)>,
+    /// Instances that have exited since the last plan, and that the supervisor still lists.
+    unremoved: Vec<(String, u32)>,
     object_cache: Arc<container::ObjectCache>,
     /// Cancelled when the sandbox is no longer needed.
     leaving: CancellationToken,
@@ -166,6 +170,7 @@ impl Worker {
             if plan.actions.contains(&Action::Forget) {
                 return Box::pin(self.forget()).await;
             }
+            self.remove_exited(&plan);
             for action in plan.actions.clone() {
                 self.perform(action, now);
             }
@@ -198,6 +203,22 @@ impl Worker {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
             self.event(None, Severity::Normal, "DeadlineExceeded", &message);
             self.view.failure = Some(("DeadlineExceeded".into(), message));
+        }
+    }
+
+    /// Saves the latest exits, and only then removes their instances. In the other order, the next agent might find no trace of an
+    /// instance, and run it again.
+    fn remove_exited(&mut self, plan: &Plan) {
+        if self.unremoved.is_empty() {
+            return;
+        }
+        self.save();
+        // A teardown removes all but the logs of earlier instances. It can wait for a volume, though, and an eviction needs the space now.
+        let is_torn_down = plan.actions.contains(&Action::Teardown) && !self.view.is_evicted();
+        for (name, attempt) in std::mem::take(&mut self.unremoved) {
+            if !is_torn_down || attempt > 0 {
+                instance_files::remove(self.handle.clone(), &self.dirs, &name, attempt);
+            }
         }
     }
 
@@ -260,7 +281,7 @@ impl Worker {
                 let resized = self.note_resources(&pod);
                 let is_changed = relabelled || resized || pod.spec != self.pod.spec;
                 let has_ended = pod::ended(&pod).is_some() != pod::ended(&self.pod).is_some();
-                if pod != self.pod {
+                if saved::is_outdated(&self.pod, &pod) {
                     self.saved = None;
                 }
                 self.pod = pod;
@@ -418,6 +439,9 @@ impl Worker {
     }
 
     fn save(&mut self) {
+        if !saved::is_needed(&self.pod, &self.view) {
+            return;
+        }
         if let Some(hash) = saved::save(&self.dirs.run, &self.pod, &self.view, self.saved) {
             self.saved = Some(hash);
         }

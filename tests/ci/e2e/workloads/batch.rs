@@ -17,7 +17,8 @@ skiff_tests::cases! {
         deleted_pods_count_as_failed_unless_the_job_was_suspended,
         a_cron_job_runs_keeps_its_history_and_can_be_started_by_hand;
     ordinary:
-        counts_are_exact_when_the_server_is_killed;
+        counts_are_exact_when_the_server_is_killed,
+        each_pod_runs_once_when_the_agent_is_killed;
 }
 
 /// The Job `j`, whose pods run a shell script.
@@ -165,4 +166,37 @@ fn counts_are_exact_when_the_server_is_killed(user: User) -> Result<()> {
     same((status.succeeded, status.failed), (Some(COMPLETIONS), None))?;
     let pods = ns.kubectl("get pods -o jsonpath={.items[*].status.phase}{.items[*].metadata.finalizers}");
     same(pods.ok()?, ["Succeeded"; COMPLETIONS as usize].join(" "))
+}
+
+fn each_pod_runs_once_when_the_agent_is_killed(user: User) -> Result<()> {
+    const COMPLETIONS: usize = 24;
+    let cluster = Cluster::start(user)?;
+    let ns = cluster.namespace()?;
+    ns.apply(&[job(
+        &cluster,
+        json!({"completions": COMPLETIONS, "parallelism": 6}),
+        "echo ran",
+    )?])?;
+    let logs = cluster.data_dir().join("agent/logs");
+    for started in [2, 9, 16] {
+        let agent = eventually("more pods to start", || {
+            ensure!(std::fs::read_dir(&logs)?.count() >= started, "too few logs");
+            cluster.processes_with(Role::Agent).pop().context("an agent")
+        })?;
+        agent.kill();
+    }
+    let status = wait_condition(&ns, "Complete")?;
+    same(
+        (status.succeeded, status.failed),
+        (Some(COMPLETIONS as i32), None),
+    )?;
+    // A second run would append to the log of the first.
+    let output = eventually("the logs", || ns.kubectl("logs -l job-name=j").ok())?;
+    same(output.lines().count(), COMPLETIONS)?;
+    eventually("the pods' files to be removed", || {
+        same(
+            std::fs::read_dir(cluster.data_dir().join("agent/pods"))?.count(),
+            0,
+        )
+    })
 }
