@@ -6,6 +6,7 @@ mod devices;
 mod error;
 mod host_folders;
 mod host_groups;
+mod mount_points;
 mod objects;
 mod rootfs;
 pub(crate) mod seccomp;
@@ -226,7 +227,7 @@ fn build(
 
     let instance = dirs.instance(&container.name, request.attempt);
     fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
-    let rootfs = rootfs::create(context, &request.source, &instance)?;
+    let rootfs = rootfs::create(context, container, &request.source, &instance)?;
     let mut binds = volume::binds(&request.mounted, container, given)?;
     let host_groups = if context.config.rootless {
         // With a single mapped ID, every container runs as the node's user.

@@ -2,14 +2,20 @@
 
 use std::{fs, path::Path};
 
+use k8s_openapi::api::core::v1::Container;
 use skiff_image_pull::Source;
 use skiff_runtime::supervisor::RootFs;
 
-use super::CreateError;
+use super::{CreateError, mount_points::Layer};
 use crate::context::Context;
 
 /// Returns a bundle's directory, or an overlay of an image with an empty writable layer in `instance`. Blocks.
-pub(super) fn create(context: &Context, source: &Source, instance: &Path) -> Result<RootFs, CreateError> {
+pub(super) fn create(
+    context: &Context,
+    container: &Container,
+    source: &Source,
+    instance: &Path,
+) -> Result<RootFs, CreateError> {
     match source {
         Source::Bundle { rootfs, .. } => Ok(RootFs::Dir(rootfs.clone())),
         Source::Image(image) => {
@@ -19,8 +25,13 @@ pub(super) fn create(context: &Context, source: &Source, instance: &Path) -> Res
                 skiff_sys::tree::remove(dir).map_err(CreateError::RemoveStale)?;
                 fs::create_dir_all(dir).map_err(CreateError::file(dir))?;
             }
+            let mut lower = image.layers.clone();
+            if let Some(layer) = Layer::of(container, |path| image.resolve(path)) {
+                let data = &context.config.dirs.data;
+                lower.insert(0, layer.ensure(data).map_err(CreateError::file(data))?);
+            }
             Ok(RootFs::Overlay {
-                lower: image.layers.clone(),
+                lower,
                 upper,
                 work,
                 userxattr: context.config.rootless,
