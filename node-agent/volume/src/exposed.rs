@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;
 use rustix::mount::MountPropagationFlags;
 use skiff_host_paths::{HostPaths, is_above_kubelet_paths, is_mount_point};
-use skiff_pod_spec::pod;
+use skiff_pod_spec::{dirs::SCRATCH, pod};
 use skiff_tasks::offload::on_path;
 use tracing::warn;
 
@@ -153,15 +153,13 @@ impl Entry {
     }
 
     fn attach(&self, tree: &std::os::fd::OwnedFd) -> io::Result<()> {
-        // A pod that has ended has no records.
-        let record = Record::all(&self.pod_dir)
-            .into_iter()
-            .find(|(name, _)| *name == self.name);
-        let Some((name, Ok(record))) = record else {
-            return Ok(());
+        let handle = match Record::all(&self.pod_dir).remove(&self.name) {
+            Some(Ok(record)) => record.handle.filter(|_| self.is_claim),
+            None if !self.is_claim && self.pod_dir.join(SCRATCH).join(&self.name).exists() => None,
+            // A pod that has ended has neither records nor a scratch directory.
+            _ => return Ok(()),
         };
-        let at = plugin_dir(&self.pod_dir, self.plugin)
-            .join(record.handle.filter(|_| self.is_claim).unwrap_or(name));
+        let at = plugin_dir(&self.pod_dir, self.plugin).join(handle.as_ref().unwrap_or(&self.name));
         if is_mount_point(&at)? {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! The volumes of pods: directories that containers get as bind mounts.
 //!
-//! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin (`plugin.rs`), and each volume
-//! of a pod has a saved record (`record.rs`), so that its teardown needs neither the Pod object nor the agent that set it up.
+//! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin (`plugin.rs`), and most volumes
+//! of a pod have a saved record (`record.rs`), so that the teardown needs neither the Pod object nor the agent that set them up.
 //!
 //! Volumes that end with their pod are in its *scratch directory*, `<data>/pods/<uid>/volumes/<name>`. Secrets and memory volumes are a
 //! tmpfs in the agent's mount namespace, which pods keep alive without the agent. Persistent volumes are in the [`local::Store`]. A *hold*

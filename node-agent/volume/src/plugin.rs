@@ -104,7 +104,12 @@ pub(super) trait Plugin: Sync {
     /// Returns whether `volume` is of this kind.
     fn serves(&self, volume: &Volume) -> bool;
 
-    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. The volume's record exists
+    /// Returns whether the teardown needs a record. A mount at [`Request::scratch_dir`] is found without one.
+    fn needs_record(&self) -> bool {
+        true
+    }
+
+    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. Any record of the volume exists
     /// by then. File operations go through [`Request::on_pod_dir`] or [`Request::on_host_path`].
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error>;
 

@@ -28,7 +28,9 @@ const PLUGINS: [&dyn Plugin; 7] = [
 pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {
     let plugin = PLUGINS.into_iter().find(|plugin| plugin.serves(request.volume));
     let plugin = plugin.ok_or_else(|| unsupported(request.volume))?;
-    request.save_record(plugin, None).await?;
+    if plugin.needs_record() {
+        request.save_record(plugin, None).await?;
+    }
     plugin.set_up(request).await
 }
 

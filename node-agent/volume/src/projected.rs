@@ -37,6 +37,10 @@ impl Plugin for Projected {
         payload::is_payload(volume)
     }
 
+    fn needs_record(&self) -> bool {
+        false
+    }
+
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
         let path = request.scratch_dir();
         let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest);

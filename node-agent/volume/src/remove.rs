@@ -34,7 +34,7 @@ pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
     let run = dirs.run.clone();
     let unmounted = blocking(move || unmount_all(&run)).await.map_err(Error::Remove);
     delete(&dirs.data, recorded).await.and(unmounted)?;
-    // The volumes are hidden again, because one can be shown as long as it has a record.
+    // The volumes are hidden again, because one can be shown as long as the pod's data directory exists.
     exposed::hide(&dirs.data).await.map_err(Error::Remove)
 }
 
@@ -106,8 +106,8 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
     .await
 }
 
-/// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, and the volumes of pods that release 0.2.0 or
-/// an earlier one started. Returns the first error after trying all. Blocks.
+/// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, projected volumes, and the volumes of pods that
+/// release 0.2.0 or an earlier one started. Returns the first error after trying all. Blocks.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
     let mounts = [
         entries(&dir.join(SUBPATHS)),
