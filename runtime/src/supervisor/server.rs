@@ -267,6 +267,12 @@ const IDLE_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
     tv_nsec: 200_000_000,
 };
 
+/// [`IDLE_TIMEOUT`] while no container runs. A start or the pod's end is about to follow, and would load the released pages again.
+const EMPTY_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
+    tv_sec: 2,
+    tv_nsec: 0,
+};
+
 impl<'a> Server<'a> {
     fn new(
         sandbox: &'a Sandbox,
@@ -309,7 +315,12 @@ impl<'a> Server<'a> {
         loop {
             ready.clear();
             // Release memory only after an idle period, because a starting pod sends several requests in a row.
-            let idle = self.worked.then_some(IDLE_TIMEOUT);
+            let timeout = if self.tasks.is_any_running() {
+                IDLE_TIMEOUT
+            } else {
+                EMPTY_TIMEOUT
+            };
+            let idle = self.worked.then_some(timeout);
             let woken = epoll::wait(
                 &self.poll.epoll,
                 rustix::buffer::spare_capacity(&mut ready),

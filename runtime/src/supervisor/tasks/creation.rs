@@ -190,9 +190,6 @@ impl Tasks<'_> {
             return Ok(None);
         };
         let cache = self.node().map(|dir| dir.join("seccomp"));
-        if let Some(cache) = &cache {
-            let _ = std::fs::create_dir(cache);
-        }
         Filter::compile(profile, cache.as_deref()).map(Some)
     }
 

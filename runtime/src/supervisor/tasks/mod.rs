@@ -54,7 +54,7 @@ pub(super) struct Tasks<'a> {
     next_exec: u64,
     events: Vec<Event>,
     buffer: Vec<u8>,
-    /// Whether a container is missing from the state file.
+    /// Whether the state file lacks a change.
     unsaved: bool,
 }
 
@@ -138,6 +138,10 @@ impl<'a> Tasks<'a> {
     /// Events since the last call.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
+    }
+
+    pub fn is_any_running(&self) -> bool {
+        self.tasks.values().any(|task| task.child.is_some())
     }
 
     pub fn list(&self) -> Vec<ContainerState> {
@@ -262,8 +266,8 @@ impl<'a> Tasks<'a> {
             let state = hooks::state(id, "stopped", None, &self.sandbox.dir, &task.annotations);
             let _ = hooks::run("poststop", all.poststop(), &state);
         }
-        // A full disk must not keep a pod from stopping. A stale entry only names a process and a cgroup that are gone.
-        let _ = self.save();
+        // The save can wait, because a stale entry only names a process and a cgroup that are gone.
+        self.unsaved = true;
         Ok(())
     }
 
