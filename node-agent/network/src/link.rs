@@ -79,8 +79,12 @@ pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
     create_veth(name, message, other)
 }
 
-fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, other: LinkMessage) -> Request {
-    let message = own.set_info_data(InfoData::Veth(InfoVeth::Peer(other))).build();
+fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, mut other: LinkMessage) -> Request {
+    // By default the kernel registers two queues per CPU for each end, and then removes all but the first two.
+    let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
+    other.attributes.extend(queues.clone());
+    let mut message = own.set_info_data(InfoData::Veth(InfoVeth::Peer(other))).build();
+    message.attributes.extend(queues);
     Request::route(
         format!("create veth pair {name}"),
         NLM_F_CREATE | NLM_F_EXCL,
