@@ -167,5 +167,11 @@ async fn write(client: &Client, node: &str, event: Queued) -> kube::Result<()> {
         reporting_instance: Some(node.into()),
         ..Event::default()
     };
-    api.create(&PostParams::default(), &object).await.map(drop)
+    let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
+    let request = kube::core::Request::new(api.resource_url()).create(&PostParams::default(), body);
+    // The response repeats the Event, and is not decoded.
+    client
+        .request_text(request.map_err(kube::Error::BuildRequest)?)
+        .await
+        .map(drop)
 }

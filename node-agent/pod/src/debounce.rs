@@ -26,6 +26,19 @@ pub(crate) const SHORT_RUN: Delay = Delay {
     longest: Duration::from_millis(100),
 };
 
+/// [`STARTING`] for the pod of a Job, whose controller waits for its end and not for its start.
+pub(crate) const JOB_STARTING: Delay = Delay {
+    alone: Duration::from_millis(500),
+    ..STARTING
+};
+
+/// [`SHORT_RUN`] for the pod of a Job.
+pub(crate) const JOB_RUN: Delay = Delay {
+    alone: Duration::from_millis(100),
+    per_pod: Duration::from_millis(20),
+    longest: Duration::from_millis(500),
+};
+
 /// Counts a node's pods that are held back: each holds a clone of the `Arc`.
 #[derive(Default)]
 pub(crate) struct Debouncer(Arc<()>);
@@ -61,6 +74,8 @@ mod tests {
             (&STARTING, false, 11, 350),
             (&STARTING, false, 1, 150),
             (&SHORT_RUN, false, 1, 0),
+            (&JOB_RUN, false, 1, 100),
+            (&JOB_RUN, false, 240, 500),
         ] {
             let begun = Instant::now();
             futures::future::join_all((0..pods).map(|_| debouncer.hold(delay, is_urgent, pending::<()>())))
