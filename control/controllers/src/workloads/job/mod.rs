@@ -6,6 +6,8 @@
 //! 1. The uid of the finished pod is added to `status.uncountedTerminatedPods`.
 //! 2. The finalizer is removed.
 //! 3. Once the cache shows the pod without the finalizer, the uid is removed and the counter goes up, in one write.
+//!
+//! While pods succeed in quick succession, they are replaced at once but counted in batches.
 
 mod backoff;
 pub mod conditions;
@@ -186,6 +188,13 @@ impl Controller {
         if !created.pods.is_empty() {
             *plan.status.active.get_or_insert(0) += created.pods.len() as i32;
         }
+        if let Some(left) = self.tracker.until_next_count(job)
+            && created.error.is_none()
+            && plan.is_routine(job)
+        {
+            plan.wake_after(left);
+            return Ok(plan.again);
+        }
         if job.status.as_ref() != Some(&plan.status) {
             let updated = Job {
                 status: Some(plan.status),
@@ -199,6 +208,9 @@ impl Controller {
         }
         // A pod that is deleted while it has the finalizer would count as failed.
         let still_tracked = self.untrack(&plan.untrack).await?;
+        if !plan.untrack.is_empty() {
+            self.tracker.note_count(job);
+        }
         plan.delete.retain(|pod| !still_tracked.contains(pod.uid()));
         self.client.delete_pods(job, &plan.delete).await?;
         match created.error {

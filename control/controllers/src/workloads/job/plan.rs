@@ -117,6 +117,19 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
 }
 
 impl Plan {
+    /// Returns whether the plan only counts the successes and the active pods of a Job that goes on. Those writes can wait.
+    pub fn is_routine(&self, job: &Job) -> bool {
+        let mut all = self.status.conditions.iter().flatten();
+        all.all(|condition| condition.status != "True")
+            && job.status.as_ref().is_some_and(|old| {
+                old.conditions == self.status.conditions && old.failed == self.status.failed
+            })
+            && !job.is_terminating()
+            && self.delete.is_empty()
+            && self.untrack.len() < MAX_WRITES
+            && self.untrack.iter().all(|pod| pods::phase(pod) == "Succeeded")
+    }
+
     /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all are ended and counted.
     fn finish(&mut self, observed: &Observed<'_>, verdict: JobCondition, now: Timestamp) {
         let untracked: HashSet<&str> = self.untrack.iter().map(|pod| pod.uid()).collect();
@@ -205,7 +218,7 @@ impl Plan {
         }
     }
 
-    fn wake_after(&mut self, delay: Duration) {
+    pub fn wake_after(&mut self, delay: Duration) {
         self.again = Some(self.again.map_or(delay, |again| again.min(delay)));
     }
 }

@@ -140,6 +140,28 @@ async fn failures_are_retried_with_doubling_delays_up_to_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn quick_successes_are_replaced_at_once_and_counted_together_but_the_last_does_not_wait() {
+    let cluster = start(json!({"completions": 6}));
+    let succeed = async || {
+        let [pod] = active(&cluster).try_into().unwrap();
+        exit(&cluster, &pod, 0);
+        pause().await;
+    };
+    pause().await;
+    succeed().await;
+    let first = status(&cluster);
+    for _ in 0..3 {
+        succeed().await;
+    }
+    assert_eq!(status(&cluster), first);
+    wait(&cluster, 1).await;
+    assert_eq!(summary(&cluster), "Running 4/0");
+    succeed().await;
+    succeed().await;
+    assert_eq!(summary(&cluster), "CompletionsReached 6/0");
+}
+
+#[tokio::test(start_paused = true)]
 async fn container_restarts_count_towards_the_limit() {
     let cluster = start(json!({"completions": 1, "backoffLimit": 2}));
     pause().await;

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use k8s_openapi::{
@@ -16,9 +17,13 @@ use k8s_openapi::{
     },
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{backoff::Streak, pod};
 use crate::machinery::{Key, Object, cache::Cache, pods};
+
+/// The time for which successes gather after a count. Kubernetes' controller gathers all changes of pods for a second.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The index, by the name of the Job. An entry outlives its Job until the pods have lost their finalizers.
 #[derive(Default)]
@@ -27,9 +32,11 @@ pub struct Tracker(Mutex<HashMap<Key, Entry>>);
 #[derive(Default)]
 struct Entry {
     pods: BTreeSet<String>,
-    /// The Job that `streak` belongs to.
+    /// The Job that `streak` and `counted_at` belong to.
     uid: String,
     streak: Streak,
+    /// When pods were last counted.
+    counted_at: Option<Instant>,
 }
 
 impl Tracker {
@@ -72,9 +79,23 @@ impl Tracker {
         let entry = entries.entry(job.key()).or_default();
         if entry.uid != job.uid() {
             (entry.uid, entry.streak) = (job.uid().into(), Streak::default());
+            entry.counted_at = None;
         }
         pods.iter().for_each(|pod| entry.streak.record(spec, pod));
         entry.streak.clone()
+    }
+
+    /// Records that finished pods of a Job have just been counted.
+    pub fn note_count(&self, job: &Job) {
+        if let Some(entry) = self.0.lock().get_mut(&job.key()) {
+            entry.counted_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns the time until a Job's successes are counted again, or `None` if that is due.
+    pub fn until_next_count(&self, job: &Job) -> Option<Duration> {
+        let elapsed = self.0.lock().get(&job.key())?.counted_at?.elapsed();
+        COUNT_INTERVAL.checked_sub(elapsed).filter(|left| !left.is_zero())
     }
 
     /// Drops the entry of a finished or deleted Job, unless it still has pods.
