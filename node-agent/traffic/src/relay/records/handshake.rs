@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use rustls::{
-    ClientConfig, CommonState, Error, InvalidMessage, ProtocolVersion, ServerConfig,
+    ClientConfig, CommonState, ContentType, Error, InvalidMessage, ProtocolVersion, ServerConfig,
     client::UnbufferedClientConnection,
     pki_types::{CertificateDer, ServerName},
     server::UnbufferedServerConnection,
@@ -106,7 +106,7 @@ fn advance<Side>(
             Ok(ConnectionState::EncodeTlsData(record)) => encode(record, outgoing)?,
             Ok(ConnectionState::TransmitTlsData(flight)) => flight.done(),
             Ok(ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_)) => {
-                outcome = Some(Ok(()))
+                outcome.get_or_insert(Ok(()));
             }
             Ok(_) => return Err(Error::HandshakeNotComplete),
             Err(error) => outcome = Some(Err(error)),
@@ -134,6 +134,10 @@ fn encode<Side>(mut record: EncodeTlsData<'_, Side>, outgoing: &mut Vec<u8>) -> 
 async fn read_record(socket: &mut (impl AsyncRead + Unpin), incoming: &mut Vec<u8>) -> io::Result<()> {
     let mut header = [0; HEADER_BYTES];
     socket.read_exact(&mut header).await?;
+    // A client of another protocol would never send the length that its first bytes seem to announce.
+    if matches!(header[0].into(), ContentType::Unknown(_)) {
+        return Err(invalid(InvalidMessage::InvalidContentType.into()));
+    }
     let end = incoming.len() + record_length(&header).map_err(invalid)?;
     if end > MAX_INCOMING_BYTES {
         return Err(invalid(InvalidMessage::HandshakePayloadTooLarge.into()));

@@ -221,3 +221,10 @@ async fn an_incomplete_handshake_message_holds_bounded_memory() {
         .unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 }
+
+#[tokio::test]
+async fn a_client_of_another_protocol_is_refused_at_its_first_bytes() {
+    let socket = tokio::io::join(&b"GET /"[..], tokio::io::sink());
+    let accepted = TlsConnection::accept(Identity::generate("node").server, socket).await;
+    assert_eq!(accepted.unwrap_err().kind(), io::ErrorKind::InvalidData);
+}
