@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Value, json};
 use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, withdraw_volume_orders};
 use skiff_protocol::volume::{INVENTORY, INVENTORY_PENDING};
-use skiff_store::{Entry, Error, Op, Range, Store, Txn, key};
+use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. No pod mounts a volume
 /// until the nodes have said which copies they have now. Safe to repeat.
@@ -17,7 +17,13 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
         prefix: "/registry/".into(),
         ..Range::default()
     };
-    let entries = store.range(&all)?.entries;
+    // Events do not matter here, and keeping them expanded could double the server's memory.
+    let events = key::prefix("", "events", None);
+    let stored = store.stored_range(&all)?.entries.into_iter();
+    let entries: Vec<Entry> = stored
+        .map(StoredEntry::into_entry)
+        .filter(|entry| !entry.key.starts_with(&events))
+        .collect();
     let state = State::new(&entries);
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
