@@ -27,8 +27,12 @@ pub(super) fn create(
             }
             let mut lower = image.layers.clone();
             if let Some(layer) = Layer::of(container, |path| image.resolve(path)) {
-                let data = &context.config.dirs.data;
-                lower.insert(0, layer.ensure(data).map_err(CreateError::file(data))?);
+                match layer.ensure(&context.config.dirs.data) {
+                    Ok(dir) => lower.insert(0, dir),
+                    Err(error) => {
+                        tracing::warn!(%error, ?layer, "cannot create the layer of mount points; continuing without it")
+                    }
+                }
             }
             Ok(RootFs::Overlay {
                 lower,

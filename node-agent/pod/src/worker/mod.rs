@@ -207,7 +207,7 @@ impl Worker {
     }
 
     /// Saves the latest exits, and only then removes their instances. In the other order, the next agent might find no trace of an
-    /// instance, and run it again.
+    /// instance, and run it again. A failed save does not hold the removal back, because a full disk needs the space.
     fn remove_exited(&mut self, plan: &Plan) {
         if self.unremoved.is_empty() {
             return;
