@@ -125,6 +125,8 @@ pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
     ("VolumeMoveWaiting VolumeNotMoved VolumeNotFailedOver", Unchanged, "Remove the obstacle that the message names, or run `skiff volume move --cancel`."),
     ("VolumeRequestRefused VolumeMoveCancelled VolumeFailoverCancelled VolumeFailingOver VolumeFailedOver", Once, "`skiff volume status` shows where the volume is now."),
     ("VolumeTransferFailed VolumeFillFailed VolumeCleanupFailed MoveFailed FillFailed CleanupFailed Surveying", Restated, "See `skiff volume status`, and check that the nodes run and have free space. The work is retried."),
+    ("SnapshotFailed", Once, "Remove the obstacle that the message names. The VolumeSnapshot has a status.error while the fault lasts."),
+    ("SnapshotDeletePending", Once, "Start a pod that uses the claim which the message names, or delete that claim."),
     ("StandbyFailed StandbyStale StandbyMissing StandbyUnavailable", Restated, "Keep a second node ready, with free space for the copy."),
     ("BackupFailed BackupLate BackupVerifyFailed VerifyFailed", Unhealthy, "Check the destination of the backups and its credentials."),
     ("BackupPruneFailed", Once, "Check that the repository's credentials may delete."),
