@@ -33,21 +33,24 @@ impl Line {
         self.json.len()
     }
 
-    /// Returns the line with the whole slice, for agents up to 0.3.0, which do not accept gzip. That takes no parse and no second copy.
-    pub fn plain(&self) -> Vec<u8> {
-        self.around(&self.json)
+    /// Appends the line with the whole slice, for agents up to 0.3.0, which do not accept gzip. The slice is neither parsed nor cached.
+    pub fn append_plain(&self, out: &mut Vec<u8>) {
+        self.append(out, &self.json);
     }
 
     /// Returns the line with the fields that an agent reads, as a part of a gzip stream.
     pub fn compressed(&self) -> &Part {
         self.compressed.get_or_init(|| {
-            let line = self.around(reduced(&self.json).as_deref().unwrap_or(&self.json));
+            let mut line = Vec::new();
+            self.append(&mut line, reduced(&self.json).as_deref().unwrap_or(&self.json));
             COMPRESSOR.lock().compress(&line)
         })
     }
 
-    fn around(&self, slice: &[u8]) -> Vec<u8> {
-        [format!(r#"{{"add":[{},"#, self.id).as_bytes(), slice, b"]}\n"].concat()
+    fn append(&self, out: &mut Vec<u8>, slice: &[u8]) {
+        for part in [format!(r#"{{"add":[{},"#, self.id).as_bytes(), slice, b"]}\n"] {
+            out.extend_from_slice(part);
+        }
     }
 }
 

@@ -105,7 +105,7 @@ impl Chunk {
             out.extend_from_slice(&gzip.add_plain(self.own.as_bytes()));
         } else {
             for line in &self.added {
-                out.extend_from_slice(&line.plain());
+                line.append_plain(&mut out);
             }
             out.extend_from_slice(self.own.as_bytes());
         }
