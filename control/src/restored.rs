@@ -17,12 +17,12 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
         prefix: "/registry/".into(),
         ..Range::default()
     };
-    // Events do not matter here, and keeping them expanded could double the server's memory.
+    // Events do not matter here, and expanding them could double the server's memory.
     let events = key::prefix("", "events", None);
     let stored = store.stored_range(&all)?.entries.into_iter();
     let entries: Vec<Entry> = stored
-        .map(StoredEntry::into_entry)
         .filter(|entry| !entry.key.starts_with(&events))
+        .map(StoredEntry::into_entry)
         .collect();
     let state = State::new(&entries);
     let volumes = key::prefix("", "persistentvolumes", None);

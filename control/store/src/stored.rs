@@ -31,7 +31,8 @@ static DECOMPRESSOR: LazyLock<Mutex<Decompressor<'static>>> = LazyLock::new(|| {
 /// An [`Entry`] whose value may be compressed. It is cheap to clone, and shares its memory with the store.
 #[derive(Clone, Debug)]
 pub struct StoredEntry {
-    pub(crate) key: Bytes,
+    /// The key, which is never compressed.
+    pub key: Bytes,
     pub(crate) create_revision: Revision,
     pub(crate) mod_revision: Revision,
     value: Bytes,
