@@ -36,7 +36,7 @@ module Skiff
       return if RUBY_PLATFORM.start_with?("x86_64-linux") && run_build(provider)
 
       raise Error, "Cannot build the box here. Run `vagrant/box/build #{provider}` on Debian or Ubuntu on x86-64 and copy the result to " \
-                   "#{url(provider)}, or name other boxes with SKIFF_BOX and SKIFF_BUILDER_BOX. See docs/vagrant.md."
+                   "#{url(provider)}, or name other boxes with SKIFF_BOX and SKIFF_BUILDER_BOX. See docs/guides/vagrant.md."
     end
 
     private

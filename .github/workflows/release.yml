@@ -1,4 +1,4 @@
-# Publishes a release when the tag vVERSION is pushed. See docs/install.md#publish-a-release.
+# Publishes a release when the tag vVERSION is pushed. See docs/guides/install.md#publish-a-release.
 name: release
 
 on:

@@ -3,7 +3,7 @@
 use crate::cli::is_listed;
 
 /// The page that explains the move.
-pub const GUIDE: &str = "see docs/coming-from.md";
+pub const GUIDE: &str = "see docs/guides/coming-from.md";
 
 /// The keys of other configuration files, which are also k3s's flags, each with the advice for it.
 const SETTINGS: [(&str, &str); 24] = [

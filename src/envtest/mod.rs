@@ -1,4 +1,4 @@
-//! skiff as the programs that controller-runtime's envtest starts (`docs/envtest.md`). [`print_path`] makes links with their names, and
+//! skiff as the programs that controller-runtime's envtest starts (`docs/guides/envtest.md`). [`print_path`] makes links with their names, and
 //! [`run_if_named`] acts on the name under which skiff was started.
 
 mod api_server;

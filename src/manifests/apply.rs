@@ -138,7 +138,7 @@ async fn apply(manifest: &Manifest, kinds: &mut Kinds, inventory: &mut Inventory
     let api = kinds.api(key, version).await?;
     let api = api.context(match &*key.group {
         "helm.cattle.io" => {
-            "skiff has no Helm controller: run `helm install`, or put the output of `helm template` into this folder (docs/helm.md)"
+            "skiff has no Helm controller: run `helm install`, or put the output of `helm template` into this folder (docs/guides/helm.md)"
         }
         _ => "the server does not know this kind and version; waiting for its CustomResourceDefinition",
     })?;

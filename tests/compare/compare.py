@@ -123,7 +123,7 @@ VERSIONS = [
     ]
 ]
 
-# What skiff means to do differently: see docs/limits.md.
+# What skiff means to do differently: see docs/reference/differences.md.
 MEANT = [
     (re.compile(pattern, re.MULTILINE), text)
     for pattern, text in [

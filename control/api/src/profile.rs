@@ -1,4 +1,4 @@
-//! The settings in which the stand-in for kube-apiserver (`docs/envtest.md`) differs from a cluster's server.
+//! The settings in which the stand-in for kube-apiserver (`docs/guides/envtest.md`) differs from a cluster's server.
 
 use serde::{
     Deserialize,

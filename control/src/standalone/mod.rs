@@ -1,4 +1,4 @@
-//! An API server without a cluster, which stands in for kube-apiserver and etcd in tests (`docs/envtest.md`). Its store is in memory, and
+//! An API server without a cluster, which stands in for kube-apiserver and etcd in tests (`docs/guides/envtest.md`). Its store is in memory, and
 //! its keys and certificates come from the caller.
 
 mod tls;

@@ -17,7 +17,7 @@ pub const SECRET_NAMESPACE: &str = "kube-system";
 pub const SECRET_PREFIX: &str = "backup-repository-";
 
 /// The keys of the Secret. They are named after restic's environment variables, where it has one.
-#[expect(missing_docs, reason = "docs/volume-backups.md describes them")]
+#[expect(missing_docs, reason = "docs/reference/volume-backups.md describes them")]
 pub mod key {
     pub const LOCATION: &str = "RESTIC_REPOSITORY";
     pub const PASSWORD: &str = "RESTIC_PASSWORD";

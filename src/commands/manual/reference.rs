@@ -1,4 +1,4 @@
-//! Generates `docs/reference.md` from the clap definitions, and checks that the page is current.
+//! Generates `docs/reference/commands.md` from the clap definitions, and checks that the page is current.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use crate::{cli::Cli, config};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/commands.md");
 /// If this variable is set, the test rewrites the page.
 const UPDATE: &str = "SKIFF_UPDATE_REFERENCE";
 
@@ -192,7 +192,7 @@ fn render() -> String {
          A flag overrides the environment, which overrides the file. Use a list for a repeated flag, and `true` or `false` for a flag\n\
          without a value. A relative path starts at the file's directory. An unknown key is an error.\n\
          All commands read the two directories; the other keys apply to {}.\n\
-         [Install](install.md#configuration-file) has an example.\n",
+         [Install](../guides/install.md#configuration-file) has an example.\n",
         table(arguments(&root)),
         code_list(config::CONFIGURED),
     )
@@ -216,7 +216,7 @@ fn the_reference_page_is_current() {
     }
     assert!(
         std::fs::read_to_string(PAGE).is_ok_and(|text| text == page),
-        "docs/reference.md is stale; run `{UPDATE}=1 cargo test --workspace --bin skiff reference`"
+        "docs/reference/commands.md is stale; run `{UPDATE}=1 cargo test --workspace --bin skiff reference`"
     );
 }
 

@@ -7,7 +7,7 @@ pub const SELECTION: Selection = Selection {
     root_differs: ROOT_DIFFERS,
 };
 
-/// A short test of every feature in `docs/features.md`. Prefer one with a single host, which an ordinary user can run.
+/// A short test of every feature in `docs/reference/features.md`. Prefer one with a single host, which an ordinary user can run.
 const FEATURES: &[&str] = &[
     "autoscaling",
     "backups::scheduled_backups_are_pruned_outlive_a_purge_and_restore",

@@ -38,9 +38,9 @@ PROFILE
     on 2 'aa-exec -p restricted -- env /usr/bin/skiff check' | grep '^ok *namespaces'
 }
 
-# documented_rules ufw|firewall-cmd: prints the commands of docs/requirements.md, for the guests' network.
+# documented_rules ufw|firewall-cmd: prints the commands of docs/reference/requirements.md, for the guests' network.
 documented_rules() {
-    grep "^sudo $1 " "$here/../../../docs/requirements.md" | sed 's|192.168.1.0/24|10.77.0.0/24|'
+    grep "^sudo $1 " "$here/../../../docs/reference/requirements.md" | sed 's|192.168.1.0/24|10.77.0.0/24|'
 }
 
 # has_egress N: a pod reaches the server on this host, and its Service by name.

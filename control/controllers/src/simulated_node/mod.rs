@@ -1,4 +1,4 @@
-//! A node for tests (`docs/envtest.md`). It writes what an agent would write, but runs no container and stores no volume.
+//! A node for tests (`docs/guides/envtest.md`). It writes what an agent would write, but runs no container and stores no volume.
 
 mod status;
 

@@ -1,4 +1,4 @@
-//! Volumes after a restore of the control plane, as in `docs/lost-machine.md`.
+//! Volumes after a restore of the control plane, as in `docs/guides/lost-machine.md`.
 
 use std::fs;
 

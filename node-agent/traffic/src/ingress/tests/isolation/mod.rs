@@ -1,4 +1,4 @@
-//! The rule of `docs/ingress.md`, "Hosts and namespaces": a namespace cannot change what the clients of another get.
+//! The rule of `docs/reference/ingress.md`, "Hosts and namespaces": a namespace cannot change what the clients of another get.
 //!
 //! Blue has generated objects first. Requests go through the real proxy before and after red adds its own. `SKIFF_ISOLATION_SEEDS` sets
 //! the number of seeds.
