@@ -156,6 +156,13 @@ download_program() (
     chmod 755 "$partial" && mv "$partial" "$2"
 )
 
+# conda_environment PREFIX PACKAGE...: installs packages from conda-forge once. It starts over after an interrupted installation.
+conda_environment() {
+    [ ! -e "$1/.complete" ] || return 0
+    rm -rf "$1"
+    micromamba create --quiet --yes --prefix "$1" --channel conda-forge "${@:2}" >/dev/null && touch "$1/.complete"
+}
+
 # conda_program NAME PACKAGE: appends a program from conda-forge to PATH, unless it is there. Fails without micromamba.
 conda_program() {
     local prefix
