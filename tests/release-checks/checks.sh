@@ -1,0 +1,114 @@
+# shellcheck shell=bash
+# The checks of tests/release, which sources this file at the top of the checkout. The function check_NAME runs the check NAME.
+# shellcheck disable=SC2034 # tests/release reads the lists.
+: "${commit:?}" "${target:?}" "${out:?}"
+. tests/lib/packages.sh
+. tests/lib/cross.sh
+
+# These builds get the CPU time that the next list leaves over. They must have no prerequisites, and use neither apt nor target/debug.
+background_builds=(build_arm64 old_releases)
+# These checks have no deadlines, or mostly wait with deadlines of minutes. None has a cluster of several servers.
+load_tolerant=(site build_tests rustdoc simulation build_amd64 cargo_install guest_images virtualbox conformance programs nfs nested)
+# The remaining checks get an idle machine. The short ones come first.
+checks=("${background_builds[@]}" "${load_tolerant[@]}" packages manual allocations root_repeats upgrades volumes differential
+    runc_suite kernels resources scenario arm64 vagrant_default vagrant_lifecycle vagrant_servers readme)
+
+# ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+export SKIFF_BIN=$out/bin/skiff
+
+# prerequisites CHECK
+prerequisites() {
+    case $1 in
+        build_* | old_releases | guest_images | site | rustdoc | virtualbox) ;;
+        simulation | root_repeats | allocations | readme) echo build_tests ;;
+        programs | differential | kernels) echo build_tests build_amd64 ;;
+        upgrades) echo build_tests build_amd64 old_releases ;;
+        packages | arm64) echo build_amd64 build_arm64 ;;
+        *) echo build_amd64 ;;
+    esac
+}
+
+# prepare_machine CHECK...: installs what must be there before the first of these checks starts.
+prepare_machine() {
+    # A run that was killed during an installation leaves dpkg's journal, with which apt refuses to work.
+    if compgen -G '/var/lib/dpkg/updates/[0-9]*' >/dev/null; then DEBIAN_FRONTEND=noninteractive dpkg --configure --pending; fi
+    need_test_packages
+    need_cargo
+    # The subshell keeps the choice of a compiler from the other checks.
+    if [[ " $* " == *" build_arm64 "* ]]; then (need_arm64_toolchain); fi
+}
+
+# with_ci_build [ENV ARGUMENT...] COMMAND...: runs a command whose calls of Cargo reuse the build of .ci/run.
+# The variables are LINTING of tests/ci/runner/cargo.py.
+with_ci_build() { RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings env "$@"; }
+
+## Builds
+
+check_build_tests() { with_ci_build cargo build --locked --workspace --bins --tests; }
+# In the builder's chroot, which also fills the cache for vagrant_default.
+check_build_amd64() {
+    SKIFF_COMMIT=$commit tests/release-checks/vm/builder-root binaries "$out/bin"
+    ./package -b "$out/bin" -o "$out/packages"
+}
+check_build_arm64() {
+    need_arm64_toolchain
+    SKIFF_COMMIT=$commit ./package -a arm64 -o "$out/packages"
+}
+check_old_releases() { tests/release-checks/old-releases; }
+# The checks would build these images themselves, but with a core left idle.
+check_guest_images() {
+    local system
+    for system in 12-amd64 13-amd64 13-amd64-fresh 13-arm64; do tests/release-checks/vm/machine-image.sh "$system"; done
+    TCG=1 tests/release-checks/vm/vm-image.sh
+}
+
+## Checks of the sources and of the unoptimized build
+
+check_site() { packaging/site; }
+check_rustdoc() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet; }
+check_simulation() { with_ci_build -u SKIFF_BIN SKIFF_SIM_SEEDS=3000 ./test simulation::; }
+check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
+check_allocations() {
+    with_ci_build ./build --quick
+    tests/bench/allocations --skiff "$target/quick/skiff"
+}
+check_readme() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --logs "$out/readme"; }
+# Unoptimized: the question is whether a clone has all that the build needs. With the checkout's build directory and flags, Cargo
+# reuses the dependencies.
+check_cargo_install() {
+    # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build for fresh. The path of a
+    # wrapper is part of their hashes, and this one names the commit.
+    ln -sf /usr/bin/env "$out/env"
+    SKIFF_COMMIT=$commit CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=$out/env \
+        cargo install --config "$PWD/.cargo/config.toml" --locked --debug --force --git "file://$PWD" --rev "$commit" \
+        --root "$out/cargo" --target-dir "$target/cargo-install" skiff
+    [ "$("$out/cargo/bin/skiff" --version)" = "$("$SKIFF_BIN" --version)" ]
+    unshare --net "$out/cargo/bin/skiff" --data-dir "$out/cargo/data" check
+}
+
+## Checks of the release's binaries and packages
+
+check_manual() { tests/release-checks/manual; }
+check_packages() { tests/ci/packages "$out/packages"; }
+check_conformance() { tests/release-checks/conformance/run --out "$out/conformance"; }
+check_upgrades() { with_ci_build tests/release-checks/upgrade; }
+check_programs() { with_ci_build tests/release-checks/operators; }
+check_volumes() { tests/release-checks/volumes/run --skiff "$SKIFF_BIN" --logs "$out/volumes"; }
+# With the seed of docs/internals/comparison.md, so that the result depends on the commit alone.
+check_differential() {
+    with_ci_build tests/compare/differential api --seed 2712
+    with_ci_build tests/compare/differential controllers
+    with_ci_build tests/compare/differential envtest
+}
+check_runc_suite() { tests/oci/runc-suite; }
+check_kernels() { with_ci_build tests/release-checks/vm/all; }
+check_nfs() { tests/release-checks/vm/nfs; }
+check_nested() { tests/release-checks/vm/nested; }
+check_resources() { tests/release-checks/vm/resources; }
+check_scenario() { tests/release-checks/vm/scenario "$out"/packages/*_amd64.deb; }
+check_arm64() { tests/release-checks/vm/arm64 "$out"/packages/*_{amd64,arm64}.deb; }
+check_vagrant_default() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb default; }
+check_vagrant_lifecycle() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb lifecycle; }
+check_vagrant_servers() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb servers; }
+check_virtualbox() { tests/release-checks/vm/virtualbox-box; }
