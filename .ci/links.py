@@ -4,7 +4,8 @@
     .ci/links.py [ROOT]
 
 In Markdown it checks relative links, images and their anchors. In every text file it checks paths of the form docs/….md,
-which are relative to the root. It does not follow URLs.
+which are relative to the root. It does not follow URLs. The paths that earlier releases name must still exist, as forwarding
+pages, to which nothing current may link.
 """
 
 import functools
@@ -19,6 +20,13 @@ from urllib.parse import unquote
 SKIPPED_DIRS = {".git", ".vagrant", "node_modules", "target"}
 # Pages of other projects that our text names by their path.
 FOREIGN_PAGES = {"KubeConformance-1.37.md"}
+# Pages that were directly in docs/ when a release named them to its users, with the places that did.
+RELEASED_LINKS = {
+    "install.md#build-packages": "./package of 0.3.0",
+    "profiling.md": "./build of 0.1.0",
+    "requirements.md": "./build of 0.3.0",
+    "vagrant.md": "the Vagrant files of 0.2.0 and 0.3.0",
+}
 
 FENCE = re.compile(r"\s*(`{3,}|~{3,})(.*)")
 HEADING = re.compile(r" {0,3}#{1,6}\s+(.*?)(?:\s+#+)?\s*$")
@@ -45,6 +53,18 @@ def prose_lines(markdown: str) -> Iterator[tuple[int, str]]:
             fence = ""
 
 
+def forwarding_pages(root: Path) -> set[Path]:
+    return {root / "docs" / link.partition("#")[0] for link in RELEASED_LINKS}
+
+
+def next_anchor(title: str, seen: Counter[str]) -> str:
+    """Returns GitHub's anchor for a heading, and counts it in `seen`, which holds the page's earlier headings."""
+    slug = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+    earlier = seen[slug]
+    seen[slug] += 1
+    return f"{slug}-{earlier}" if earlier else slug
+
+
 @functools.cache
 def anchors(page: Path) -> set[str]:
     """Returns the anchors that GitHub gives to the headings of a page."""
@@ -52,10 +72,7 @@ def anchors(page: Path) -> set[str]:
     seen: Counter[str] = Counter()
     for _, line in prose_lines(page.read_text(encoding="utf-8")):
         if heading := HEADING.match(line):
-            title = INLINE_LINK.sub("", heading[1])
-            slug = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
-            found.add(f"{slug}-{seen[slug]}" if seen[slug] else slug)
-            seen[slug] += 1
+            found.add(next_anchor(INLINE_LINK.sub("", heading[1]), seen))
     return found
 
 
@@ -85,6 +102,13 @@ def problem(root: Path, source: Path, target: str) -> str | None:
     path = (base / unquote(name).lstrip("/")).resolve() if name else source
     if not path.is_relative_to(root):
         return "outside the repository"
+    if path in forwarding_pages(root):
+        return "the page has moved"
+    return missing(path, anchor)
+
+
+def missing(path: Path, anchor: str) -> str | None:
+    """Returns which of a file and its heading does not exist."""
     if not path.exists():
         return "no such file"
     if anchor and path.suffix == ".md" and unquote(anchor) not in anchors(path):
@@ -116,6 +140,11 @@ def main() -> int:
             if reason := problem(root, source, target):
                 broken += 1
                 print(f"{source.relative_to(root)}:{number}: {written}: {reason}", file=sys.stderr)
+    for link, origin in RELEASED_LINKS.items():
+        name, _, anchor = link.partition("#")
+        if reason := missing(root / "docs" / name, anchor):
+            broken += 1
+            print(f"docs/{link}, named by {origin}: {reason}", file=sys.stderr)
     print(f"links: {checked} checked, {broken} broken")
     return 1 if broken or not checked else 0
 
