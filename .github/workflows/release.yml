@@ -1,4 +1,4 @@
-# Publishes a release when the tag vVERSION is pushed. See docs/guides/install.md#publish-a-release.
+# Publishes a release and its manual when the tag vVERSION is pushed. See docs/reference/installation.md#publish-a-release.
 name: release
 
 on:
@@ -32,6 +32,25 @@ jobs:
           path: target/package
           if-no-files-found: error
 
+  build-site:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: read
+      pages: read
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/configure-pages@v5
+        id: pages
+      - run: packaging/site
+        env:
+          SKIFF_SITE_URL: ${{ steps.pages.outputs.base_url }}
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/site
+
   publish:
     needs: build
     runs-on: ubuntu-24.04
@@ -48,3 +67,21 @@ jobs:
       - run: packaging/release publish target/artifacts/amd64 target/artifacts/arm64
         env:
           GH_TOKEN: ${{ github.token }}
+
+  # In the repository's settings, the source of Pages must be GitHub Actions, and the environment must admit the tags v*.
+  publish-site:
+    needs: [build-site, publish]
+    # There is one site, which a pre-release does not replace.
+    if: ${{ !contains(github.ref_name, '-') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    concurrency: pages
+    permissions:
+      id-token: write
+      pages: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - uses: actions/deploy-pages@v4
+        id: deploy
