@@ -74,14 +74,14 @@ check_allocations() {
     tests/bench/allocations --skiff "$target/quick/skiff"
 }
 check_readme() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --logs "$out/readme"; }
-# Unoptimized: the question is whether a clone has all that the build needs. With the checkout's build directory and flags, Cargo
-# reuses the dependencies.
+# Unoptimized: the question is whether a clone has all that the build needs. A user's `cargo install` does not read
+# .cargo/config.toml, so it cannot share the dependencies of target/debug. Its own are kept for later runs.
 check_cargo_install() {
     # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build for fresh. The path of a
     # wrapper is part of their hashes, and this one names the commit.
     ln -sf /usr/bin/env "$out/env"
-    SKIFF_COMMIT=$commit CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=$out/env \
-        cargo install --config "$PWD/.cargo/config.toml" --locked --debug --force --git "file://$PWD" --rev "$commit" \
+    SKIFF_COMMIT=$commit RUSTC_WORKSPACE_WRAPPER=$out/env \
+        cargo install --locked --debug --force --git "file://$PWD" --rev "$commit" \
         --root "$out/cargo" --target-dir "$target/cargo-install" skiff
     [ "$("$out/cargo/bin/skiff" --version)" = "$("$SKIFF_BIN" --version)" ]
     unshare --net "$out/cargo/bin/skiff" --data-dir "$out/cargo/data" check
