@@ -8,13 +8,16 @@ use skiff_control::Registry;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The least CPU time within one interval that counts as a burst.
 const BURST: Duration = Duration::from_millis(250);
-/// The CPU time within one interval from which a server trades memory for a faster allocator.
+/// The CPU time within one interval from which a process trades memory for a faster allocator.
 const BUSY: Duration = Duration::from_secs(1);
 /// The least memory that compressing the history must free for a trim to follow.
 const TRIM_BYTES: usize = 4 << 20;
 
 /// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A server passes its
-/// `registry`, whose history is compressed while it is quiet, and switches to mimalloc once it has been busy.
+/// `registry`, whose history is compressed while it is quiet.
+///
+/// The process switches to mimalloc once it has been busy, which turns huge pages off for it and for its later children. Containers keep
+/// their huge pages, because they descend from the spawner, which an agent launches before it calls this function.
 ///
 /// Unmaps the binary once as well, because most code that ran at the start never runs again. The rest faults back in from the page cache.
 pub async fn trim_after_bursts(registry: Option<Registry>) {
@@ -24,7 +27,7 @@ pub async fn trim_after_bursts(registry: Option<Registry>) {
     let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {
         let used = cpu_time().saturating_sub(before);
-        if used >= BUSY && registry.is_some() {
+        if used >= BUSY {
             skiff_allocator::use_mimalloc();
         }
         let has_ended = bursts.has_ended(used);

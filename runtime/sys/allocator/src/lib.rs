@@ -1,7 +1,7 @@
 //! The global allocator of `skiff`: the C library's, until [`use_mimalloc`] moves small allocations to mimalloc.
 //!
 //! Parsed JSON is many small allocations, which glibc handles slowly. mimalloc needs more memory for each thread, so only a busy
-//! server switches. Large allocations, such as stored objects, stay with glibc, which does not round their size up.
+//! process switches. Large allocations, such as stored objects, stay with glibc, which does not round their size up.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
