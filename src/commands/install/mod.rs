@@ -81,6 +81,11 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
         .node
         .map(|node| cluster::node_name(node.node_name.as_deref(), paths))
         .transpose()?;
+    let is_local_only =
+        plan.server.is_some_and(|server| server.local_only) || plan.node.is_some_and(|node| node.local_only);
+    if !is_local_only {
+        up::warn_about_opened_ports(paths, invocation);
+    }
     check::warn_about_label();
     check::warn_if_unoptimized();
     if plan.args.dry_run {

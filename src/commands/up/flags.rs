@@ -244,6 +244,19 @@ fn report_changes(kept: &[String], options: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// Warns if the last `skiff up` kept ports closed that `skiff install` would open, because services take no remembered flags.
+pub fn warn_about_opened_ports(paths: &Paths, invocation: &Invocation) {
+    // The services do not need the record, so a damaged one must not stop their installation.
+    let mut dropped = LastStart::read(&paths.data).unwrap_or_default().options;
+    dropped.retain(|option| closes_ports(option) && !invocation.sets(flag(option)));
+    if !dropped.is_empty() {
+        eprintln!(
+            "skiff: warning: `skiff up` ran this cluster with {}; the services open those ports to the network unless you repeat that",
+            dropped.join(" ")
+        );
+    }
+}
+
 /// Whether this is a new cluster of root, and no range is given.
 fn needs_ranges(paths: &Paths, args: &UpArgs) -> Result<bool> {
     let is_new = FixedSettings::read(&paths.data)?.is_none() && !paths.data.join("store").exists();

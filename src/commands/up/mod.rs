@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-pub use self::flags::{FILE as FLAGS_FILE, given_options};
+pub use self::flags::{FILE as FLAGS_FILE, given_options, warn_about_opened_ports};
 use self::flags::{Flags, Start};
 use crate::{
     cli::UpArgs,

@@ -46,6 +46,11 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
     host.skiff("down --purge").ok()?;
     host.up("--local-only --timeout 0").fails(1)?;
     host.down().ok()?;
+    let opened = host.skiff("install server --dry-run");
+    has(&opened.stderr, &["ran this cluster with --local-only"])?;
+    let closed = host.skiff("install server --dry-run --local-only");
+    ensure!(!closed.stderr.contains("ran this cluster"), "{}", closed.stderr);
+    closed.ok()?;
     has(&host.up("").stderr, &["keeping --local-only"])?;
     host.skiff("down --purge").ok()?;
     host.up("").ok()?;
