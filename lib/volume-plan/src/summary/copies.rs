@@ -93,6 +93,9 @@ pub fn describe(status: &Status, candidate: &Candidate, other: Option<&Candidate
         text += ", on a disk that its node cannot read";
     } else if status.down.contains(&candidate.node) {
         text += ", on a node that is not ready";
+    } else if status.is_volume(candidate) && status.is_intact() {
+        // The reported lineage of a volume in use can lag behind that of its latest copy, so a comparison would call the volume earlier.
+        text += ", with the latest writes of its pods";
     } else if let Some(other) = other.filter(|other| *other != candidate) {
         text += &format!(", {} {}", Relation::of(candidate, other).words(), other.name());
     }

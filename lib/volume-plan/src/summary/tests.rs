@@ -88,3 +88,19 @@ fn a_dispute_names_the_copies_and_first_the_remedy_that_loses_nothing() {
     );
     assert!(message("7 0 7:1", &["b"]).contains("Start the nodes that are not ready, or"));
 }
+
+#[test]
+fn only_a_disputed_volume_is_called_earlier_than_its_backup() {
+    for (is_disputed, expected) in [(true, "earlier than @"), (false, "with the latest writes")] {
+        let volume = json!({"kind": "volume", "id": "0", "content": {"lineage": "7 0 7:1", "time": at(0)}});
+        let backup =
+            json!({"order": "1", "snapshot": "ab", "time": at(10), "addedBytes": 0, "lineage": "7 0 7:2"});
+        let status: Status = serde_json::from_value(json!({"owner": "a",
+            "placement": {"settings": {"backupRepository": "r"}},
+            "reports": {"a": {"isDisputed": is_disputed, "copies": [volume], "backup": backup}}}))
+        .unwrap();
+        let copies = status.candidates();
+        let text = describe(&status, &copies[0], Some(&copies[1]), at(20));
+        assert!(text.contains(expected), "{text}");
+    }
+}
