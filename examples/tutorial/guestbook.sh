@@ -8,6 +8,7 @@ respond() {
     exit
 }
 
+[ "${CONTENT_LENGTH:-0}" -le 1000 ] || respond '413 Content Too Large' 'An entry may have at most 1,000 bytes.'
 message=
 [ "$REQUEST_METHOD" != POST ] || message=$(head -c "${CONTENT_LENGTH:-0}")
 
