@@ -5,6 +5,7 @@
   const post = Worker.prototype.postMessage;
 
   // A word with a weight is matched by its stem. The last word may be unfinished, so it also counts a little as a prefix.
+  /** @param {string} query */
   const byStems = (query) => {
     const words = query.match(/\d+(\.\d+)+|[\p{L}\d']+/gu) ?? [];
     return [...words.map((word) => `${word}^20`), ...words.slice(-1)].join(" ");
