@@ -16,6 +16,8 @@ checks=("${background_builds[@]}" "${load_tolerant[@]}" packages manual allocati
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 export SKIFF_BIN=$out/bin/skiff
+# Some checks would prefer the binary that this variable names.
+unset SKIFF
 
 # prerequisites CHECK
 prerequisites() {
