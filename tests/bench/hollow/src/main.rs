@@ -27,6 +27,7 @@ use clap::Parser;
 use futures::StreamExt as _;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
+    runtime::{Builder, Handle, Runtime},
     sync::Semaphore,
 };
 
@@ -70,10 +71,32 @@ struct Fleet {
     stats: Arc<Stats>,
     /// A pod holds one permit while it starts or stops.
     permits: Semaphore,
+    /// The thread that reads the watches whose events are discarded. Real nodes decompress those on a CPU each. On the main thread, that
+    /// work for all nodes would delay every call, until their leases expire.
+    discarding: Handle,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+/// Returns a runtime that alternates between its own tasks and those that the other thread wakes.
+fn runtime() -> std::io::Result<Runtime> {
+    Builder::new_current_thread()
+        .global_queue_interval(2)
+        .enable_all()
+        .build()
+}
+
+/// Starts a thread with a runtime of its own, which lasts as long as the process.
+fn start_thread() -> Result<Handle> {
+    let runtime = runtime()?;
+    let handle = runtime.handle().clone();
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    Ok(handle)
+}
+
+fn main() -> Result<()> {
+    runtime()?.block_on(run())
+}
+
+async fn run() -> Result<()> {
     let options = Options::parse();
     let authority = Authority::open(&options.pki)?;
     let permits = usize::from(options.concurrency);
@@ -82,6 +105,7 @@ async fn main() -> Result<()> {
         options,
         stats: Arc::default(),
         permits: Semaphore::new(permits - withheld),
+        discarding: start_thread()?,
     });
     let nodes = (0..fleet.options.nodes).map(|index| {
         let name = format!("hollow-{index:05}");

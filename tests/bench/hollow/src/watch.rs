@@ -98,7 +98,7 @@ impl Consumer for Discard {
 }
 
 /// Lists `target`, and leaves a task that watches it.
-pub async fn start(node: &Arc<Node>, target: Target, consumer: impl Consumer) {
+pub async fn start<C: Consumer>(node: &Arc<Node>, target: Target, consumer: C) {
     let mut watcher = Watcher {
         url: target.url.replace("NODE", &node.name),
         node: Arc::clone(node),
@@ -108,7 +108,12 @@ pub async fn start(node: &Arc<Node>, target: Target, consumer: impl Consumer) {
     while watcher.version.is_none() {
         watcher.step().await;
     }
-    tokio::spawn(async move {
+    let runtime = if C::PARSES {
+        tokio::runtime::Handle::current()
+    } else {
+        node.fleet.discarding.clone()
+    };
+    runtime.spawn(async move {
         loop {
             watcher.step().await;
             watcher
