@@ -111,6 +111,11 @@ fn pod_key(caches: &Caches, pod: &Pod) -> Option<Key> {
 }
 
 fn all_keys(caches: &Caches) -> Vec<Key> {
+    keys_with_inventories(caches, caches.nodes.all().iter().map(Arc::as_ref))
+}
+
+/// Returns the keys of all placed volumes, and of the volumes that the inventories of `nodes` name.
+fn keys_with_inventories<'a>(caches: &Caches, nodes: impl Iterator<Item = &'a Node>) -> Vec<Key> {
     let provisioned = caches
         .volumes
         .labelled("", |labels| labels.contains_key(NODE_LABEL));
@@ -118,8 +123,8 @@ fn all_keys(caches: &Caches) -> Vec<Key> {
         .iter()
         .filter_map(|volume| volume_key(volume))
         .collect();
-    for node in caches.nodes.all() {
-        let named = record::inventory(&node).filter_map(|name| caches.volumes.get("", name));
+    for node in nodes {
+        let named = record::inventory(node).filter_map(|name| caches.volumes.get("", name));
         keys.extend(named.map(|volume| Key::new("", namespace_of(&volume))));
     }
     keys
@@ -140,7 +145,8 @@ impl Controller {
         });
         listen::related::<Node>(caches, &queue, |caches, old, new| match old.zip(new) {
             Some((old, new)) if !nodes::differs(old, new) => Vec::new(),
-            _ => all_keys(caches),
+            // Reading the inventories of the other nodes too would take quadratic time when many nodes join or fail.
+            _ => keys_with_inventories(caches, old.into_iter().chain(new)),
         });
         listen::related::<PodDisruptionBudget>(caches, &queue, |caches, old, new| {
             let claims = caches
