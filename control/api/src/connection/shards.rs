@@ -12,6 +12,11 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// The most shards. All writes go to one log, which a few shards saturate, and each thread costs memory.
 const MAX_SHARDS: usize = 4;
+/// A shard alternates between the tasks that its sockets have woken, and those that other threads have woken.
+///
+/// The latter are requests under way, which have got their seats or whose write is committed. By default tokio gives them one turn in 31.
+/// An overloaded shard would then spend its time on refusing new requests, while those that hold the seats never finish.
+const REMOTE_TASK_INTERVAL: u32 = 2;
 
 /// A thread for each processor, and the runtime that the rest of the server shares.
 pub(crate) struct Shards {
@@ -76,7 +81,13 @@ pub(crate) async fn run_on<T: Send + 'static>(
 fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
     // The runtime is built on its own thread. Otherwise a failed spawn would drop it here, inside another runtime, which is not allowed.
     let (sender, receiver) = std::sync::mpsc::channel();
-    let run = move || match Builder::new_current_thread().enable_all().build() {
+    let build = || {
+        Builder::new_current_thread()
+            .global_queue_interval(REMOTE_TASK_INTERVAL)
+            .enable_all()
+            .build()
+    };
+    let run = move || match build() {
         Ok(runtime) => {
             let _ = sender.send(Ok(runtime.handle().clone()));
             runtime.block_on(end.cancelled());
@@ -113,6 +124,38 @@ mod tests {
         drop(sender);
         end.cancel();
         assert_eq!(receiver.recv().await, None);
+    }
+
+    #[tokio::test]
+    async fn tasks_from_other_threads_get_half_the_turns_of_a_busy_shard() {
+        const TASKS: usize = 100;
+        let end = CancellationToken::new();
+        let shards = Shards::with(1, &end).unwrap();
+        let _end = end.drop_guard();
+        let (turns, mut order) = mpsc::unbounded_channel();
+        let task = move |origin: &'static str| {
+            let turns = turns.clone();
+            async move { turns.send(origin).unwrap() }
+        };
+        let (release, released) = std::sync::mpsc::channel();
+        let local_task = task.clone();
+        shards.serve(async move {
+            for _ in 0..TASKS {
+                tokio::spawn(local_task("local"));
+            }
+            // The shard is blocked until both of its queues are full.
+            released.recv().unwrap();
+        });
+        for _ in 0..TASKS {
+            shards.serve(task("remote"));
+        }
+        release.send(()).unwrap();
+        let mut origins = Vec::new();
+        while origins.len() < 2 * TASKS {
+            origins.push(order.recv().await.unwrap());
+        }
+        let remote = origins[..TASKS].iter().filter(|origin| **origin == "remote");
+        assert_eq!(remote.count(), TASKS / 2, "{origins:?}");
     }
 
     #[tokio::test]
