@@ -87,15 +87,19 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
         }
     }
 
+    /// Removes the first entry in the order of eviction that is not protected. There is one, because some tenant has at least the average.
     fn evict(&mut self) {
         let now = Instant::now();
-        let may_go = |entry: &Entry<V>| {
-            now - entry.used >= self.idle_time
-                || self.counts[&entry.tenant] * self.counts.len() >= self.entries.len()
-        };
-        let oldest = self.entries.iter().rev().find(|(_, entry)| may_go(entry));
-        if let Some(key) = oldest.map(|(key, _)| key.clone()) {
-            self.remove(&key);
+        while let Some((key, entry)) = self.entries.peek_lru() {
+            let may_go = now - entry.used >= self.idle_time
+                || self.counts[&entry.tenant] * self.counts.len() >= self.entries.len();
+            let key = key.clone();
+            if may_go {
+                self.remove(&key);
+                return;
+            }
+            // A protected entry moves to the end of the order, or every eviction during a flood would pass it again.
+            self.entries.promote(&key);
         }
     }
 }
@@ -129,6 +133,14 @@ mod tests {
             }
             assert!((0..own).all(|key| cache.get(&key).is_some()), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn an_eviction_leaves_no_protected_entries_for_the_next_one_to_pass() {
+        let mut cache = Cache::new(100, Duration::MAX);
+        (0..40).for_each(|key| cache.insert("light", key, ()));
+        (100..=160).for_each(|key| cache.insert("flood", key, ()));
+        assert_eq!(cache.entries.peek_lru().map(|(key, _)| *key), Some(101));
     }
 
     #[test]
