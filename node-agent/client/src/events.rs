@@ -22,8 +22,10 @@ use tracing::debug;
 /// The component that events name as their source. It is "kubelet" because tools filter on that name.
 const COMPONENT: &str = "kubelet";
 
-/// The limit on queued events, as in the kubelet. Beyond it, the namespace with the most events loses one.
-const QUEUE: usize = 1000;
+/// The limit on queued events. Beyond it, the namespace with the most events loses one.
+///
+/// The kubelet's limit is 1,000. This one is higher, because short pods can start faster than their three events are written.
+const QUEUE: usize = 4096;
 /// The events of a namespace are written one at a time, so that their counts arrive in order.
 const WRITERS: Limits = Limits {
     total: 4,
