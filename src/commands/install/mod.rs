@@ -81,9 +81,9 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
         .node
         .map(|node| cluster::node_name(node.node_name.as_deref(), paths))
         .transpose()?;
-    let is_local_only =
-        plan.server.is_some_and(|server| server.local_only) || plan.node.is_some_and(|node| node.local_only);
-    if !is_local_only {
+    let (InstallCommand::Server { node: node_args, .. } | InstallCommand::Agent { node: node_args, .. }) =
+        command;
+    if !node_args.local_only {
         up::warn_about_opened_ports(paths, invocation);
     }
     check::warn_about_label();
