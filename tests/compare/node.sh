@@ -15,9 +15,8 @@ outside() {
     need_packages busybox-static containernetworking-plugins containerd curl iproute2 openssl runc uidmap umoci
     local target controllers own
     target=$(realpath -m "${CARGO_TARGET_DIR:-$here/../../target}")
-    export KUBERNETES_BIN=${KUBERNETES_BIN:-$target/kubernetes/bin} SKIFF_BIN=${SKIFF_BIN:-$target/debug/skiff}
-    [ -d "$KUBERNETES_BIN" ] || micromamba create --quiet --yes --prefix "$target/kubernetes" --channel conda-forge \
-        kubernetes-server=1.34 kubernetes-client=1.34 etcd >/dev/null
+    export SKIFF_BIN=${SKIFF_BIN:-$target/debug/skiff}
+    need_kubernetes
     dir=$(mktemp -d)
     groups=()
     trap 'rm -rf "$dir"; for group in "${groups[@]}"; do find "$group" -depth -type d -delete; done' EXIT

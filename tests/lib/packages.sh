@@ -170,9 +170,18 @@ conda_program() {
     if command -v "$1" >/dev/null; then return 0; fi
     if [ ! -x "$prefix/bin/$1" ]; then
         command -v micromamba >/dev/null || return 1
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$2" >/dev/null || return 1
+        conda_environment "$prefix" "$2" || return 1
     fi
     export PATH=$PATH:$prefix/bin
+}
+
+# need_kubernetes: installs the Kubernetes that skiff is compared with, unless KUBERNETES_BIN names one, and exports that variable.
+need_kubernetes() {
+    if [ -z "${KUBERNETES_BIN:-}" ]; then
+        conda_environment "$(target_dir)/kubernetes" kubernetes-server=1.34 kubernetes-client=1.34 etcd
+        KUBERNETES_BIN=$(target_dir)/kubernetes/bin
+    fi
+    export KUBERNETES_BIN
 }
 
 # without_test_package WHAT: reports something that only some tests need. With CI=true that is an error.
