@@ -87,6 +87,7 @@ pub(crate) fn request(
             ),
         ));
     }
+    check_uid(&object, &account)?;
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     if seconds < MIN_SECONDS {
         let message = format!("Invalid value: {seconds}: may not specify a duration less than 10 minutes");
@@ -133,6 +134,19 @@ pub(crate) fn request(
         .or_insert(Value::Null);
     object["status"] = json!({"token": token, "expirationTimestamp": meta::rfc3339(expires)});
     Ok(object)
+}
+
+/// Refuses a request that was meant for an earlier service account of the same name.
+fn check_uid(request: &Value, account: &Value) -> Result<(), Status> {
+    let (wanted, actual, name) = (meta::uid(request), meta::uid(account), meta::name(account));
+    if wanted.is_empty() || wanted == actual {
+        return Ok(());
+    }
+    let message = format!(
+        "Operation cannot be fulfilled on TokenRequest.authentication.k8s.io \"{name}\": the UID in the token request ({wanted}) \
+         does not match the UID of the service account ({actual})"
+    );
+    Err(Status::new(409, "Conflict", message).about(name, "authentication.k8s.io", "TokenRequest"))
 }
 
 /// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node

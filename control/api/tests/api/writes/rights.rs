@@ -167,6 +167,22 @@ async fn a_secret_that_is_noted_to_be_of_an_account_holds_its_token() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_token_request_with_another_accounts_uid_is_a_conflict() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    service_account(&admin).await?;
+    let path = format!("{DEFAULT}/serviceaccounts/default");
+    let own = admin.get(&path).await?.json()["metadata"]["uid"].clone();
+    for (uid, code) in [(own, 201), (json!(""), 201), (json!("earlier"), 409)] {
+        let request = json!({"metadata": {"uid": uid}, "spec": {}});
+        let answer = admin.post(&format!("{path}/token"), &request).await?;
+        assert_eq!(answer.code, code, "{uid}: {:?}", answer.body);
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_token_ends_with_what_it_is_bound_to() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
