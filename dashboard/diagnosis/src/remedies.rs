@@ -104,6 +104,7 @@ pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
     ("RouteConflict CertificateConflict", Followed(Bad), "Give the host and path to one Ingress only. The oldest keeps them."),
     ("InvalidPath TooLarge UnsupportedBackend UnusableExternalName", Followed(Bad), "Change the rule to one that docs/reference/ingress.md describes."),
     ("RouteErrors", Restated, "Check the Service's pods and their logs."),
+    ("BackendNotFound", Restated, "Create the Service, or name an existing one and one of its ports in the route's backendRefs."),
     ("Backend*", Once, "Check the backend's port and protocol, and the pod's log."),
     ("NotAttached NoMatching* NotAllowedByListeners", Restated, "Make the route's parentRefs and hostnames match a listener that allows its namespace."),
     ("RefNotPermitted", Restated, "Create a ReferenceGrant in the namespace of the target."),

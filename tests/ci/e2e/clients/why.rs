@@ -116,7 +116,11 @@ fn command(host: &Host, ns: &Namespace) -> Result<()> {
     );
     ns.apply(&[json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": "lost"},
         "spec": {"parentRefs": [{"name": "edge"}], "hostnames": ["lost.test"], "rules": [{"backendRefs": [{"name": "absent", "port": 80}]}]}})])?;
-    why("gateway/edge", 3, &["HTTPRoute lost", "BackendNotFound"])?;
+    why(
+        "gateway/edge",
+        3,
+        &["HTTPRoute lost", "BackendNotFound", "Create the Service"],
+    )?;
     for (words, code, text) in [
         ("why", 0, "No problems found in namespace default"),
         ("why -A", 3, LOOPBACK),
