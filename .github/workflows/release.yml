@@ -57,6 +57,8 @@ jobs:
     timeout-minutes: 20
     permissions:
       contents: write
+    outputs:
+      is-newest: ${{ steps.publish.outputs.is-newest }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -65,14 +67,15 @@ jobs:
         with:
           path: target/artifacts
       - run: packaging/release publish target/artifacts/amd64 target/artifacts/arm64
+        id: publish
         env:
           GH_TOKEN: ${{ github.token }}
 
   # In the repository's settings, the source of Pages must be GitHub Actions, and the environment must admit the tags v*.
   publish-site:
     needs: [build-site, publish]
-    # There is one site, which a pre-release does not replace.
-    if: ${{ !contains(github.ref_name, '-') }}
+    # There is one site, which neither a pre-release nor a patch of an older version replaces.
+    if: needs.publish.outputs.is-newest == 'true'
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     concurrency: pages
