@@ -11,19 +11,22 @@ background_builds=(build_arm64 old_releases)
 load_tolerant=(site build_tests rustdoc simulation build_amd64 cargo_install guest_images virtualbox conformance programs nfs nested)
 # The remaining checks get an idle machine. The short ones come first.
 checks=("${background_builds[@]}" "${load_tolerant[@]}" packages manual allocations root_repeats upgrades volumes differential
-    runc_suite kernels resources scenario arm64 vagrant_default vagrant_lifecycle vagrant_servers readme)
+    runc_suite kernels resources scenario arm64 vagrant_default vagrant_lifecycle vagrant_servers quickstart readme)
 
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 export SKIFF_BIN=$out/bin/skiff
 # Some checks would prefer the binary that this variable names.
 unset SKIFF
+# The binaries report this commit, and a new value makes Cargo optimize and link them again. It is therefore the last commit that
+# changed more than tests and docs. Cargo still decides from the sources what is out of date.
+product_commit=$(git log -1 --format=%H -- . ':!tests' ':!*/tests/*' ':!docs' ':!*.md')
 
 # prerequisites CHECK
 prerequisites() {
     case $1 in
         build_* | old_releases | guest_images | site | rustdoc | virtualbox) ;;
-        simulation | root_repeats | allocations | readme) echo build_tests ;;
+        simulation | root_repeats | allocations | quickstart | readme) echo build_tests ;;
         programs | differential | kernels) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
         packages | arm64) echo build_amd64 build_arm64 ;;
@@ -50,12 +53,12 @@ with_ci_build() { RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings e
 check_build_tests() { with_ci_build cargo build --locked --workspace --bins --tests; }
 # In the builder's chroot, which also fills the cache for vagrant_default.
 check_build_amd64() {
-    SKIFF_COMMIT=$commit tests/release-checks/vm/builder-root binaries "$out/bin"
+    SKIFF_COMMIT=$product_commit tests/release-checks/vm/builder-root binaries "$out/bin"
     ./package -b "$out/bin" -o "$out/packages"
 }
 check_build_arm64() {
     need_arm64_toolchain
-    SKIFF_COMMIT=$commit ./package -a arm64 -o "$out/packages"
+    SKIFF_COMMIT=$product_commit ./package -a arm64 -o "$out/packages"
 }
 check_old_releases() { tests/release-checks/old-releases; }
 # The checks would build these images themselves, but with a core left idle.
@@ -75,14 +78,15 @@ check_allocations() {
     with_ci_build ./build --quick
     tests/bench/allocations --skiff "$target/quick/skiff"
 }
-check_readme() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --logs "$out/readme"; }
+check_quickstart() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --first --logs "$out/quickstart"; }
+check_readme() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --container --logs "$out/readme"; }
 # Unoptimized: the question is whether a clone has all that the build needs. A user's `cargo install` does not read
 # .cargo/config.toml, so it cannot share the dependencies of target/debug. Its own are kept for later runs.
 check_cargo_install() {
     # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build for fresh. The path of a
     # wrapper is part of their hashes, and this one names the commit.
     ln -sf /usr/bin/env "$out/env"
-    SKIFF_COMMIT=$commit RUSTC_WORKSPACE_WRAPPER=$out/env \
+    SKIFF_COMMIT=$product_commit RUSTC_WORKSPACE_WRAPPER=$out/env \
         cargo install --locked --debug --force --git "file://$PWD" --rev "$commit" \
         --root "$out/cargo" --target-dir "$target/cargo-install" skiff
     [ "$("$out/cargo/bin/skiff" --version)" = "$("$SKIFF_BIN" --version)" ]
@@ -110,7 +114,7 @@ check_nested() { tests/release-checks/vm/nested; }
 check_resources() { tests/release-checks/vm/resources; }
 check_scenario() { tests/release-checks/vm/scenario "$out"/packages/*_amd64.deb; }
 check_arm64() { tests/release-checks/vm/arm64 "$out"/packages/*_{amd64,arm64}.deb; }
-check_vagrant_default() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb default; }
+check_vagrant_default() { SKIFF_COMMIT=$product_commit tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb default; }
 check_vagrant_lifecycle() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb lifecycle; }
 check_vagrant_servers() { tests/release-checks/vm/vagrant-libvirt "$out"/packages/*_amd64.deb servers; }
 check_virtualbox() { tests/release-checks/vm/virtualbox-box; }
