@@ -59,7 +59,7 @@ const MUST_NOT_REACH: [(&[&str], &[&str]); 7] = [
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 fn workspace() -> Graph {
-    let output = Command::new(env!("CARGO"))
+    let output = Command::new("cargo")
         .args(["metadata", "--offline", "--no-deps", "--format-version=1"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
