@@ -5,13 +5,13 @@
 . tests/lib/packages.sh
 . tests/lib/cross.sh
 
-# These builds get the CPU time that the next list leaves over. They must have no prerequisites, and use neither apt nor target/debug.
-background_builds=(build_arm64 old_releases)
-# These checks have no deadlines, or mostly wait with deadlines of minutes. None has a cluster of several servers.
-load_tolerant=(site build_tests rustdoc simulation build_amd64 cargo_install guest_images virtualbox conformance programs nfs nested)
-# The remaining checks get an idle machine. The short ones come first.
-checks=("${background_builds[@]}" "${load_tolerant[@]}" packages manual allocations root_repeats upgrades volumes differential
-    runc_suite kernels resources scenario arm64 vagrant_default vagrant_lifecycle vagrant_servers quickstart readme)
+# These checks mostly compile, and get the CPU time that the others leave over. They must have no prerequisites, and use neither apt nor
+# target/debug.
+background_builds=(old_releases build_arm64 rustdoc cargo_install)
+# The other checks run one at a time. The short ones come first.
+checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats guest_images virtualbox build_amd64 manual
+    volumes runc_suite nfs nested resources kernels programs differential conformance quickstart readme vagrant_default
+    vagrant_lifecycle vagrant_servers scenario packages upgrades arm64)
 
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
@@ -25,7 +25,7 @@ product_commit=$(git log -1 --format=%H -- . ':!tests' ':!*/tests/*' ':!docs' ':
 # prerequisites CHECK
 prerequisites() {
     case $1 in
-        build_* | old_releases | guest_images | site | rustdoc | virtualbox) ;;
+        build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox) ;;
         simulation | root_repeats | allocations | quickstart | readme) echo build_tests ;;
         programs | differential | kernels) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
@@ -58,10 +58,11 @@ check_build_amd64() {
 }
 check_build_arm64() {
     need_arm64_toolchain
-    SKIFF_COMMIT=$product_commit ./package -a arm64 -o "$out/packages"
+    # An incremental build is optimized less.
+    CARGO_INCREMENTAL=0 SKIFF_COMMIT=$product_commit ./package -a arm64 -o "$out/packages"
 }
 check_old_releases() { tests/release-checks/old-releases; }
-# The checks would build these images themselves, but with a core left idle.
+# The checks would build these images themselves. This way the table shows that one-time cost apart.
 check_guest_images() {
     local system
     for system in 12-amd64 13-amd64 13-amd64-fresh 13-arm64; do tests/release-checks/vm/machine-image.sh "$system"; done
@@ -71,7 +72,7 @@ check_guest_images() {
 ## Checks of the sources and of the unoptimized build
 
 check_site() { packaging/site; }
-check_rustdoc() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet; }
+check_rustdoc() { CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --target-dir "$target/rustdoc"; }
 check_simulation() { with_ci_build -u SKIFF_BIN SKIFF_SIM_SEEDS=3000 ./test simulation::; }
 check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
 check_allocations() {
@@ -86,10 +87,10 @@ check_cargo_install() {
     # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build for fresh. The path of a
     # wrapper is part of their hashes, and this one names the commit.
     ln -sf /usr/bin/env "$out/env"
-    SKIFF_COMMIT=$product_commit RUSTC_WORKSPACE_WRAPPER=$out/env \
+    CARGO_INCREMENTAL=0 SKIFF_COMMIT=$product_commit RUSTC_WORKSPACE_WRAPPER=$out/env \
         cargo install --locked --debug --force --git "file://$PWD" --rev "$commit" \
         --root "$out/cargo" --target-dir "$target/cargo-install" skiff
-    [ "$("$out/cargo/bin/skiff" --version)" = "$("$SKIFF_BIN" --version)" ]
+    [ "$("$out/cargo/bin/skiff" --version)" = "skiff $(cargo pkgid --package skiff | sed 's/.*[#@]//')" ]
     unshare --net "$out/cargo/bin/skiff" --data-dir "$out/cargo/data" check
 }
 
