@@ -168,7 +168,7 @@ conda_program() {
     local prefix
     prefix=$(target_dir)/$1
     if command -v "$1" >/dev/null; then return 0; fi
-    if [ ! -x "$prefix/bin/$1" ]; then
+    if [ ! -e "$prefix/.complete" ]; then
         command -v micromamba >/dev/null || return 1
         conda_environment "$prefix" "$2" || return 1
     fi
