@@ -12,7 +12,7 @@ use super::{apply::FIELD_MANAGER, folder::Manifest};
 pub const UNMERGEABLE: &str = "failed to create typed patch object";
 const LAST_WRITTEN: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Returns what [`write`] last wrote to an object. Such an object is written that way from then on, because server-side apply would not
+/// Returns what [`write()`] last wrote to an object. Such an object is written that way from then on, because server-side apply would not
 /// remove the fields of that write.
 pub fn last_written(object: &DynamicObject) -> Option<Value> {
     let mut writes = object

@@ -1,7 +1,7 @@
 //! Decodes the items of lists and watches one by one, so that an undecodable item fails nothing but itself.
 //!
 //! An undecodable item is reported, and its reader sees it as deleted. Where that would open access or remove data, the reader gets a
-//! [stand-in](stand_in) instead.
+//! stand-in instead.
 
 mod stand_in;
 #[cfg(test)]
