@@ -499,6 +499,9 @@ impl Drop for Cluster {
             eprintln!("{}", self.last_words());
         }
         let last_words = self.last_words();
+        // A test that fails may leave an earlier release installed, whose `down` lacks `--yes`. The panic below would then hide the
+        // test's own error, so the binary under test purges the cluster.
+        let _ = fs::remove_file(self.dir.path().join(INSTALLED));
         let left = self.left_after_down();
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
