@@ -19,6 +19,10 @@ pub const ALL: [&str; 3] = [SERVER, AGENT, PODS];
 pub const HEADER: &str =
     "# Written by `skiff install`, which replaces this file. Add settings with `systemctl edit`.";
 
+/// Lifts systemd's limit of 90 s on a start. A server is ready only once it has a quorum, which may take until other machines have
+/// booted. An agent that is slow on a busy machine would be just as slow after a restart. `skiff install` has its own `--timeout`.
+const START_TIMEOUT: &str = "TimeoutStartSec=infinity\n";
+
 /// The settings that all units of a machine share.
 pub struct UnitSettings {
     pub is_user: bool,
@@ -33,8 +37,7 @@ pub struct UnitSettings {
 
 impl UnitSettings {
     pub fn server(&self, flags: &[OsString]) -> String {
-        let service = "# A server is ready once it has a quorum, which may take until other machines have booted.\nTimeoutStartSec=infinity\n";
-        self.daemon("skiff control plane", "", &self.command("server", flags), service)
+        self.daemon("skiff control plane", "", &self.command("server", flags), "")
     }
 
     pub fn agent(&self, flags: &[OsString]) -> String {
@@ -67,8 +70,8 @@ impl UnitSettings {
         let environment = environment.map(|path| format!("EnvironmentFile=-{}\n", path.replace('%', "%%")));
         format!(
             "{HEADER}\n# Configuration file: {}\n[Unit]\nDescription={description}\nDocumentation=man:skiff(1)\n{network}{order}\
-             StartLimitIntervalSec=0\n\n[Service]\nType=notify\nExecStart={command}\n{}SyslogIdentifier=%N\n{service}Restart=always\n\
-             RestartSec=3\n\n[Install]\nWantedBy={target}\n",
+             StartLimitIntervalSec=0\n\n[Service]\nType=notify\nExecStart={command}\n{}SyslogIdentifier=%N\n{service}{START_TIMEOUT}\
+             Restart=always\nRestartSec=3\n\n[Install]\nWantedBy={target}\n",
             self.config_hash,
             environment.unwrap_or_default(),
         )
@@ -128,5 +131,22 @@ mod tests {
         let line = r"ExecStart=:/opt/my\x20tools/skiff --data-dir=/d agent --node-label=a=%%h\x20\x24HOME\x22\x0aExecStartPre=/x";
         let commands: Vec<_> = text.lines().filter(|line| line.starts_with("Exec")).collect();
         assert_eq!(commands, [line]);
+    }
+
+    #[test]
+    fn systemd_does_not_end_a_slow_start_of_either_service() {
+        for is_user in [true, false] {
+            let common = UnitSettings {
+                is_user,
+                program: "/usr/bin/skiff".into(),
+                flags: Vec::new(),
+                environment_file: None,
+                config_hash: "none".into(),
+            };
+            for text in [common.server(&[]), common.agent(&[])] {
+                let mut section = text.lines().skip_while(|line| *line != "[Service]");
+                assert!(section.any(|line| line == "TimeoutStartSec=infinity"), "{text}");
+            }
+        }
     }
 }
