@@ -499,8 +499,8 @@ impl Drop for Cluster {
             eprintln!("{}", self.last_words());
         }
         let last_words = self.last_words();
-        // A test that fails may leave an earlier release installed, whose `down` lacks `--yes`. The panic below would then hide the
-        // test's own error, so the binary under test purges the cluster.
+        // A test that fails may leave an earlier release installed, whose `down` lacks `--yes`. The binary under test therefore
+        // purges the cluster.
         let _ = fs::remove_file(self.dir.path().join(INSTALLED));
         let left = self.left_after_down();
         if let Some(runtime) = self.runtime.take() {
@@ -517,11 +517,7 @@ impl Drop for Cluster {
         for process in process::of_cluster(self.dir.path()) {
             process.kill();
         }
-        if std::thread::panicking() {
-            eprintln!("{text}");
-        } else {
-            panic!("{text}");
-        }
+        crate::drop_failure::report(text);
     }
 }
 

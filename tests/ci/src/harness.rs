@@ -13,6 +13,7 @@ use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use crate::{
     Cluster, Registry, Selection, UnmetNeed, User,
     case::Run,
+    drop_failure,
     selection::{SET_VARIABLE, SelectionError, Set},
     target_dir,
     user::Program,
@@ -101,7 +102,7 @@ fn run_timed(run: Run) -> Result<Completion, Failed> {
 fn run_on_named_thread(run: Run) -> Result<Completion, Failed> {
     let test = thread::Builder::new()
         .name(run.name())
-        .spawn(move || run.execute())?;
+        .spawn(move || drop_failure::collect(|| run.execute()))?;
     let error = match test.join() {
         Ok(Ok(())) => return Ok(Completion::Completed),
         Ok(Err(error)) => error,

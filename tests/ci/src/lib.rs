@@ -17,6 +17,7 @@ mod cluster;
 mod command;
 mod create;
 mod disk;
+mod drop_failure;
 mod exec;
 mod harness;
 mod image;
