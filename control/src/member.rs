@@ -384,7 +384,10 @@ async fn wait_until_voter(store: &Store, id: u64) -> Result<()> {
 
 /// Returns the error of a member that the others have removed.
 fn gone(why: &str) -> anyhow::Error {
-    anyhow!("{why}: this server no longer belongs to a cluster; run `skiff server reset` to join again")
+    anyhow!(
+        "{why}: this server no longer belongs to a cluster; run {} to join again",
+        skiff_support::remedy!("server reset")
+    )
 }
 
 /// Returns a function that adopts this machine's new address, if it has one.

@@ -13,7 +13,7 @@ pub const FIRST: u64 = 1;
 const FILE: &str = "member.json";
 const FORMAT: Format = Format {
     version: 1,
-    remedy: "restore it from a backup, or remove this server (`skiff server remove`) and join it again after `skiff server reset`",
+    remedy: "restore it from a backup, or remove this server with the command `server remove`, and join it again after `server reset`",
 };
 
 /// This member, and the members that it knew when the file was last saved.

@@ -4,16 +4,18 @@
 //! - [`backoff`] spaces the attempts of a retry loop.
 //! - [`duration`] parses Go's durations.
 //! - [`error_chain`] prints and inspects the causes of an error.
+//! - [`mod@remedy`] renders the commands that messages advise.
 
 pub mod atomic_file;
 pub mod backoff;
 pub mod duration;
 pub mod error_chain;
+pub mod remedy;
 pub mod versioned;
 
 use std::{fs::File, io, os::unix::fs::OpenOptionsExt as _, path::Path};
 
-pub use self::{atomic_file::AtomicFile, backoff::Backoff, error_chain::chain};
+pub use self::{atomic_file::AtomicFile, backoff::Backoff, error_chain::chain, remedy::Remedy};
 
 /// Opens a file for reading and writing, and keeps its content. A missing file is created with access for its owner only.
 ///

@@ -17,10 +17,10 @@ const VERSION: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
     /// The file is unreadable or corrupt.
-    #[error("read the device allocations in {0:?} (to discard them, run `skiff down` and remove the file)")]
+    #[error("read the device allocations in {0:?} (to discard them, run {down} and remove the file)", down = skiff_support::remedy!("down"))]
     Read(PathBuf, #[source] io::Error),
     /// The file has an unknown version.
-    #[error("{0:?} was written by a newer skiff; use that version, or run `skiff down` and remove the file")]
+    #[error("{0:?} was written by a newer skiff; use that version, or run {down} and remove the file", down = skiff_support::remedy!("down"))]
     Newer(PathBuf),
     /// A write has failed, and the file keeps its previous content.
     #[error("write {0:?}")]

@@ -58,7 +58,7 @@ pub enum Error {
     Read { path: PathBuf, source: io::Error },
     #[error(
         "{path:?} has format version {found}, but this skiff reads only version {VERSION}; run the newer skiff that wrote \
-         it, or stop this node's pods with `skiff down` first"
+         it, or stop this node's pods with {} first", skiff_support::remedy!("down")
     )]
     Version { path: PathBuf, found: u32 },
     #[error(

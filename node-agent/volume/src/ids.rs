@@ -20,7 +20,7 @@ pub enum IdError {
     },
     #[error(
         "{kind} id {id} is out of range: pods of this rootless node have the ids 0 to {highest}. Use one of these, or give \
-         the node's user at least {id} ids in {file}, then run `skiff down` and start the node again"
+         the node's user at least {id} ids in {file}, then run {} and start the node again", skiff_support::remedy!("down")
     )]
     OutsideNodeRange {
         kind: &'static str,

@@ -27,7 +27,7 @@ pub(crate) const VERSION: u32 = 1;
 
 /// The remedy for anything that a newer version left.
 pub(super) const USE_NEWER: &str =
-    "run the newer skiff that started this pod, or stop the pods with its `skiff down` first";
+    "run the newer skiff that started this pod, or stop the pods with its command `down` first";
 
 /// The version of a supervisor that announces none.
 pub(crate) fn unversioned() -> u32 {

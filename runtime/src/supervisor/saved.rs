@@ -41,7 +41,10 @@ pub(super) fn read(dir: &Path) -> io::Result<StateFile> {
         read => read.context(|| format!("read {path:?}"))?,
     };
     let corrupt = |error: serde_json::Error| {
-        let text = format!("{path:?} is corrupt ({error}); run `skiff down` to stop this node's pods");
+        let text = format!(
+            "{path:?} is corrupt ({error}); run {} to stop this node's pods",
+            skiff_support::remedy!("down")
+        );
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     let header: Header = match serde_json::from_slice(&bytes) {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use skiff_support::remedy;
 use skiff_support::versioned::{Format, FormatError};
 
 /// The format version of all these files, and of the layout that they describe.
@@ -59,12 +60,12 @@ pub enum StoreError {
     /// `--volume-dir` has the marker of another node.
     #[error(
         "the volume directory {0:?} belongs to another node and cannot be shared; give each node its own. If that node is gone \
-         for good, take the directory over with `skiff volume adopt`"
+         for good, take the directory over with {adopt}", adopt = remedy!("volume adopt")
     )]
     Shared(PathBuf),
     /// A volume's description names another node.
     #[error(
-        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with `skiff volume adopt`"
+        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", remedy!("volume adopt")
     )]
     Foreign {
         /// The volume.
@@ -75,7 +76,7 @@ pub enum StoreError {
     /// A volume's description names no node.
     #[error(
         "volume {name} may belong to another node; start the agent, which marks the volumes that the cluster assigns to it, or \
-         take over {dir:?} with `skiff volume adopt` if no other node uses it"
+         take over {dir:?} with {} if no other node uses it", remedy!("volume adopt")
     )]
     Unproven {
         /// The volume.
@@ -103,7 +104,7 @@ pub enum StoreError {
     )]
     Disputed(String),
     /// A pod on this node uses the volume.
-    #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
+    #[error("volume {0} is in use by a pod; stop the pod or run {down} first", down = remedy!("down"))]
     InUse(String),
     /// The agent reads or updates the volume.
     #[error("volume {0} is being moved, copied or backed up; try again when that has ended")]
