@@ -1,5 +1,6 @@
-//! The clusters that release 0.3.0 left on disk (`tests/golden/record-clusters`).
+//! The clusters that releases 0.3.0 and 0.4.0 left on disk (`tests/golden/record-clusters` and `record-lineage`).
 
+mod lineage;
 mod named;
 mod single;
 
@@ -37,18 +38,24 @@ fn unpack(host: &Host, archive: &str) -> Result<()> {
     let mut tar = host.user().command("tar")?;
     tar.args(["-xzp", "--no-same-owner", "--transform=s,^home,.,", "-C"])
         .arg(host.home());
-    run_with_input(&mut tar, &fs::read(golden(&format!("0.3.0/{archive}.tar.gz")))?)?.ok()?;
+    run_with_input(&mut tar, &fs::read(golden(&format!("{archive}.tar.gz")))?)?.ok()?;
     Ok(())
 }
 
 /// Unpacks an archive as if it had been recorded on this host: its JSON files get the host's paths.
 fn install(host: &Host, archive: &str) -> Result<()> {
     unpack(host, archive)?;
+    // The `root` of the archive's recording script.
+    let root = if archive.starts_with("0.3.0/") {
+        "/srv"
+    } else {
+        "/mnt"
+    };
     for file in json_files(&host.home())? {
         let text = fs::read_to_string(&file)?
-            .replace("/srv/home", &host.home().display().to_string())
-            .replace("/srv/data", &host.data_dir().display().to_string())
-            .replace("/srv/run", &host.run_dir().display().to_string());
+            .replace(&format!("{root}/home"), &host.home().display().to_string())
+            .replace(&format!("{root}/data"), &host.data_dir().display().to_string())
+            .replace(&format!("{root}/run"), &host.run_dir().display().to_string());
         fs::write(file, text)?;
     }
     Ok(fs::rename(host.home().join("data"), host.data_dir())?)
@@ -80,6 +87,14 @@ fn set_store_origin(data_dir: &Path, file: &str, pointer: &str) -> Result<()> {
 fn read_json(file: &Path) -> Result<Value> {
     let bytes = fs::read(file).with_context(|| format!("read {file:?}"))?;
     Ok(serde_json::from_slice(&bytes)?)
+}
+
+/// Returns a claim's entry in the recorded output of `skiff volume status`.
+fn recorded_status(host: &Host, claim: &str) -> Result<Value> {
+    let recorded = read_json(&host.home().join("volumes.json"))?;
+    let mut all = recorded.as_array().into_iter().flatten();
+    let found = all.find(|status| status["claim"] == format!("default/{claim}"));
+    found.cloned().with_context(|| format!("the claim {claim}"))
 }
 
 /// Returns a pod that runs a script in the volume of each of the claims in turn.

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Output, User, eventually, shell_pod};
 
 use super::{
-    ATTRIBUTES, DESCRIBE, IMAGE, install, mirror_flag, pod_in_claims, read_json, run_pod, set_store_origin,
+    ATTRIBUTES, DESCRIBE, IMAGE, install, mirror_flag, pod_in_claims, read_json, recorded_status, run_pod,
+    set_store_origin,
 };
 use crate::{has, same, upgrade::inventory::Inventory};
 
@@ -52,14 +53,6 @@ impl Shop<'_> {
     fn run_in(&self, claims: &[&str], script: &str) -> Result<String> {
         self.run_pod(&pod_in_claims("reader", claims, script))
     }
-
-    /// Returns a claim's entry in the recorded output of `skiff volume status`.
-    fn recorded_status(&self, claim: &str) -> Result<Value> {
-        let recorded = read_json(&self.0.home().join("volumes.json"))?;
-        let mut all = recorded.as_array().into_iter().flatten();
-        let found = all.find(|status| status["claim"] == format!("default/{claim}"));
-        found.cloned().with_context(|| format!("the claim {claim}"))
-    }
 }
 
 impl Drop for Shop<'_> {
@@ -71,11 +64,11 @@ impl Drop for Shop<'_> {
 fn the_named_cluster_of_release_0_3_0_opens_whole(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    install(&host, "named-cluster")?;
+    install(&host, "0.3.0/named-cluster")?;
     let shop = Shop(&host);
     set_store_origin(&shop.data_dir(), "store-origin.json", "/changed")?;
     // Without the volume itself, nothing can replace the recorded standby copy before the failover.
-    let lost = shop.recorded_status("failed-over")?["volume"].take();
+    let lost = recorded_status(&host, "failed-over")?["volume"].take();
     let volumes = shop.data_dir().join("nodes/node-2/agent/volumes");
     skiff_sys::tree::remove(volumes.join(lost.as_str().context("the volume")?))?;
     fs::remove_file(host.home().join("manifests/pruned.json"))?;
@@ -168,7 +161,7 @@ fn has_its_volumes_and_copies(shop: &Shop<'_>) -> Result<()> {
     for claim in ["data", "monday", "failed-over"] {
         let (status, recorded) = (
             shop.skiff_json(&format!("volume status {claim}"))?,
-            shop.recorded_status(claim)?,
+            recorded_status(shop.0, claim)?,
         );
         for field in [
             "/volume",

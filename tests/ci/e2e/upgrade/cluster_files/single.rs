@@ -36,7 +36,7 @@ fn a_crashed_node_of_release_0_3_0_keeps_its_volumes_devices_and_scheduled_backu
     need_grpc_python()?;
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    install(&host, "crashed-node")?;
+    install(&host, "0.3.0/crashed-node")?;
     let data = host.data_dir();
     set_store_origin(&data, "store-origin.json", "/changed")?;
     set_store_origin(&data, BACKUP_LEDGER, "/origin/changed")?;
@@ -86,7 +86,7 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let home = host.home();
-    unpack(&host, "crashed-node")?;
+    unpack(&host, "0.3.0/crashed-node")?;
     let backup = scheduled_backup(&home.join("data"))?;
     host.skiff(format!("restore {}", backup.display())).ok()?;
     host.up(format!("--node-name golden {}", mirror_flag(&host)?))
@@ -104,7 +104,7 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
         "marlin",
     )?;
 
-    unpack(&host, "named-cluster")?;
+    unpack(&host, "0.3.0/named-cluster")?;
     host.skiff(format!(
         "volume repository add nas {0}/repository --password-file {0}/password",
         home.display()
@@ -136,7 +136,7 @@ fn a_displaced_node_of_release_0_3_0_stays_displaced(user: User) -> Result<()> {
     const DISPLACED: &str = "another machine has taken the node name store";
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    install(&host, "displaced-node")?;
+    install(&host, "0.3.0/displaced-node")?;
     has(&host.skiff("status").fails(1)?, &[DISPLACED])?;
     host.start("agent")?;
     eventually("the agent's explanation", || {
