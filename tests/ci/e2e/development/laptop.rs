@@ -134,7 +134,7 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
 }
 
 /// Fails if a TCP or UDP socket of the host listens beyond loopback, except on the port `other`.
-fn listens_only_on_loopback(host: &Host, other: &str) -> Result<()> {
+pub fn listens_only_on_loopback(host: &Host, other: &str) -> Result<()> {
     for line in host.run("ss", "-Hlntup")?.ok()?.lines() {
         let local = line.split_whitespace().nth(4).context("an address")?;
         let (address, port) = local.rsplit_once(':').context("a port")?;

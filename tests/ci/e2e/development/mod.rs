@@ -4,7 +4,7 @@ mod aliases;
 mod exec;
 mod first_hour;
 mod images;
-mod laptop;
+pub mod laptop;
 mod manifests;
 mod named;
 mod nodes;

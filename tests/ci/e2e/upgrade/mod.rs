@@ -6,6 +6,7 @@
 mod cluster_files;
 mod inventory;
 mod node_files;
+mod protections;
 mod rolling;
 mod state_files;
 mod supervisors;
