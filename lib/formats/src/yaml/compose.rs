@@ -1,11 +1,10 @@
-//! Builds JSON documents from the parser's events. Aliases and merge keys are expanded within fixed limits.
+//! Builds documents from the parser's events. Aliases and merge keys are expanded within fixed limits.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
-use serde_json::{Map, Value};
-use serde_saphyr::granit_parser::{self, ErrorKind, Event, Marker, Parser, StrInput};
+use serde_saphyr::granit_parser::{self, ErrorKind, Event, Marker, Parser, ScalarStyle, StrInput, Tag};
 
-use super::{Error, scalar};
+use super::scalar;
 
 /// The limits on all documents of a text together, once aliases are expanded. They stop alias bombs.
 const MAX_NODES: usize = 250_000;
@@ -16,7 +15,9 @@ const MAX_DEPTH: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
     #[error("{0}")]
-    Syntax(String),
+    Syntax(Box<ErrorKind>),
+    #[error("a value is missing")]
+    MissingValue,
     #[error("nested more than {MAX_DEPTH} levels deep")]
     Depth,
     #[error("the document is too large, or its aliases expand to too much")]
@@ -35,13 +36,14 @@ pub(super) enum Problem {
 
 /// Counts nodes and the bytes of scalars.
 #[derive(Default)]
-struct Budget {
+pub(super) struct Budget {
     nodes: usize,
     bytes: usize,
 }
 
 impl Budget {
-    fn spend(&mut self, bytes: usize, depth: usize) -> Result<(), Problem> {
+    /// Pays for one node inside `depth` collections.
+    pub(super) fn spend(&mut self, bytes: usize, depth: usize) -> Result<(), Problem> {
         self.nodes += 1;
         self.bytes += bytes;
         if depth > MAX_DEPTH {
@@ -52,41 +54,66 @@ impl Budget {
         }
         Ok(())
     }
-
-    /// Pays for a copy of `value` inside `depth` collections.
-    fn spend_on_copy(&mut self, value: &Value, depth: usize) -> Result<(), Problem> {
-        match value {
-            Value::Array(items) => {
-                self.spend(0, depth + 1)?;
-                items
-                    .iter()
-                    .try_for_each(|item| self.spend_on_copy(item, depth + 1))
-            }
-            Value::Object(entries) => {
-                self.spend(0, depth + 1)?;
-                entries.iter().try_for_each(|(key, value)| {
-                    self.spend(key.len(), depth)?;
-                    self.spend_on_copy(value, depth + 1)
-                })
-            }
-            _ => self.spend(value.as_str().map_or(0, str::len), depth),
-        }
-    }
 }
 
-struct Composer<'t> {
+/// A form of document that the composer can build: JSON in `json.rs`, or nodes with their lines in `node.rs`.
+pub(super) trait Tree: Clone {
+    type Key;
+    /// A mapping that is being built.
+    type Entries: Default;
+
+    fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Result<Self, Problem>;
+    fn sequence(items: Vec<Self>, line: usize) -> Self;
+    fn mapping(entries: Self::Entries, line: usize) -> Self;
+
+    /// Converts the outcome of building a node into a key. `is_scalar` is false for a collection or an alias.
+    fn key(node: Result<Self, Problem>, is_scalar: bool) -> Result<Self::Key, Problem>;
+    /// Converts a node into an item of a sequence, or the value of a key.
+    fn into_value(self) -> Self;
+
+    /// Returns the name of `key` if it was written before, and if this form can hold it only once.
+    fn repeated<'k>(entries: &mut Self::Entries, key: &'k Self::Key) -> Option<&'k str>;
+    fn insert(entries: &mut Self::Entries, key: Self::Key, value: Self);
+    /// Returns the key that was inserted last, if this form keeps the order.
+    fn last_key(entries: &Self::Entries) -> Option<Self::Key>;
+    /// Adds the entries of `self`, which is the value of `<<`. Nested merges insert an entry once for each
+    /// level, so each insertion is paid from `budget`.
+    fn merge_into(
+        self,
+        entries: &mut Self::Entries,
+        budget: &mut Budget,
+        depth: usize,
+    ) -> Result<(), Problem>;
+
+    /// Pays for a copy of `self` inside `depth` collections.
+    fn spend_on_copy(&self, budget: &mut Budget, depth: usize) -> Result<(), Problem>;
+    fn is_null(&self) -> bool;
+}
+
+/// A problem and its place. Lines and columns count from 1.
+pub(super) struct Failure<T: Tree> {
+    pub problem: Problem,
+    pub line: usize,
+    pub column: usize,
+    /// The keys whose values were being read, the innermost first.
+    pub open_keys: Vec<T::Key>,
+}
+
+struct Composer<'t, T: Tree> {
     parser: Parser<'t, StrInput<'t>>,
     /// The start of the last event, or the place of a syntax error.
     position: Marker,
     documents: Budget,
-    anchors: HashMap<usize, Value>,
+    anchors: HashMap<usize, T>,
     /// The copies in `anchors` have a budget of their own, because nested anchors hold the same nodes several times.
     anchored: Budget,
     repeated_key: Option<String>,
+    /// Stays empty until a problem is returned through the mappings around it.
+    open_keys: Vec<T::Key>,
 }
 
 /// Returns the documents that are not empty, and a message about the first repeated key.
-pub(super) fn documents(text: &str) -> Result<(Vec<Value>, Vec<String>), Error> {
+pub(super) fn documents<T: Tree>(text: &str) -> Result<(Vec<T>, Option<String>), Failure<T>> {
     let mut composer = Composer {
         parser: Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false }),
         position: Marker::default(),
@@ -94,23 +121,35 @@ pub(super) fn documents(text: &str) -> Result<(Vec<Value>, Vec<String>), Error> 
         anchors: HashMap::new(),
         anchored: Budget::default(),
         repeated_key: None,
+        open_keys: Vec::new(),
     };
-    let documents = composer.stream().map_err(|problem| Error::Content {
-        problem: problem.to_string(),
-        line: composer.position.line(),
-        column: composer.position.col() + 1,
-    })?;
-    Ok((documents, Vec::from_iter(composer.repeated_key)))
+    match composer.stream() {
+        Ok(documents) => Ok((documents, composer.repeated_key)),
+        Err(problem) => Err(Failure {
+            problem,
+            line: composer.position.line(),
+            column: composer.position.col() + 1,
+            open_keys: composer.open_keys,
+        }),
+    }
 }
 
-impl<'t> Composer<'t> {
-    fn stream(&mut self) -> Result<Vec<Value>, Problem> {
+/// Returns whether the fault is a colon within a value, as after a wrong indentation or a missing space.
+pub(super) fn is_stray_colon(kind: &ErrorKind) -> bool {
+    matches!(
+        kind,
+        ErrorKind::MappingValueNotAllowed | ErrorKind::InvalidColonPlacement
+    )
+}
+
+impl<'t, T: Tree> Composer<'t, T> {
+    fn stream(&mut self) -> Result<Vec<T>, Problem> {
         let mut documents = Vec::new();
         loop {
             match self.next()? {
                 Event::StreamEnd => return Ok(documents),
                 event if event.is_node() => match self.node(event, 0)? {
-                    Value::Null => {}
+                    document if document.is_null() => {}
                     document => documents.push(document),
                 },
                 _ => {}
@@ -129,7 +168,7 @@ impl<'t> Composer<'t> {
                 Err(match error.kind() {
                     ErrorKind::UnknownAnchor => Problem::Alias,
                     ErrorKind::RecursionLimitExceeded => Problem::Depth,
-                    _ => Problem::Syntax(error.info()),
+                    kind => Problem::Syntax(kind.clone().into()),
                 })
             }
             None => Ok(Event::StreamEnd),
@@ -137,97 +176,84 @@ impl<'t> Composer<'t> {
     }
 
     /// Builds the node that begins with `event`, inside `depth` collections.
-    fn node(&mut self, event: Event<'t>, depth: usize) -> Result<Value, Problem> {
+    fn node(&mut self, event: Event<'t>, depth: usize) -> Result<T, Problem> {
         let anchor = event.anchor_id();
+        let line = self.position.line();
         let value = match event {
             Event::Scalar(text, style, _, tag) => {
                 self.documents.spend(text.len(), depth)?;
-                scalar::resolve(&text, style, tag.as_deref())?
+                T::scalar(&text, style, tag.as_deref(), line)?
             }
-            Event::SequenceStart(..) => self.sequence(depth + 1)?,
-            Event::MappingStart(..) => self.mapping(depth + 1)?,
+            Event::SequenceStart(..) => T::sequence(self.items(depth + 1)?, line),
+            Event::MappingStart(..) => T::mapping(self.entries(depth + 1)?, line),
             Event::Alias(anchor) => {
                 let value = self.anchors.get(&anchor).ok_or(Problem::Alias)?;
-                self.documents.spend_on_copy(value, depth)?;
+                value.spend_on_copy(&mut self.documents, depth)?;
                 value.clone()
             }
-            _ => return Err(Problem::Syntax("a value is missing".into())),
+            _ => return Err(Problem::MissingValue),
         };
         if let Some(anchor) = anchor {
-            self.anchored.spend_on_copy(&value, 0)?;
+            value.spend_on_copy(&mut self.anchored, 0)?;
             self.anchors.insert(anchor, value.clone());
         }
         Ok(value)
     }
 
-    fn sequence(&mut self, depth: usize) -> Result<Value, Problem> {
+    fn items(&mut self, depth: usize) -> Result<Vec<T>, Problem> {
         self.documents.spend(0, depth)?;
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                Event::SequenceEnd => return Ok(items.into()),
-                event => items.push(scalar::as_value(self.node(event, depth)?)),
+                Event::SequenceEnd => return Ok(items),
+                event => items.push(self.node(event, depth)?.into_value()),
             }
         }
     }
 
-    fn key(&mut self, event: Event<'t>, depth: usize) -> Result<String, Problem> {
-        let is_scalar = event.scalar().is_some();
-        match self.node(event, depth) {
-            // JSON has no infinite value, but a key is a string.
-            Err(Problem::NotFinite(text)) if is_scalar => Ok(text.trim_start_matches('+').to_lowercase()),
-            node => scalar::as_key(node?),
-        }
-    }
-
-    /// Builds a mapping. As in go-yaml, and unlike in the YAML specification, `<<` also replaces the keys that stand before it.
-    fn mapping(&mut self, depth: usize) -> Result<Value, Problem> {
+    fn entries(&mut self, depth: usize) -> Result<T::Entries, Problem> {
         self.documents.spend(0, depth)?;
-        let mut entries = Map::new();
-        // A key that only `<<` has set may be written again.
-        let mut merged_keys = HashSet::new();
+        let mut entries = T::Entries::default();
         loop {
-            let key = match self.next()? {
-                Event::MappingEnd => return Ok(entries.into()),
-                Event::Scalar(text, style, _, tag) if scalar::is_merge_key(&text, style, tag.as_deref()) => {
-                    None
+            let event = self.next().inspect_err(|problem| {
+                // The parser notices a stray colon only after it has ended the value that ran on to it.
+                if matches!(problem, Problem::Syntax(kind) if is_stray_colon(kind)) {
+                    self.open_keys.extend(T::last_key(&entries));
                 }
-                event => Some(self.key(event, depth)?),
+            })?;
+            let key = match event {
+                Event::MappingEnd => return Ok(entries),
+                Event::Scalar(text, style, _, tag) if scalar::is_merge_key(&text, style, tag.as_deref()) => {
+                    let sources = self.value(depth)?;
+                    sources.merge_into(&mut entries, &mut self.documents, depth)?;
+                    continue;
+                }
+                event => {
+                    let is_scalar = event.scalar().is_some();
+                    T::key(self.node(event, depth), is_scalar)?
+                }
             };
             let line = self.position.line();
-            let event = self.next()?;
-            let value = scalar::as_value(self.node(event, depth)?);
-            let Some(key) = key else {
-                for (key, value) in merged_entries(value)? {
-                    // Nested merges insert an entry once for each level, so each insertion counts.
-                    self.documents.spend(key.len(), depth)?;
-                    if entries.insert(key.clone(), value).is_none() {
-                        merged_keys.insert(key);
-                    }
+            let value = match self.value(depth) {
+                Ok(value) => value,
+                Err(problem) => {
+                    self.open_keys.push(key);
+                    return Err(problem);
                 }
-                continue;
             };
-            if entries.contains_key(&key) && !merged_keys.remove(&key) && self.repeated_key.is_none() {
+            if let Some(name) = T::repeated(&mut entries, &key)
+                && self.repeated_key.is_none()
+            {
                 // The wording is that of Kubernetes, whose conformance tests look for it.
-                self.repeated_key = Some(format!("line {line}: key {key:?} already set in map"));
+                self.repeated_key = Some(format!("line {line}: key {name:?} already set in map"));
             }
-            entries.insert(key, value);
+            T::insert(&mut entries, key, value);
         }
     }
-}
 
-/// Returns the entries that the value of `<<` adds. In a list of mappings, the earlier ones take precedence.
-fn merged_entries(value: Value) -> Result<Map<String, Value>, Problem> {
-    let sources = match value {
-        Value::Array(sources) => sources,
-        source => vec![source],
-    };
-    let mut entries = Map::new();
-    for source in sources.into_iter().rev() {
-        let Value::Object(source) = source else {
-            return Err(Problem::Merge);
-        };
-        entries.extend(source);
+    /// Builds the value that follows a key.
+    fn value(&mut self, depth: usize) -> Result<T, Problem> {
+        let event = self.next()?;
+        Ok(self.node(event, depth)?.into_value())
     }
-    Ok(entries)
 }

@@ -3,16 +3,25 @@
 //! Kubernetes converts YAML to JSON with go-yaml v2, which follows YAML 1.1: `no` is false, `0644` is octal, and the key `on` becomes
 //! `"true"`. A library parses the syntax, `scalar.rs` gives each scalar its value, and `compose.rs` builds the documents from them.
 //! The text is UTF-8, or UTF-16 with a byte order mark.
+//!
+//! [`parse_nodes`] reads skiff's own files with the same composer. It keeps the lines for error messages, and
+//! each scalar's text as it was written.
 
 mod compose;
+mod json;
+mod node;
 mod scalar;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+pub use self::{
+    node::{Content, Node, SyntaxError, parse_nodes},
+    scalar::boolean,
+};
+use crate::text_file::{self, NotText};
 
 /// Why a text cannot be read. The message is a sentence for its author.
 #[derive(Debug, thiserror::Error)]
@@ -61,17 +70,12 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>), Erro
 /// # Errors
 /// `Encoding` or `Content`.
 pub fn parse_all(bytes: &[u8]) -> Result<(Vec<Value>, Vec<String>), Error> {
-    compose::documents(&decode(bytes)?)
-}
-
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
-    let (encoding, mark) = encoding_rs::Encoding::for_bom(bytes).unwrap_or((encoding_rs::UTF_8, 0));
-    let (text, is_malformed) = encoding.decode_without_bom_handling(&bytes[mark..]);
-    match text.find(|c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER)) {
-        None => Ok(text),
-        Some(at) => Err(Error::Encoding {
-            line: text[..at].matches('\n').count() + 1,
-            encoding: encoding.name(),
-        }),
-    }
+    let text =
+        text_file::decode(bytes).map_err(|NotText { line, encoding }| Error::Encoding { line, encoding })?;
+    let (documents, repeated_key) = compose::documents(&text).map_err(|failure| Error::Content {
+        problem: failure.problem.to_string(),
+        line: failure.line,
+        column: failure.column,
+    })?;
+    Ok((documents, Vec::from_iter(repeated_key)))
 }

@@ -6,7 +6,7 @@ use serde_saphyr::granit_parser::{ScalarStyle, Tag};
 
 use super::compose::Problem;
 
-const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
+pub(super) const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
 
 /// Returns whether a key is `<<`, which merges other mappings into its own. yq writes it with the tag `!!merge`.
 pub(super) fn is_merge_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> bool {
@@ -34,6 +34,11 @@ pub(super) fn resolve(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Resu
         _ => return Ok(text.into()),
     };
     Some(plain(text)?).filter(has_kind).ok_or(Problem::Tag)
+}
+
+/// Returns the boolean that `text` is when it stands without quotes, such as `True`, `yes` or `off`.
+pub fn boolean(text: &str) -> Option<bool> {
+    plain(text).ok()?.as_bool()
 }
 
 fn plain(text: &str) -> Result<Value, Problem> {
