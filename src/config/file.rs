@@ -5,7 +5,10 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use skiff_formats::{
+    text_file,
+    yaml::{self, Content, Node, SyntaxError},
+};
 
 use super::foreign;
 
@@ -18,44 +21,35 @@ pub struct Setting {
     pub line: usize,
     /// The values, one per occurrence of the flag. A mapping gives `KEY=VALUE` for each entry.
     pub values: Vec<String>,
+    /// Whether the key has no value at all, as in `key:` or `key: null`. An empty list is a value.
+    pub is_null: bool,
+    /// The meaning of the only value as a switch, if it is one of YAML's booleans, such as `True` or `off`.
+    pub switch: Option<bool>,
 }
 
-/// An event of the YAML parser, reduced to the kinds that the file uses.
-enum Token {
-    Text(String),
-    Null,
-    List,
-    Mapping,
-    End,
-}
-
+/// Reads the settings in their order. An error names its line, and its key if there is one.
 pub fn read(path: &Path) -> Result<Vec<Setting>> {
-    let text = crate::text_file::read(path, MAX_BYTES)?;
-    parse(&text).map_err(
-        |error| match text.lines().position(|line| line.contains('\u{a0}')) {
-            Some(index) => anyhow!("{error}; line {} has a no-break space", index + 1),
-            None => error,
-        },
-    )
+    let text = text_file::read(path, MAX_BYTES)?;
+    parse(&text).map_err(|error| match text_file::line_with_no_break_space(&text) {
+        Some(line) => anyhow!("{error}; line {line} has a no-break space"),
+        None => error,
+    })
 }
 
 fn parse(text: &str) -> Result<Vec<Setting>> {
-    let mut tokens = tokens(text)?.into_iter();
     let mut settings: Vec<Setting> = Vec::new();
     let mut foreign_keys = Vec::new();
-    while let Some((line, document)) = tokens.next() {
-        match document {
-            Token::Null => continue,
-            Token::Mapping => {}
-            _ => bail!("line {line}: expected `key: value`, with a space after the colon"),
-        }
-        while let Some((line, token)) = tokens.next().filter(|(_, token)| !matches!(token, Token::End)) {
-            let Token::Text(key) = token else {
+    for document in yaml::parse_nodes(text).map_err(name_key)? {
+        let Content::Mapping(entries) = &document.content else {
+            return Err(not_a_mapping(&document));
+        };
+        for (key, value) in entries {
+            let line = key.line;
+            let Some(key) = text_of(key) else {
                 bail!("line {line}: expected the name of a flag");
             };
-            if let Some(advice) = foreign::setting(&key) {
+            if let Some(advice) = foreign::setting(key) {
                 foreign_keys.push(format!("\n  line {line}: {key:?}: {advice}"));
-                skip_value(&mut tokens);
                 continue;
             }
             if let Some(first) = settings.iter().find(|known| known.key == key) {
@@ -64,8 +58,17 @@ fn parse(text: &str) -> Result<Vec<Setting>> {
                     first.line
                 );
             }
-            let values = values(&mut tokens)?;
-            settings.push(Setting { key, line, values });
+            let values = values(key, value)?;
+            settings.push(Setting {
+                key: key.to_owned(),
+                line,
+                is_null: value.content == Content::Null,
+                switch: match &values[..] {
+                    [only] => yaml::boolean(only),
+                    _ => None,
+                },
+                values,
+            });
         }
     }
     ensure!(
@@ -77,73 +80,61 @@ fn parse(text: &str) -> Result<Vec<Setting>> {
     Ok(settings)
 }
 
-/// Consumes one value, however deeply it is nested.
-fn skip_value(tokens: &mut impl Iterator<Item = (usize, Token)>) {
-    let mut depth = 0;
-    for (_, token) in tokens {
-        match token {
-            Token::List | Token::Mapping => depth += 1,
-            Token::End => depth -= 1,
-            Token::Text(_) | Token::Null => {}
-        }
-        if depth <= 0 {
-            return;
-        }
-    }
+/// Returns the text of a scalar, without the line break that ends a block scalar.
+fn text_of(node: &Node) -> Option<&str> {
+    node.text().map(|text| text.trim_end_matches('\n'))
 }
 
-fn values(tokens: &mut impl Iterator<Item = (usize, Token)>) -> Result<Vec<String>> {
-    let is_mapping = match tokens.next() {
-        Some((_, Token::Text(text))) => return Ok(vec![text]),
-        Some((_, Token::List)) => false,
-        Some((_, Token::Mapping)) => true,
-        _ => return Ok(Vec::new()),
+fn values(key: &str, value: &Node) -> Result<Vec<String>> {
+    let item = |node: &Node| match node.content {
+        Content::Sequence(_) | Content::Mapping(_) => bail!(
+            "line {}: the values of {key:?} cannot be nested; quote the item if it is text",
+            node.line
+        ),
+        _ => Ok(text_of(node).unwrap_or_default().to_owned()),
     };
-    let mut items = Vec::new();
-    for (line, token) in tokens {
-        match token {
-            Token::End => break,
-            Token::Text(text) => items.push(text),
-            Token::Null => items.extend(is_mapping.then(String::new)),
-            Token::List | Token::Mapping => {
-                bail!("line {line}: values cannot be nested; quote the item if it is text")
-            }
+    match &value.content {
+        Content::Null => Ok(Vec::new()),
+        Content::Scalar { .. } => Ok(vec![item(value)?]),
+        Content::Sequence(items) => {
+            let filled = items.iter().filter(|node| node.content != Content::Null);
+            filled.map(item).collect()
+        }
+        Content::Mapping(entries) => {
+            let pair = |(name, value): &(Node, Node)| Ok(format!("{}={}", item(name)?, item(value)?));
+            entries.iter().map(pair).collect()
         }
     }
-    Ok(if is_mapping {
-        items.chunks(2).map(|pair| pair.join("=")).collect()
-    } else {
-        items
-    })
 }
 
-fn tokens(text: &str) -> Result<Vec<(usize, Token)>> {
-    let mut tokens = Vec::new();
-    for parsed in Parser::new_from_str(text) {
-        let (event, span) = parsed
-            .map_err(|error| anyhow!("line {}: invalid YAML: {}", error.marker().line(), error.info()))?;
-        let line = span.start.line();
-        let token = match event {
-            Event::Scalar(text, ScalarStyle::Plain, ..)
-                if ["", "~", "null", "Null", "NULL"].contains(&&*text) =>
-            {
-                Token::Null
-            }
-            Event::Scalar(text, ..) => Token::Text(text.trim_end_matches('\n').to_owned()),
-            Event::SequenceStart(..) => Token::List,
-            Event::MappingStart(..) => Token::Mapping,
-            Event::SequenceEnd | Event::MappingEnd => Token::End,
-            Event::Alias(_) => bail!("line {line}: aliases are not supported; repeat the value"),
-            _ => continue,
-        };
-        tokens.push((line, token));
+fn name_key(error: SyntaxError) -> anyhow::Error {
+    match error.keys.first() {
+        Some(key) => anyhow!("line {}: invalid YAML in {key:?}: {}", error.line, error.problem),
+        None => error.into(),
     }
-    Ok(tokens)
+}
+
+/// Describes a document such as `port:6443` or `port=6443`. Only the key is quoted, because the value may be
+/// a token.
+fn not_a_mapping(document: &Node) -> anyhow::Error {
+    let line = document.line;
+    let key = document
+        .text()
+        .and_then(|text| text.split_once([':', '=']))
+        .map(|(key, _)| key.trim_start_matches('-').trim_end())
+        .filter(|key| !key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '-'));
+    let key = key.unwrap_or("key");
+    anyhow!("line {line}: expected `{key}: value`, with a space after the colon")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn only(text: &str) -> Setting {
+        let [setting] = parse(text).unwrap().try_into().unwrap();
+        setting
+    }
 
     #[test]
     fn encodings_line_endings_and_empty_documents_change_nothing() {
@@ -163,12 +154,64 @@ mod tests {
     }
 
     #[test]
-    fn other_shapes_are_refused_with_their_line() {
+    fn keys_and_values_stay_text() {
+        for text in ["1.2", "1.20", "0644", "1e3", "1_000", "off", "True", ".inf"] {
+            let setting = only(&format!("{text}: {text}"));
+            assert_eq!((&*setting.key, setting.values), (text, vec![text.to_owned()]));
+        }
+        assert_eq!(only("a: {b: no, on: 010, b: }").values, ["b=no", "on=010", "b="]);
+        assert_eq!(only("a: |\n  x\n").values, ["x"]);
+    }
+
+    #[test]
+    fn one_boolean_is_a_switch() {
+        for (value, switch) in [
+            ("True", Some(true)),
+            ("TRUE", Some(true)),
+            ("yes", Some(true)),
+            ("'on'", Some(true)),
+            ("[n]", Some(false)),
+            ("off", Some(false)),
+            ("1", None),
+            ("[yes, yes]", None),
+            ("{a: yes}", None),
+            ("", None),
+        ] {
+            assert_eq!(only(&format!("a: {value}")).switch, switch, "{value}");
+        }
+    }
+
+    #[test]
+    fn an_empty_list_or_text_is_not_null() {
+        for (value, is_null) in [
+            ("", true),
+            ("~", true),
+            ("[]", false),
+            ("{}", false),
+            ("''", false),
+        ] {
+            assert_eq!(only(&format!("a: {value}")).is_null, is_null, "{value}");
+        }
+    }
+
+    #[test]
+    fn an_alias_repeats_a_value_and_later_documents_add_keys() {
+        let settings = parse("a: &list [x, 01]\nb: *list\n---\nc: 1").unwrap();
+        assert_eq!(settings[1].values, ["x", "01"]);
+        assert_eq!((settings[1].line, settings[2].line), (2, 4));
+    }
+
+    #[test]
+    fn other_shapes_are_refused_with_their_line_and_key() {
         for (text, words) in [
             ("a: 1\nb: 2\na: 3", "line 3: \"a\" is already set in line 1"),
-            ("port:6443", "line 1: expected `key: value`"),
-            ("a:\n  - [x]", "line 2: values cannot be nested"),
-            ("a: 1\n b: 2", "line 2: invalid YAML"),
+            ("port:6443", "line 1: expected `port: value`"),
+            ("--port=6443", "line 1: expected `port: value`"),
+            ("- a: 1", "line 1: expected `key: value`"),
+            ("a:\n  - [x]", "line 2: the values of \"a\" cannot be nested"),
+            ("a: 1\n b: 2", "line 2: invalid YAML in \"a\""),
+            ("a:\n\t- x", "line 2: invalid YAML in \"a\": a tab"),
+            ("a: [*.example.com]", "line 1: invalid YAML in \"a\": the alias"),
         ] {
             let message = parse(text).unwrap_err().to_string();
             assert!(message.starts_with(words), "{message}");
