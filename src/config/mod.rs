@@ -229,11 +229,14 @@ fn is_path(arg: &Arg, value: &std::ffi::OsStr) -> bool {
 
 /// Converts a setting to arguments. A relative path starts at the file's directory.
 fn arguments(arg: &Arg, setting: &Setting, file: &Path) -> Result<Vec<OsString>> {
-    let Setting { key, line, values } = setting;
+    let Setting {
+        key, line, values, ..
+    } = setting;
     if !arg.get_action().takes_values() {
-        return match values.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["true"] => Ok(vec![format!("--{key}").into()]),
-            ["false"] | [] => Ok(Vec::new()),
+        return match setting.switch {
+            Some(true) => Ok(vec![format!("--{key}").into()]),
+            Some(false) => Ok(Vec::new()),
+            None if setting.is_null || values.is_empty() => Ok(Vec::new()),
             _ => bail!("line {line}: {key} must be true or false"),
         };
     }
