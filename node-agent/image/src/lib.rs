@@ -58,7 +58,9 @@ use layer::Options;
 use locks::{Hold, Locks};
 pub use peers::Peers;
 pub use progress::Progress;
-pub use registry::{Answers, Mirrors, Registries, TlsSettings, check_mirror, check_registry};
+pub use registry::{
+    Answers, Mirrors, Registries, RegistriesError, TlsSettings, check_mirror, check_registry,
+};
 use scratch::Scratch;
 use tracing::Instrument as _;
 pub use user_files::UserFiles;

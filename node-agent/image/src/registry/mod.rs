@@ -6,6 +6,7 @@
 mod access;
 mod auth;
 mod endpoint;
+mod file;
 mod http;
 #[cfg(test)]
 mod mock;
@@ -25,6 +26,7 @@ use skiff_protocol::image::Access;
 pub use self::{
     access::Answers,
     endpoint::{check_mirror, check_registry},
+    file::RegistriesError,
     settings::{Mirrors, Registries, TlsSettings},
 };
 use self::{

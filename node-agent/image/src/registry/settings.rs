@@ -20,6 +20,8 @@ pub struct Registries {
     pub logins: Keyring,
     /// The TLS settings, by the host of a registry or mirror, or `*`.
     pub tls: Vec<(String, TlsSettings)>,
+    /// Messages about the parts of the file that have no effect. The caller of [`Self::read`] shows them.
+    pub warnings: Vec<String>,
 }
 
 /// The mirrors of one registry.

@@ -390,7 +390,7 @@ async fn a_configured_mirror_gets_its_own_login_and_the_rewritten_name() {
     let registries = Registries {
         mirrors: vec![("*".into(), mirrors)],
         logins: keyring(&mirror.host, &["right"]),
-        tls: Vec::new(),
+        ..Registries::default()
     };
     let mut config = Config {
         registries,
