@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         Command::Keep { options } => with::keep(&paths, options),
         Command::Exec(args) => return conclude(exec::run(&paths, args)),
         Command::Manifests(ManifestsAction::Prune { yes }) => {
-            server::runtime().and_then(|runtime| runtime.block_on(manifests::prune::run(&paths, *yes)))
+            server::runtime().and_then(|runtime| runtime.block_on(commands::manifests::prune(&paths, *yes)))
         }
         Command::Envtest(EnvtestAction::Path) => envtest::print_path(),
         Command::Down(args) => down::run(&paths, args),

@@ -10,7 +10,7 @@ const SOURCES: [&str; 7] = [
     "src/commands/heap.rs",
     "src/commands/server.rs",
     "src/kubeconfig",
-    "src/manifests",
+    "src/manifests.rs",
 ];
 /// These files and folders hold tests.
 const SKIPPED: [&str; 6] = ["benches", "examples", "simulation", "testing", "tests", "spawns"];

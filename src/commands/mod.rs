@@ -13,6 +13,7 @@ mod heap;
 pub mod image;
 pub mod install;
 pub mod kubectl;
+pub mod manifests;
 pub mod manual;
 pub mod members;
 pub mod pod_range;

@@ -159,7 +159,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
                 let help = "Files and objects of the manifests folder that are not applied";
                 all.register("skiff_manifests_errors", help, errors.clone());
             });
-            let applying = manifests::apply::run(paths.clone(), dir.clone(), errors);
+            let applying = manifests::apply(paths.clone(), dir.clone(), errors);
             tasks.spawn_essential_until_stop("manifests", applying);
         }
         notify::ready().context("send the readiness notification")?;

@@ -39,7 +39,7 @@ pub const IN_DATA: &[&str] = &[
     "snapshots",
     "store",
     crate::store_origin::FILE,
-    crate::manifests::inventory::FILE,
+    skiff_manifests::INVENTORY_FILE,
     up::FLAGS_FILE,
 ];
 /// The entries that skiff makes in the run directory.
@@ -51,7 +51,7 @@ pub const IN_RUN: &[&str] = &[
     "notify.sock",
     run_dir::OWNER,
     backup::LEDGER_FILE,
-    crate::manifests::REPORT_FILE,
+    skiff_manifests::REPORT_FILE,
     crate::local_server::FILE,
     "server.foreground.json",
     "server.json",

@@ -9,7 +9,7 @@ use kube::{
     error::DiscoveryError,
 };
 
-use super::folder::Key;
+use crate::folder::Key;
 
 /// A client that remembers the kinds that it has found.
 pub struct Kinds {

@@ -5,16 +5,59 @@
 
 use std::{
     fs::{self, Metadata},
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Component, Path, PathBuf},
 };
-
-use anyhow::{Context as _, Result, ensure};
 
 /// The most symbolic links that Linux follows in one path.
 const MAX_LINKS: usize = 40;
 const GROUP_WRITE: u32 = 0o020;
 const OTHER_WRITE: u32 = 0o002;
+
+/// Why a path is not trusted.
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    /// An entry could not be inspected.
+    #[error("read {path:?}")]
+    Read {
+        /// The entry.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// Every user can write to the entry.
+    #[error("every user can write to {0:?}: check its content, and run `chmod o-w` on it")]
+    WorldWritable(PathBuf),
+    /// An untrusted user may have made this hard link.
+    #[error(
+        "{0:?} is a hard link that another user may have made: check its content, and replace it with a copy"
+    )]
+    HardLink(PathBuf),
+    /// An untrusted user owns an entry.
+    #[error(
+        "{path:?} belongs to user {owner}, who must not administer the cluster: remove it, or check it and \
+         replace it with a copy"
+    )]
+    UntrustedOwner {
+        /// The entry.
+        path: PathBuf,
+        /// The user's ID.
+        owner: u32,
+    },
+    /// The path has more symbolic links than the kernel follows.
+    #[error("{0:?} leads through more than {MAX_LINKS} links")]
+    TooManyLinks(PathBuf),
+}
+
+type Result<T> = std::result::Result<T, TrustError>;
+
+fn read_failed(path: &Path) -> impl FnOnce(io::Error) -> TrustError {
+    move |source| TrustError::Read {
+        path: path.to_owned(),
+        source,
+    }
+}
 
 /// The users whose files may be applied from one folder.
 #[derive(Clone, PartialEq, Eq)]
@@ -62,26 +105,25 @@ impl Trust {
 
     /// Checks a file or directory by itself.
     pub fn check(&self, path: &Path, found: &Metadata) -> Result<()> {
-        ensure!(
-            found.mode() & OTHER_WRITE == 0,
-            "every user can write to {path:?}: check its content, and run `chmod o-w` on it"
-        );
+        if found.mode() & OTHER_WRITE != 0 {
+            return Err(TrustError::WorldWritable(path.to_owned()));
+        }
         self.check_owner(path, found)?;
         // A hard link does not show who made it.
         let may_be_planted = found.mode() & GROUP_WRITE != 0 || !self.protects_hard_links;
-        ensure!(
-            found.is_dir() || found.nlink() <= 1 || !may_be_planted,
-            "{path:?} is a hard link that another user may have made: check its content, and replace it with a copy"
-        );
+        if !found.is_dir() && found.nlink() > 1 && may_be_planted {
+            return Err(TrustError::HardLink(path.to_owned()));
+        }
         Ok(())
     }
 
     fn check_owner(&self, path: &Path, found: &Metadata) -> Result<()> {
-        ensure!(
-            self.users.contains(&found.uid()),
-            "{path:?} belongs to user {}, who must not administer the cluster: remove it, or check it and replace it with a copy",
-            found.uid()
-        );
+        if !self.users.contains(&found.uid()) {
+            return Err(TrustError::UntrustedOwner {
+                path: path.to_owned(),
+                owner: found.uid(),
+            });
+        }
         Ok(())
     }
 
@@ -92,13 +134,13 @@ impl Trust {
 }
 
 fn inspect(path: &Path) -> Result<Metadata> {
-    path.symlink_metadata().with_context(|| format!("read {path:?}"))
+    path.symlink_metadata().map_err(read_failed(path))
 }
 
 /// Resolves a path as the kernel does, and returns its target. `visit` gets each entry on the way, links included: its path, its
 /// metadata, and that of its directory.
 fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Result<()>) -> Result<PathBuf> {
-    let mut rest = std::path::absolute(path).with_context(|| format!("read {path:?}"))?;
+    let mut rest = std::path::absolute(path).map_err(read_failed(path))?;
     let (mut reached, mut links) = (PathBuf::new(), 0);
     loop {
         let mut components = rest.components();
@@ -113,14 +155,10 @@ fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Resul
                 visit(&entry, &found, &inspect(&reached)?)?;
                 if found.is_symlink() {
                     links += 1;
-                    ensure!(
-                        links <= MAX_LINKS,
-                        "{path:?} leads through more than {MAX_LINKS} links"
-                    );
-                    next = entry
-                        .read_link()
-                        .with_context(|| format!("read {entry:?}"))?
-                        .join(next);
+                    if links > MAX_LINKS {
+                        return Err(TrustError::TooManyLinks(path.to_owned()));
+                    }
+                    next = entry.read_link().map_err(read_failed(&entry))?.join(next);
                 } else {
                     reached = entry;
                 }
@@ -142,7 +180,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
-    use crate::manifests::read_whole;
+    use crate::read_whole;
 
     const OWNER: u32 = 47_001;
     const STRANGER: u32 = 47_002;

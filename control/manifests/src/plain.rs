@@ -1,12 +1,11 @@
 //! Writes an object that server-side apply cannot merge, such as one with a repeated variable. As `kubectl apply` does, it keeps the
 //! written object in an annotation, so that the next write can remove the fields that have left the file.
 
-use anyhow::Result;
 use http::{Request, header::CONTENT_TYPE};
 use kube::{Api, Client, ResourceExt as _, api::DynamicObject};
 use serde_json::Value;
 
-use super::{apply::FIELD_MANAGER, folder::Manifest};
+use crate::{apply::FIELD_MANAGER, folder::Manifest};
 
 /// The words with which server-side apply refuses such an object. Source: Kubernetes' `structuredmerge.go`.
 pub const UNMERGEABLE: &str = "failed to create typed patch object";
@@ -30,7 +29,7 @@ pub async fn write(
     manifest: &Manifest,
     is_new: bool,
     last: Option<&Value>,
-) -> Result<DynamicObject> {
+) -> kube::Result<DynamicObject> {
     let mut body = manifest.object.clone();
     // Indexing would panic on annotations of another type, which the server refuses.
     if let annotations @ (Value::Object(_) | Value::Null) = &mut body["metadata"]["annotations"] {
@@ -46,7 +45,8 @@ pub async fn write(
         false => Request::patch(format!("{collection}/{name}?{query}"))
             .header(CONTENT_TYPE, "application/merge-patch+json"),
     };
-    Ok(client.request(request.body(serde_json::to_vec(&body)?)?).await?)
+    let request = request.body(body.to_string().into_bytes());
+    client.request(request.map_err(kube::Error::HttpError)?).await
 }
 
 /// Adds a null to a merge patch for each field of `last` that the patch lacks.

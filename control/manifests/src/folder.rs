@@ -3,18 +3,20 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::Read as _,
+    io::{self, Read as _},
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::trust::Trust;
+use crate::{
+    Report,
+    trust::{Trust, TrustError},
+};
 
 /// The limit on files and directories, including the ignored ones.
 const MAX_ENTRIES: usize = 10_000;
@@ -30,6 +32,80 @@ const SERVER_FIELDS: [&str; 6] = [
     "selfLink",
 ];
 
+/// Why a folder is refused as a whole.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    /// An untrusted user could write a manifest.
+    #[error(transparent)]
+    Untrusted(#[from] TrustError),
+    /// A directory or one of its entries could not be read.
+    #[error("read {path:?}")]
+    Read {
+        /// The directory or entry.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// This directory is nested too deeply, as in a loop of links.
+    #[error("{0:?} is more than {MAX_DEPTH} levels deep")]
+    TooDeep(PathBuf),
+    /// The folder has too many files and directories.
+    #[error("the folder has more than {MAX_ENTRIES} entries")]
+    TooManyEntries,
+    /// This entry has the name of a manifest, but is a FIFO, a socket or a device.
+    #[error("{0:?} is not a regular file")]
+    NotRegular(PathBuf),
+    /// The files are too large together.
+    #[error("the manifests are larger than {} MiB", MAX_BYTES >> 20)]
+    TooLarge,
+    /// Some files have errors, which are listed as in a [`Report`].
+    #[error("{}", .0.join("\n"))]
+    InvalidFiles(Vec<String>),
+}
+
+/// Why a file yields no object.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Untrusted(#[from] TrustError),
+    #[error(transparent)]
+    Syntax(#[from] skiff_formats::yaml::Error),
+    #[error("{0}; is a line with --- missing?")]
+    MissingSeparator(String),
+    #[error("object {number}")]
+    Object { number: usize, source: ObjectError },
+}
+
+/// Why a document does not name an object.
+#[derive(Debug, thiserror::Error)]
+enum ObjectError {
+    #[error("{0} is missing, or is not a string")]
+    MissingField(&'static str),
+    #[error("{0:?} is not a valid name")]
+    InvalidName(String),
+}
+
+fn read_failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+    move |source| FolderError::Read {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// Returns the folder's objects. Blocks.
+///
+/// # Errors
+/// Fails if the folder is refused, or with the errors of all files that have one.
+pub fn read_whole(dir: &Path) -> Result<Vec<Manifest>, FolderError> {
+    let (manifests, errors) = Listing::of(dir)?.read();
+    if !errors.is_empty() {
+        return Err(FolderError::InvalidFiles(Report::new(dir, 0, errors).errors));
+    }
+    Ok(manifests)
+}
+
 /// Names an object, whatever its API version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
@@ -40,14 +116,15 @@ pub struct Key {
     pub name: String,
 }
 
+/// One object of the folder. It is displayed as its file, kind and name.
 pub struct Manifest {
     /// The path of the file, relative to the folder.
-    pub file: PathBuf,
-    pub key: Key,
-    pub version: String,
-    pub object: Value,
+    file: PathBuf,
+    pub(crate) key: Key,
+    pub(crate) version: String,
+    pub(crate) object: Value,
     /// The SHA-256 of the object as JSON.
-    pub digest: [u8; 32],
+    pub(crate) digest: [u8; 32],
     /// The length of the object as JSON.
     bytes: u64,
 }
@@ -70,30 +147,27 @@ struct Stamp {
 impl Listing {
     /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks. Fails if an
     /// untrusted user could write any of them.
-    pub fn of(dir: &Path) -> Result<Self> {
+    pub fn of(dir: &Path) -> Result<Self, FolderError> {
         let trust = Trust::of(dir)?;
         let (mut files, mut count) = (BTreeMap::new(), 0);
         let mut pending = vec![(dir.to_owned(), 0)];
         while let Some((dir, depth)) = pending.pop() {
-            ensure!(depth <= MAX_DEPTH, "{dir:?} is more than {MAX_DEPTH} levels deep");
+            if depth > MAX_DEPTH {
+                return Err(FolderError::TooDeep(dir));
+            }
             trust.check_path(&dir)?;
-            for entry in fs::read_dir(&dir).with_context(|| format!("read {dir:?}"))? {
+            for entry in fs::read_dir(&dir).map_err(read_failed(&dir))? {
                 count += 1;
-                ensure!(
-                    count <= MAX_ENTRIES,
-                    "the folder has more than {MAX_ENTRIES} entries"
-                );
-                let entry = entry.with_context(|| format!("read {dir:?}"))?;
+                if count > MAX_ENTRIES {
+                    return Err(FolderError::TooManyEntries);
+                }
+                let entry = entry.map_err(read_failed(&dir))?;
                 let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_lowercase());
                 if name.starts_with('.') {
                     continue;
                 }
                 // A dangling link is an error: the objects behind it must not count as removed.
-                if path
-                    .metadata()
-                    .with_context(|| format!("read {path:?}"))?
-                    .is_dir()
-                {
+                if path.metadata().map_err(read_failed(&path))?.is_dir() {
                     pending.push((path, depth + 1));
                 } else if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
                     // Only a link leads out of the directory, whose ancestors are checked above.
@@ -104,7 +178,9 @@ impl Listing {
                         }
                         _ => trust.check_path(&path)?,
                     };
-                    ensure!(found.is_file(), "{path:?} is not a regular file");
+                    if !found.is_file() {
+                        return Err(FolderError::NotRegular(path));
+                    }
                     let changed = (found.ctime(), found.ctime_nsec());
                     files.insert(
                         path,
@@ -120,11 +196,9 @@ impl Listing {
         let bytes = files
             .values()
             .fold(0, |sum, stamp| stamp.bytes.saturating_add(sum));
-        ensure!(
-            bytes <= MAX_BYTES,
-            "the manifests are larger than {} MiB",
-            MAX_BYTES >> 20
-        );
+        if bytes > MAX_BYTES {
+            return Err(FolderError::TooLarge);
+        }
         Ok(Self {
             dir: dir.to_owned(),
             trust,
@@ -152,7 +226,7 @@ impl Listing {
                     }
                     manifests.extend(found);
                 }
-                Err(error) => errors.push(format!("{}: {error:#}", file.display())),
+                Err(error) => errors.push(format!("{}: {}", file.display(), skiff_support::chain(&error))),
             }
         }
         // As with `kubectl apply`, the last definition of an object is the one that stays.
@@ -167,7 +241,7 @@ impl Listing {
     }
 }
 
-fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>> {
+fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>, FileError> {
     // The path may lead elsewhere since it was listed, even to a FIFO, so the open must not block and the file is checked again.
     let opened = File::options()
         .read(true)
@@ -183,10 +257,11 @@ fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>> {
         .iter()
         .find(|key| key.contains("\"apiVersion\"") || key.contains("\"kind\""))
     {
-        bail!("{repeated}; is a line with --- missing?");
+        return Err(FileError::MissingSeparator(repeated.clone()));
     }
     let objects = documents.into_iter().flat_map(objects_of);
-    let manifest = |(object, number)| Manifest::new(file, object).with_context(|| format!("object {number}"));
+    let manifest =
+        |(object, number)| Manifest::new(file, object).map_err(|source| FileError::Object { number, source });
     objects.zip(1..).map(manifest).collect()
 }
 
@@ -233,14 +308,13 @@ fn objects_of(mut document: Value) -> Vec<Value> {
 }
 
 impl Manifest {
-    fn new(file: &Path, mut object: Value) -> Result<Self> {
+    fn new(file: &Path, mut object: Value) -> Result<Self, ObjectError> {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.retain(|field, _| !SERVER_FIELDS.contains(&field.as_str()));
         }
-        let text = |value: &Value, field: &str| {
+        let text = |value: &Value, field: &'static str| {
             let text = value.as_str().filter(|text| !text.is_empty());
-            text.map(str::to_owned)
-                .with_context(|| format!("{field} is missing, or is not a string"))
+            text.map(str::to_owned).ok_or(ObjectError::MissingField(field))
         };
         let api_version = text(&object["apiVersion"], "apiVersion")?;
         let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
@@ -255,10 +329,9 @@ impl Manifest {
         };
         // These names become segments of a URL.
         for part in [group, version, &key.namespace, &key.name] {
-            ensure!(
-                !part.contains(['/', '%', '?', '#']),
-                "{part:?} is not a valid name"
-            );
+            if part.contains(['/', '%', '?', '#']) {
+                return Err(ObjectError::InvalidName(part.to_owned()));
+            }
         }
         let json = object.to_string();
         Ok(Self {

@@ -1,26 +1,15 @@
-//! The manifests folder, whose objects a server applies as an API client. The main path is [`apply::run`].
-
-pub mod apply;
-mod folder;
-pub mod inventory;
-mod kinds;
-mod plain;
-pub mod prune;
-mod trust;
+//! The report, in which the server leaves the result of its last attempt.
 
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
-use self::folder::{Listing, Manifest};
-use crate::paths::Paths;
+use crate::write_state;
 
-pub const REPORT_FILE: &str = "manifests-report.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "restart the server",
@@ -31,28 +20,19 @@ const MAX_ERROR_CHARS: usize = 500;
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns the folder's objects, or all of its errors.
-pub fn read_whole(dir: &Path) -> Result<Vec<Manifest>> {
-    let (manifests, errors) = Listing::of(dir)?.read();
-    ensure!(
-        errors.is_empty(),
-        "{}",
-        Report::new(dir, 0, errors).errors.join("\n")
-    );
-    Ok(manifests)
-}
-
-/// The result of the server's last attempt, which it leaves in the run directory for commands.
+/// The result of the server's last attempt, which it leaves in a file for commands.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub struct Report {
+    /// The folder.
     pub dir: PathBuf,
     /// The number of objects that are applied.
     pub applied: usize,
+    /// One line for each file or object that is not applied, up to a limit.
     pub errors: Vec<String>,
 }
 
 impl Report {
-    fn new(dir: &Path, applied: usize, all: Vec<String>) -> Self {
+    pub(crate) fn new(dir: &Path, applied: usize, all: Vec<String>) -> Self {
         let line = |error: &String| {
             error
                 .replace(char::is_control, " ")
@@ -71,8 +51,8 @@ impl Report {
         }
     }
 
-    fn save(&self, paths: &Paths) {
-        if Self::load(paths).as_ref() == Some(self) {
+    pub(crate) fn save(&self, file: &Path) {
+        if Self::load(file).as_ref() == Some(self) {
             return;
         }
         // Only the number of errors is logged, because they may quote a Secret.
@@ -81,9 +61,7 @@ impl Report {
             errors = self.errors.len(),
             "applied the manifests folder"
         );
-        if let Err(error) =
-            skiff_control::pki::write_private(&paths.run.join(REPORT_FILE), &FORMAT.encode(self))
-        {
+        if let Err(error) = write_state(file, &FORMAT.encode(self)) {
             tracing::warn!(
                 error = skiff_support::chain(&error),
                 "cannot record the state of the manifests"
@@ -91,21 +69,22 @@ impl Report {
         }
     }
 
-    pub fn load(paths: &Paths) -> Option<Self> {
-        FORMAT.read(&paths.run.join(REPORT_FILE)).ok()?
+    /// Reads the report. Returns `None` if it is missing or unreadable.
+    pub fn load(file: &Path) -> Option<Self> {
+        FORMAT.read(file).ok()?
     }
 
     /// Removes the report of an earlier server.
-    pub fn clear(paths: &Paths) {
-        let _ = std::fs::remove_file(paths.run.join(REPORT_FILE));
+    pub fn clear(file: &Path) {
+        let _ = std::fs::remove_file(file);
     }
 
     /// Waits until all objects are applied or there is no more progress. `None` if the first attempt outlasts `timeout`.
-    pub fn wait(paths: &Paths, timeout: Duration) -> Option<Self> {
+    pub fn wait(file: &Path, timeout: Duration) -> Option<Self> {
         let begin = Instant::now();
         let (mut last, mut changed) = (None, begin);
         loop {
-            let report = Self::load(paths);
+            let report = Self::load(file);
             if report != last {
                 (last, changed) = (report, Instant::now());
             }

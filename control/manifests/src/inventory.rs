@@ -1,8 +1,10 @@
 //! The objects that were created from the folder. Only these can be pruned; an object that a killed server failed to record stays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
-use anyhow::Result;
 use kube::{
     Api,
     api::{DynamicObject, ObjectMeta},
@@ -10,13 +12,13 @@ use kube::{
 use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
-use super::{
+use crate::{
+    StateError,
     folder::{Key, Manifest},
     kinds::Kinds,
+    write_state,
 };
-use crate::paths::Paths;
 
-pub const FILE: &str = "manifests-created.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it; the objects that exist by now will not be pruned",
@@ -36,13 +38,13 @@ pub struct Entry {
 }
 
 impl Inventory {
-    pub fn load(paths: &Paths) -> Result<Self> {
-        Ok(FORMAT.read(&paths.data.join(FILE))?.unwrap_or_default())
+    pub fn load(file: &Path) -> Result<Self, StateError> {
+        Ok(FORMAT.read(file)?.unwrap_or_default())
     }
 
-    pub fn save(&self, paths: &Paths) -> Result<()> {
-        if Self::load(paths)? != *self {
-            skiff_control::pki::write_private(&paths.data.join(FILE), &FORMAT.encode(self))?;
+    pub fn save(&self, file: &Path) -> Result<(), StateError> {
+        if Self::load(file)? != *self {
+            write_state(file, &FORMAT.encode(self))?;
         }
         Ok(())
     }
