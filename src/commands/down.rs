@@ -70,6 +70,11 @@ pub fn stop(paths: &Paths, args: &DownArgs, services: Services) -> Result<()> {
     if services == Services::Remove {
         install::remove(paths)?;
     }
+    if args.purge
+        && let Err(error) = crate::kubeconfig::remove_merged(paths)
+    {
+        eprintln!("skiff: warning: {error:#}");
+    }
     let (skiff, start) = (paths.command(), install::start_command(paths));
     // A corrupt `cluster.json` must not prevent stopping pods; nothing here writes it.
     let fixed = FixedSettings::read(&paths.data)

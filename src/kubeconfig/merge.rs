@@ -6,23 +6,23 @@
 use std::{
     fs::File,
     io::{ErrorKind, Write as _},
-    ops::Range,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::{Value, json};
 
+use super::edit::{join, lines, put_item};
 use crate::{
     output::{self, say},
     paths::{Paths, is_marked},
 };
 
 /// The extension that marks a cluster entry as ours, and names its data directory.
-const OWNER: &str = "skiff.dev/merged";
+pub(super) const OWNER: &str = "skiff.dev/merged";
 /// The extension that marks a cluster entry whose address the user chose.
 const PINNED: &str = "skiff.dev/server-given";
-const MAX_BYTES: u64 = 16 << 20;
+pub(super) const MAX_BYTES: u64 = 16 << 20;
 const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
 
 /// An entry of one of the lists `clusters`, `users` and `contexts`.
@@ -105,22 +105,27 @@ pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
         .collect()
 }
 
-fn owner(cluster: &Value) -> Option<&Value> {
+pub(super) fn owner(cluster: &Value) -> Option<&Value> {
     find(&cluster["cluster"], "extensions", &OWNER.into())
+}
+
+/// Returns the files of `KUBECONFIG`, and then `~/.kube/config`. They need not exist.
+pub(super) fn user_files() -> Vec<PathBuf> {
+    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let default = std::env::home_dir().map(|home| home.join(".kube/config"));
+    let files = std::env::split_paths(&listed).chain(default);
+    files.filter(|path| !path.as_os_str().is_empty()).collect()
 }
 
 /// Returns the first file of `KUBECONFIG` that no cluster of skiff maintains, or else `~/.kube/config`.
 fn target(paths: &Paths) -> Result<PathBuf> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let own = paths.admin_kubeconfig().canonicalize().ok();
     let is_generated = |real: PathBuf| {
         let has_own_name = real.file_name() == paths.admin_kubeconfig().file_name();
         Some(&real) == own.as_ref() || has_own_name && real.parent().is_some_and(is_marked)
     };
-    let is_users =
-        |path: &PathBuf| !path.as_os_str().is_empty() && !path.canonicalize().is_ok_and(is_generated);
-    let default = std::env::home_dir().map(|home| home.join(".kube/config"));
-    let found = std::env::split_paths(&listed).chain(default).find(is_users);
+    let is_users = |path: &PathBuf| !path.canonicalize().is_ok_and(is_generated);
+    let found = user_files().into_iter().find(is_users);
     found.context("there is no kubeconfig to merge into; set KUBECONFIG to one")
 }
 
@@ -131,10 +136,10 @@ fn beside(path: &Path, extension: &str) -> PathBuf {
 }
 
 /// The lock file that kubectl creates while it changes a kubeconfig.
-struct Lock(PathBuf);
+pub(super) struct Lock(PathBuf);
 
 impl Lock {
-    fn take(target: &Path) -> Result<Self> {
+    pub fn take(target: &Path) -> Result<Self> {
         let path = beside(target, "lock");
         match File::create_new(&path) {
             Ok(_) => Ok(Self(path)),
@@ -164,19 +169,24 @@ pub(super) fn parse(text: &str) -> Result<Value> {
     Ok(document)
 }
 
-fn find<'a>(config: &'a Value, list: &str, name: &Value) -> Option<&'a Value> {
+pub(super) fn find<'a>(config: &'a Value, list: &str, name: &Value) -> Option<&'a Value> {
     config[list]
         .as_array()?
         .iter()
         .find(|entry| entry["name"] == *name)
 }
 
+/// Returns the name of the user that is merged with the cluster `name`.
+pub(super) fn user_name(name: &str) -> String {
+    format!("{name}-admin")
+}
+
 /// Returns the cluster, user and context to add.
-fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
+pub(super) fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
     let current = find(own, "clusters", &own["current-context"]).unwrap_or(&own["clusters"][0]);
     let mut cluster = current["cluster"].clone();
     cluster["extensions"] = json!([{"name": OWNER, "extension": {"data-dir": data.to_string_lossy()}}]);
-    let user = format!("{name}-admin");
+    let user = user_name(name);
     [
         ("clusters", json!({"name": name, "cluster": cluster})),
         ("users", json!({"name": user, "user": own["users"][0]["user"]})),
@@ -187,12 +197,12 @@ fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
     ]
 }
 
-struct MergeOutput {
-    text: String,
-    is_reformatted: bool,
+pub(super) struct MergeOutput {
+    pub text: String,
+    pub is_reformatted: bool,
 }
 
-fn merge(old: &str, entries: &[Entry; 3]) -> Result<MergeOutput> {
+pub(super) fn merge(old: &str, entries: &[Entry; 3]) -> Result<MergeOutput> {
     let mut text = if old.trim().is_empty() { EMPTY } else { old }.to_owned();
     let mut config = parse(&text)?;
     let (_, cluster) = &entries[0];
@@ -251,73 +261,6 @@ pub(super) fn render(config: &Value) -> Result<String> {
 /// Returns options that keep long strings on one line, because folding would put spaces into base64.
 fn unfolded() -> serde_saphyr::SerializerOptions {
     serde_saphyr::ser_options! { prefer_block_scalars: false }
-}
-
-fn lines(text: &str) -> Vec<String> {
-    text.lines().map(str::to_owned).collect()
-}
-
-/// Joins lines with the line ending of `original`.
-fn join(lines: &[String], original: &str) -> String {
-    let ending = if original.contains("\r\n") { "\r\n" } else { "\n" };
-    lines.join(ending) + ending
-}
-
-/// Replaces the item at `position` of a top-level block list, or inserts one at its start. The caller verifies the result.
-fn put_item(text: &str, list: &str, position: Option<usize>, item: &str) -> String {
-    let mut lines = lines(text);
-    let key = format!("{list}:");
-    let start = lines
-        .iter()
-        .position(|line| line.starts_with(&key))
-        .unwrap_or_else(|| {
-            lines.push(key.clone());
-            lines.len() - 1
-        });
-    if let Some(rest) = ["null", "[]"]
-        .iter()
-        .find_map(|empty| lines[start][key.len()..].trim_start().strip_prefix(empty))
-    {
-        lines[start] = format!("{key}{rest}");
-    }
-    let (indent, items) = items(&lines, start + 1);
-    let replaced = position.and_then(|position| items.get(position).cloned());
-    let replaced = replaced.unwrap_or(start + 1..start + 1);
-    let comments = lines[replaced.clone()]
-        .iter()
-        .filter(|line| is_comment(line))
-        .cloned();
-    let line = |(index, line)| format!("{:indent$}{} {line}", "", if index == 0 { '-' } else { ' ' });
-    let new: Vec<_> = item.lines().enumerate().map(line).chain(comments).collect();
-    lines.splice(replaced, new);
-    join(&lines, text)
-}
-
-fn is_comment(line: &str) -> bool {
-    line.trim().is_empty() || line.trim_start().starts_with('#')
-}
-
-/// Returns the indentation and the lines of each item of the block list that starts at line `from`.
-fn items(lines: &[String], from: usize) -> (usize, Vec<Range<usize>>) {
-    let (mut indent, mut items) = (None, Vec::<Range<usize>>::new());
-    for (number, line) in lines
-        .iter()
-        .enumerate()
-        .skip(from)
-        .filter(|(_, line)| !is_comment(line))
-    {
-        let depth = line.len() - line.trim_start().len();
-        let is_item = line.trim_start().starts_with('-') && !line.starts_with("---");
-        match items.last_mut() {
-            Some(last) if Some(depth) > indent => last.end = number + 1,
-            _ if is_item => {
-                indent = Some(depth);
-                items.push(number..number + 1);
-            }
-            _ => break,
-        }
-    }
-    (indent.unwrap_or(0), items)
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@
 //! server that responds.
 
 mod additions;
+mod edit;
 mod merge;
+mod remove;
 
 use std::{
     fs::{File, TryLockError},
@@ -27,6 +29,7 @@ use skiff_control::{
 };
 use tokio::sync::watch;
 
+pub use self::remove::remove_merged;
 use crate::{
     cli::KubeconfigArgs, cluster, commands::server, join, local_nodes, local_server::LocalServer,
     paths::Paths,

@@ -43,7 +43,21 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
     host.down().ok()?;
     has(&host.up("").stderr, &["keeping --listen=127.0.0.1"])?;
 
-    host.skiff("down --purge").ok()?;
+    let kubeconfig = host.home().join(".kube/config");
+    let before_purge = std::fs::read_to_string(&kubeconfig)?;
+    has(
+        &host.skiff("down --purge").ok()?,
+        &[
+            "removed context \"skiff\" from",
+            "removed context \"tunnel\" from",
+            ".kube/config",
+        ],
+    )?;
+    let after_purge = std::fs::read_to_string(&kubeconfig)?;
+    ensure!(
+        !after_purge.contains("skiff") && !after_purge.contains("tunnel"),
+        "{after_purge}"
+    );
     host.up("--local-only --timeout 0").fails(1)?;
     host.down().ok()?;
     let opened = host.skiff("install server --dry-run");
@@ -53,11 +67,10 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
     closed.ok()?;
     has(&host.up("").stderr, &["keeping --local-only"])?;
     host.skiff("down --purge").ok()?;
+    // A kubeconfig that the purge did not see has the contexts of the earlier cluster, which `up` renews.
+    std::fs::write(&kubeconfig, before_purge)?;
     host.up("").ok()?;
-    has(
-        &std::fs::read_to_string(host.home().join(".kube/config"))?,
-        &["127.0.0.1:9443"],
-    )?;
+    has(&std::fs::read_to_string(&kubeconfig)?, &["127.0.0.1:9443"])?;
     let mut merged = host.kubectl_command("get nodes --kubeconfig");
-    run(merged.arg(host.home().join(".kube/config")))?.ok().map(drop)
+    run(merged.arg(&kubeconfig))?.ok().map(drop)
 }
