@@ -73,7 +73,7 @@ pub use registry::{Registry, RequestContext, Target};
 pub use request::query::{FieldValidation, ListOptions, VersionMatch};
 pub use server::{Server, StartError, Timeouts};
 pub use status::Status;
-pub use storage::{Catalog, FORMER_SECRETS_KEYS};
+pub use storage::{Catalog, DATA_KEYS_PREFIX, FORMER_SECRETS_KEYS};
 
 /// The configuration of the server.
 pub struct Config {

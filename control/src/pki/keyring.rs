@@ -53,7 +53,7 @@ pub(super) struct Ca {
     key: String,
     /// The CA's key identifier, as it appears in the certificates that the CA signs.
     key_id: String,
-    generation: u64,
+    pub generation: u64,
 }
 
 pub(super) struct Keyring {
@@ -171,7 +171,7 @@ fn ca_validity(params: &mut CertificateParams, now: SystemTime) {
     params.not_before = (now - CA_LIFETIME).clamp(SystemTime::UNIX_EPOCH, earliest).into();
 }
 
-fn parse(text: &str) -> Result<Vec<Ca>, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<Ca>, String> {
     let blocks = pem::parse_many(text).map_err(|error| error.to_string())?;
     let cas: Result<Vec<Ca>, String> = blocks.iter().map(ca).collect();
     let cas = cas?;

@@ -19,7 +19,7 @@ use super::{
 
 /// The key that identifies a member. It never leaves the member.
 pub(super) const MEMBER_KEY: &str = "member.key";
-const SECRETS_KEY: &str = "secrets.key";
+pub(super) const SECRETS_KEY: &str = "secrets.key";
 
 /// The keys of a cluster.
 #[derive(Clone, Serialize, Deserialize)]

@@ -6,6 +6,7 @@
 //! every start. `keyring.rs` describes the rotation of the CA.
 
 mod files;
+mod inspect;
 pub mod join_token;
 mod keyring;
 mod keys;
@@ -33,6 +34,7 @@ use tokio::sync::watch;
 use keyring::Keyring;
 
 pub use files::write_private;
+pub use inspect::{Authorities, descends_from};
 pub use keys::{Keys, Stage, prepare_member_key};
 pub use member::{Tls, member_name, member_of};
 pub use serving::{MinTls, Serving};

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use skiff_raft::{Members, Position, Replayed, StateMachine, core::members_of_one, replay};
 
 use crate::{
@@ -114,6 +115,24 @@ pub fn inspect(path: &Path) -> Result<Summary, OpenError> {
     Ok(Summary::of(image.revision(), image.entries()))
 }
 
+/// The values of some entries, by key.
+pub type Values = BTreeMap<Bytes, Bytes>;
+
+/// Reads a whole snapshot, and returns the values whose keys start with `prefix`. Blocks.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn values(path: &Path, prefix: &str) -> Result<Values, OpenError> {
+    Ok(select(read(path)?.entries(), prefix))
+}
+
+fn select<'a>(entries: impl Iterator<Item = &'a crate::StoredEntry>, prefix: &str) -> Values {
+    entries
+        .filter(|entry| entry.key.starts_with(prefix.as_bytes()))
+        .map(|entry| (entry.key.clone(), entry.to_entry().value))
+        .collect()
+}
+
 /// Creates a store in `dir`, a group of one, from a snapshot. The revision advances by [`REVISIONS_AHEAD`]. Blocks.
 ///
 /// # Errors
@@ -169,6 +188,11 @@ impl Offline {
     pub fn summary(&self) -> Summary {
         let state = self.watched.state.read();
         Summary::of(state.revision, state.map.iter())
+    }
+
+    /// Returns the values whose keys start with `prefix`.
+    pub fn values(&self, prefix: &str) -> Values {
+        select(self.watched.state.read().map.iter(), prefix)
     }
 
     /// Returns the store's last known membership.

@@ -5,6 +5,7 @@
 mod destination;
 mod encryption;
 mod ledger;
+mod rotation;
 mod s3;
 mod schedule;
 
@@ -128,6 +129,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         "{:?} holds keys that are not the backup's: run `skiff server reset` if it is a server, or give another --data-dir",
         paths.data
     );
+    rotation::warn(paths, &keys, &snapshot, scratch.path());
     // First: if we are killed, no server starts an empty cluster here, and the restore can be repeated.
     let identity = Identity {
         stored: true,

@@ -47,6 +47,7 @@ pub use list::{List, Object};
 pub(crate) use outline::Selection;
 pub(crate) use pod_index::selected_node;
 pub(crate) use read::narrowed;
+pub use seal::DATA_KEYS_PREFIX;
 pub(crate) use seal::plain;
 
 use crate::{

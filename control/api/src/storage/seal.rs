@@ -29,7 +29,8 @@ use crate::status::Status;
 
 const BY_FILE: u8 = 1;
 const BY_NUMBER: u8 = 2;
-const KEYS: &str = "/skiff/secrets-keys/";
+/// The prefix in the store of the cluster keys, which encrypt Secrets.
+pub const DATA_KEYS_PREFIX: &str = "/skiff/secrets-keys/";
 const NEWEST: &[u8] = b"/skiff/newest-secrets-key";
 const NEXT_FILE: &[u8] = b"/skiff/next-secrets-file";
 /// The most passes over all Secrets. Secrets that are written during a pass may have the old key, and need another pass.
@@ -149,7 +150,7 @@ fn parse(value: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 fn key_of(number: u32) -> Bytes {
-    format!("{KEYS}{number}").into()
+    format!("{DATA_KEYS_PREFIX}{number}").into()
 }
 
 pub(crate) fn plain(bytes: impl Into<Bytes>) -> skiff_store::Value {
